@@ -6,9 +6,9 @@ from typing import Final
 
 __all__ = ["LEVEL", "LEVELS", "VERSION"]
 
-VERSION: Final = "0.2.0"
+VERSION: Final = "0.3.0"
 
-LEVELS: Final = {2: "0.2"}
+LEVELS: Final = {2: "0.2", 3: "0.3"}
 """The first release that knows a level. Every release knows level 1."""
 
 LEVEL: Final = max(LEVELS)

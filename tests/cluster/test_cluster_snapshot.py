@@ -158,6 +158,6 @@ def test_snapshot_contains_the_level_if_it_is_above_1() -> None:
     assert lines == b"level 2\n" + NODES
     assert parse_nodes(lines, A, B) == state
     with pytest.raises(SnapshotError, match="needs a newer raftfast: it has level 3, and this release knows 2"):
-        parse_nodes(lines.replace(b"level 2", b"level 3"), A, B)
+        parse_nodes(lines.replace(b"level 2", b"level 3"), A, B, known_level=2)
     with pytest.raises(SnapshotError, match="node line 1"):
         parse_nodes(b"level x\n" + NODES, A, B)

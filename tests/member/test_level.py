@@ -15,6 +15,7 @@ from raftfast.errors import MeetError, Rejected
 from raftfast.messages import AppendEntries, InstallSnapshot, Propose, SnapshotPiece
 from raftfast.node.observe import holding_back
 from raftfast.statemachine import LeveledMachine
+from raftfast.version import LEVEL, LEVELS
 
 T = 1.0
 
@@ -28,7 +29,7 @@ class FormerConfig(Config):
 class NextConfig(Config):
     """The settings of a member of a release to come."""
 
-    known_level = 3
+    known_level = LEVEL + 1
 
 
 FORMER, NOW, NEXT = (kind(node_timeout=T) for kind in (FormerConfig, Config, NextConfig))
@@ -66,12 +67,12 @@ def test_a_cluster_waits_until_all_members_know_a_level_and_then_for_ten_timeout
     world.run(9.5)
     assert levels(world) == [1, 1, 1]
     world.run(2.5)
-    assert levels(world) == [2, 2, 2]
+    assert levels(world) == [LEVEL] * 3
     for host in world.hosts.values():
         conf = host.disk.load()
         assert conf is not None
-        assert conf.vars["level"] == 2
-        assert [node.id for node in conf.nodes if "needs-raftfast-0.2" in node.flags] == [host.id]
+        assert conf.vars["level"] == LEVEL
+        assert [node.id for node in conf.nodes if f"needs-raftfast-{LEVELS[LEVEL]}" in node.flags] == [host.id]
 
 
 def test_wait_for_a_level_starts_again_if_a_member_goes_back_to_an_older_release() -> None:
@@ -83,7 +84,7 @@ def test_wait_for_a_level_starts_again_if_a_member_goes_back_to_an_older_release
     world.run(8.0)
     assert levels(world) == [1, 1, 1]
     world.run(4.0)
-    assert levels(world) == [2, 2, 2]
+    assert levels(world) == [LEVEL] * 3
 
 
 def test_member_that_does_not_run_holds_the_level_back() -> None:
@@ -93,7 +94,7 @@ def test_member_that_does_not_run_holds_the_level_back() -> None:
     assert levels(world) == [1, 1]
     world["c"].start()
     world.run(12.0)
-    assert levels(world) == [2, 2, 2]
+    assert levels(world) == [LEVEL] * 3
 
 
 def test_new_leader_waits_for_ten_timeouts_again() -> None:
@@ -106,7 +107,7 @@ def test_new_leader_waits_for_ten_timeouts_again() -> None:
     world.run(8.0)
     assert levels(world) == [1, 1, 1]
     world.run(4.0)
-    assert levels(world) == [2, 2, 2]
+    assert levels(world) == [LEVEL] * 3
 
 
 def due_with(world: Wiring, entry: Entry) -> Host:
@@ -171,25 +172,26 @@ def test_a_member_restarts_at_the_level_that_it_has_applied() -> None:
     for host in world.hosts.values():
         host.crash()
     world["a"].start()
-    assert world["a"].member.state.level == 2
+    assert world["a"].member.state.level == LEVEL
 
 
 def test_a_snapshot_carries_the_level() -> None:
     config = Config(node_timeout=T, trim_keep=2, trim_keep_time=0.0, max_log_bytes=500)
     world = cluster(a=config, b=config, c=config)
     away = next(host for host in world.hosts.values() if host is not world.leader)
-    world.held = lambda sender, to, message: to is away and b" LEVEL 2" in b"".join(getattr(message, "lines", ()))
-    world.until(lambda: sorted(levels(world)) == [1, 2, 2])
+    entry = b" LEVEL %d" % LEVEL
+    world.held = lambda sender, to, message: to is away and entry in b"".join(getattr(message, "lines", ()))
+    world.until(lambda: sorted(levels(world)) == [1, LEVEL, LEVEL])
     world.isolate(away.name)
     for _ in range(20):
         world.done(world.leader.propose(b"x"))
     world.release()
     world.heal()
-    world.until(lambda: levels(world) == [2, 2, 2])
+    world.until(lambda: levels(world) == [LEVEL] * 3)
     assert away.member.caught_up_by == "snapshot"
 
 
-@pytest.mark.parametrize(("config", "level"), [(NOW, 2), (FORMER, 1)])
+@pytest.mark.parametrize(("config", "level"), [(NOW, LEVEL), (FORMER, 1)])
 def test_a_cluster_founded_by_names_begins_at_the_common_level(config: Config, level: int) -> None:
     world = Wiring("abc", peers="abc")
     world["c"].config = config
@@ -204,11 +206,11 @@ def test_single_node_raises_its_level_with_its_first_command() -> None:
     world = Wiring("a")
     a = world["a"]
     world.run(15.0)
-    assert (a.member.state.level, a.member.next_level) == (1, 2)
+    assert (a.member.state.level, a.member.next_level) == (1, LEVEL)
     a.propose(b"x")
     a.driver.commands_came()  # as a node does it, without asking for a whole turn
     world.run(0.1)
-    assert (a.member.state.level, a.member.next_level) == (2, 2)
+    assert (a.member.state.level, a.member.next_level) == (LEVEL, LEVEL)
 
 
 def test_a_fresh_node_joins_a_cluster_of_the_first_release() -> None:
@@ -228,11 +230,11 @@ def test_a_node_of_a_former_release_cannot_join_any_more() -> None:
     world.form("ab")
     world.done(world["a"].propose(b"x"))
     world.run(1.0)
-    assert levels(world) == [2, 2, 1]
+    assert levels(world) == [LEVEL, LEVEL, 1]
     for asked in (world["a"].meet(world["c"]), world["c"].meet(world["b"])):
         world.until(lambda: asked.answered)  # noqa: B023
         assert isinstance(asked.error, MeetError)
-    assert any("install raftfast 0.2 or newer" in text for text in world["a"].warnings)
+    assert any(f"install raftfast {LEVELS[LEVEL]} or newer" in text for text in world["a"].warnings)
 
 
 def test_forgotten_member_of_an_older_release_learns_that_it_was_forgotten() -> None:
@@ -240,7 +242,7 @@ def test_forgotten_member_of_an_older_release_learns_that_it_was_forgotten() -> 
     a, c = world["a"], world["c"]
     c.crash()
     world.done(a.entry(NodeForget(c.id, a.member.state.shard_epoch(c.shard))))
-    world.until(lambda: levels(world) == [2, 2])
+    world.until(lambda: levels(world) == [LEVEL, LEVEL])
     c.start()
     world.until(lambda: c.member.raft.standing is Standing.REMOVED)
 
@@ -303,11 +305,11 @@ class Sum(LeveledMachine):
         self.sum = 0
 
     def apply(self, index: int, command: bytes) -> bytes:
-        self.sum += int(command) * (1 if self.cluster_level() < 3 else 2)
+        self.sum += int(command) * (1 if self.cluster_level() <= LEVEL else 2)
         return b"%d" % self.sum
 
     def snapshot(self) -> Iterable[bytes]:
-        return [b"%d" % self.sum if self.cluster_level() < 3 else b"sum 2: %d" % self.sum]
+        return [b"%d" % self.sum if self.cluster_level() <= LEVEL else b"sum 2: %d" % self.sum]
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         self.sum = int(b"".join(pieces).removeprefix(b"sum 2: ") or 0)
@@ -342,10 +344,10 @@ def test_cluster_under_load_changes_to_the_next_level_with_equal_data() -> None:
         host.start()
         load(3.0)
     load(12.0)
-    assert levels(world) == [2, 2, 2]
+    assert levels(world) == [LEVEL] * 3
     update(world["a"], config())
     load(12.0)
-    assert levels(world) == [3, 3, 3]
+    assert levels(world) == [LEVEL + 1] * 3
     for name in "abc":
         world[name].crash()
         load(3.0)
@@ -353,9 +355,10 @@ def test_cluster_under_load_changes_to_the_next_level_with_equal_data() -> None:
         load(2.0)
     world.run(1.0)
     assert len({host.machine.sum for host in world.hosts.values()}) == 1
-    assert seen == {(2, 2), (2, 3), (3, 3)}
+    assert seen == {(LEVEL, LEVEL), (LEVEL, LEVEL + 1), (LEVEL + 1, LEVEL + 1)}
+    entry = b" LEVEL %d" % (LEVEL + 1)
     for _, to, message in world.passed:
-        is_new = isinstance(message, AppendEntries) and any(b" LEVEL 3" in line for line in message.lines)
+        is_new = isinstance(message, AppendEntries) and any(entry in line for line in message.lines)
         is_new |= isinstance(message, (InstallSnapshot, SnapshotPiece)) and b"sum 2" in message.data
-        assert not is_new or world[to].config.known_level == 3
+        assert not is_new or world[to].config.known_level == LEVEL + 1
     assert any(isinstance(message, SnapshotPiece) and b"sum 2" in message.data for _, _, message in world.passed)
