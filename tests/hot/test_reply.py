@@ -10,6 +10,7 @@ import asyncio
 import contextvars
 import copy
 import gc
+import sys
 import weakref
 from collections.abc import Awaitable, Callable
 from types import ModuleType
@@ -250,6 +251,29 @@ def test_future_of_a_command_behaves_like_an_asyncio_future(run: Callable[[Make,
     for one, other in zip(*results[:: len(results) - 1 or 1], strict=True) if len(results) > 1 else ():
         assert one == other
     assert len(results[0]) >= 4
+
+
+@pytest.mark.skipif(len(IMPLEMENTATIONS) < 2, reason="the pure twin uses asyncio's own future")
+def test_compiled_future_names_the_tasks_that_await_it() -> None:
+    """`asyncio.capture_call_graph` of Python 3.14 reads this attribute."""
+
+    async def wait(future: Any) -> None:
+        await future
+
+    async def main() -> None:
+        future = leaf("c", "batch").future_factory(asyncio.get_running_loop())()
+        assert future._asyncio_awaited_by is None
+        tasks = {asyncio.create_task(wait(future)) for _ in range(2)}
+        future.add_done_callback([].append)
+        await asyncio.sleep(0)
+        assert future._asyncio_awaited_by == tasks
+        if sys.version_info >= (3, 14):
+            assert {graph.future for graph in asyncio.capture_call_graph(future).awaited_by} == tasks
+        future.set_result(None)
+        await asyncio.gather(*tasks)
+        assert future._asyncio_awaited_by is None
+
+    asyncio.run(main())
 
 
 def filled(batch: ModuleType, count: int) -> tuple[Any, list[Any]]:

@@ -144,6 +144,15 @@ cdef class _Reply:
     def _log_traceback(self, value):
         self.as_future()._log_traceback = value
 
+    @property
+    def _asyncio_awaited_by(self):
+        """The tasks that await this reply, or None. The call graphs of Python 3.14 ask for them.
+
+        asyncio records them only for its own futures. A task that awaits a future adds one of its methods as a callback.
+        """
+        owners = [getattr(callback, "__self__", None) for callback, _ in self.callbacks()]
+        return frozenset([owner for owner in owners if getattr(owner, "_fut_waiter", None) is self]) or None
+
     def _make_cancelled_error(self):
         return self.as_future()._make_cancelled_error()
 
