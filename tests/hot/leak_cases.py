@@ -335,7 +335,7 @@ def _refusing() -> batch_c.Intake:
 
 
 def _proposed(commands: list[bytes]) -> None:
-    pending, client = batch_c.Pending(_refusing(), print, 9, 1.0), batch_c.ClientSession(ID)
+    pending, client = batch_c.Pending(_refusing(), print, 9, float), batch_c.ClientSession(ID)
     for _ in range(3):
         proposal = client.propose(_batch(commands, None), 0.0, 0.0)
         pending.add(proposal)

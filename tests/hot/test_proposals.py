@@ -43,7 +43,7 @@ def pending_of(batch: ModuleType, window: int = 4) -> tuple[Any, Any, list[Any]]
     """Returns a table, its intake, and the answers that it gives."""
     answers: list[Any] = []
     intake = batch.Intake(lambda *size: None, 100, 1 << 20, 1 << 20)
-    return batch.Pending(intake, answers.append, window, 5.0), intake, answers
+    return batch.Pending(intake, answers.append, window, lambda: 5.0), intake, answers
 
 
 def test_pending_proposals_keep_their_order(batch: ModuleType) -> None:

@@ -385,10 +385,16 @@ class Pending:
 
     __slots__ = ("_answer", "_by_key", "_intake", "_open", "_timeout", "_window", "clients", "times")
 
-    def __init__(self, intake: Intake, answer: Callable[[tuple[Any, Any, None]], object], window: int, timeout: float):
+    def __init__(
+        self,
+        intake: Intake,
+        answer: Callable[[tuple[Any, Any, None]], object],
+        window: int,
+        timeout: Callable[[], float],
+    ):
         """`answer` gets (token, result, None) for each proposal that succeeds.
 
-        `window` limits the span of a client's outstanding numbers. A proposal expires after `timeout` seconds.
+        `window` limits the span of a client's outstanding numbers. A new proposal expires after `timeout()` seconds.
         """
         self.clients: list[ClientSession] = []
         """The open sessions of this process."""
@@ -416,7 +422,7 @@ class Pending:
         """
         if len(self._intake) != 1 or not self.clients or not self.clients[0].has_room(self._window):
             return None
-        proposal = self.clients[0].propose(self._intake.take()[0], now, now + self._timeout)
+        proposal = self.clients[0].propose(self._intake.take()[0], now, now + self._timeout())
         proposal.sent_term = term
         proposal.sent_count = 1
         self.add(proposal)

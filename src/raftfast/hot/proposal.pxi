@@ -126,14 +126,14 @@ cdef class Pending:
     cdef Intake _intake
     cdef object _answer
     cdef uint64_t _window
-    cdef double _timeout
+    cdef object _timeout
     cdef dict _open
     cdef dict _by_key
 
-    def __init__(self, Intake intake not None, answer, uint64_t window, double timeout):
+    def __init__(self, Intake intake not None, answer, uint64_t window, timeout):
         """`answer` gets (token, result, None) for each proposal that succeeds.
 
-        `window` limits the span of a client's outstanding numbers. A proposal expires after `timeout` seconds.
+        `window` limits the span of a client's outstanding numbers. A new proposal expires after `timeout()` seconds.
         """
         self.clients = []
         self.times = Histogram()
@@ -168,7 +168,7 @@ cdef class Pending:
         client = self.clients[0]
         if not client.has_room(self._window):
             return None
-        proposal = client.propose(self._intake.take()[0], now, now + self._timeout)
+        proposal = client.propose(self._intake.take()[0], now, now + self._timeout())
         proposal.sent_term = term
         proposal.sent_count = 1
         self.add(proposal)

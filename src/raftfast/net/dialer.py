@@ -120,7 +120,7 @@ class Dialer:
         self._config = config
         self._rng = rng
         self._trust = trust
-        self._connect_timeout = config.node_timeout / 2 if connect_timeout is None else connect_timeout
+        self._connect_timeout = connect_timeout
         self._backoff = backoff
         self._wanted: dict[str, _Target] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -242,7 +242,7 @@ class Dialer:
     async def _connect(self, link: Link, address: tuple[str, int]) -> None:
         """Connects a link, and authenticates its peer if required."""
         descriptors.make_room(_FOR_A_DIAL)
-        async with asyncio.timeout(self._connect_timeout):
+        async with asyncio.timeout(self._connect_timeout or self._config.node_timeout / 2):
             if self._trust is None:
                 link.unanswered = True
                 await _connect(lambda: link, *address)

@@ -83,8 +83,7 @@ class Strangers:
 
     def __init__(self, trust: Trust, config: Config, stats: LinkStats) -> None:
         self.trust = trust
-        self.limit = min(config.node_timeout, _LONGEST)
-        """Seconds that a connection has to authenticate itself."""
+        self._config = config
         self._most = config.max_unknown_links
         self._stats = stats
         self._loop = asyncio.get_running_loop()
@@ -97,6 +96,11 @@ class Strangers:
         self._counted_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
+
+    @property
+    def limit(self) -> float:
+        """Seconds that a connection has to authenticate itself."""
+        return min(self._config.node_timeout, _LONGEST)
 
     def came(self, stranger: Stranger) -> None:
         """Adds a connection."""

@@ -47,7 +47,6 @@ class Proposals:
     ) -> None:
         """`answer` is called once for each token. `refuse` raises an error while commands are not accepted."""
         self._config = config
-        self._timeout = config.proposal_timeout
         self._new_id = new_id
         self._answer = answer
         self._refuse = refuse
@@ -72,7 +71,7 @@ class Proposals:
             min(_MAX_ENTRY_BYTES, config.max_append_bytes - 128),
         )
         self.intake.is_held = True
-        self.pending = hot_batch.Pending(self.intake, answer, config.session_window, config.proposal_timeout)
+        self.pending = hot_batch.Pending(self.intake, answer, config.session_window, lambda: config.proposal_timeout)
 
     @property
     def anything_to_send(self) -> bool:
@@ -113,7 +112,7 @@ class Proposals:
         while self._taken and most_bytes > 0:
             batch = self._taken.popleft()
             most_bytes -= batch.nbytes
-            self._append(self._client(now).propose(batch, now, now + self._timeout))
+            self._append(self._client(now).propose(batch, now, now + self._config.proposal_timeout))
 
     def _client(self, now: float) -> ClientSession:
         """Returns a client of this process with room for one more entry, and opens a new one if necessary."""
@@ -134,7 +133,7 @@ class Proposals:
 
     def _alone(self, key: bytes, entry: bytes, token: Any, now: float) -> Proposal:
         """Returns a proposal that is not a batch and counts as one command."""
-        return Proposal(key, entry, token, now + self._timeout)
+        return Proposal(key, entry, token, now + self._config.proposal_timeout)
 
     def _append(self, proposal: Proposal) -> None:
         self.pending.add(proposal)
