@@ -5,7 +5,6 @@ Each error is one line that names its file.
 
 from __future__ import annotations
 
-import codecs
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -16,13 +15,15 @@ import click
 
 from .. import server
 from ..net import load_certificates
+from ..node.text_files import as_utf8, secret_lines
 from ..node.watched import Watched
+from .flag_types import Size
 
 __all__ = ["ClientPort", "client_tls", "options", "read_password", "server_tls"]
 
 _FILE = click.Path(path_type=Path)
 _COUNT = click.IntRange(1, 1 << 20)
-_MIB = click.IntRange(64, 1 << 20)
+_MIB = Size("MiB", 64, 1 << 20)
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 
@@ -100,17 +101,20 @@ class ClientPort:
 
 
 def read_password(file: Path) -> bytes:
-    """Returns the only line of a password file, without surrounding white space.
+    """Returns the only line of a password file that is not a comment, without surrounding white space.
 
-    Raises click.ClickException if the file can't be read, is empty, or has several lines.
+    Raises click.ClickException if the file can't be read, or has no such line or several.
     """
     try:
-        text = file.read_bytes().removeprefix(codecs.BOM_UTF8).strip()  # Windows editors put this mark first
+        content = file.read_bytes()
     except OSError as error:
         raise click.ClickException(f"{file}: {error.strerror or error}") from None
-    if not text or b"\n" in text:
+    lines = secret_lines(content)
+    if not lines and as_utf8(content).strip():
+        raise click.ClickException(f"{file}: has only comments, and no password")
+    if len(lines) != 1:
         raise click.ClickException(f"{file}: must contain a password on a single line")
-    return text
+    return lines[0]
 
 
 def server_tls(cert: Path | None, key: Path | None, ca: Path | None) -> ssl.SSLContext | None:

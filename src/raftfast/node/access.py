@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import asyncio
-import codecs
 import logging
 import os
 from collections.abc import Iterable
@@ -18,6 +17,8 @@ from ..errors import ConfigError
 from ..net import Trust, key_of
 from ..net.threads import in_own_thread
 from ..records import is_loopback
+from ..spelling import parse_bool
+from .text_files import as_utf8, is_comment, secret_lines
 from .watched import Watched
 
 __all__ = ["Access", "Secret", "secrets_of"]
@@ -30,23 +31,51 @@ RELINK_INTERVAL = 1.0
 _log = logging.getLogger("raftfast.node")
 
 
-def secrets_of(text: bytes, where: str) -> tuple[bytes, ...]:
-    """Returns the secrets in a file, one per line, the newest first. Raises ConfigError."""
-    plain = text.removeprefix(codecs.BOM_UTF8)  # Windows editors put this mark first
-    found = tuple(filter(None, (line.strip() for line in plain.splitlines())))
-    if not 1 <= len(found) <= 2 or not all(16 <= len(secret) <= 1024 for secret in found):
-        raise ConfigError(f"{where} must have 1 or 2 lines of 16 to 1024 bytes: create it with `raftfast secret FILE`")
-    if plain != text and len(found) == 1:
-        found += (text.strip(),)  # the secret of members with raftfast 0.1, which did not remove the mark
+def secrets_of(content: bytes, where: str) -> tuple[bytes, ...]:
+    """Returns the secrets in a file, one per line, the newest first. Skips comments. Raises ConfigError."""
+    lines = secret_lines(content)
+    if not lines and as_utf8(content).strip():
+        raise ConfigError(f"{where} has only comments: add a secret from `raftfast secret FILE`")
+    found = _checked(lines, where)
+    first_line = content.splitlines()[0].strip()
+    if len(found) == 1 and first_line != found[0] and as_utf8(content).splitlines()[0].strip() == found[0]:
+        found += (first_line,)  # the secret of older members, which do not remove the byte order mark or convert
     return found
 
 
-def _text_of(secret: Secret) -> bytes:
+def _given_secrets(secret: Secret) -> tuple[bytes, ...]:
+    """Returns the secrets in the argument `secret`. It may be the content of a file, or its lines."""
+    texts = _texts_of(secret)
+    if len(texts) > 1:
+        return _checked([line for text in texts for line in secret_lines(text)], "secret")
+    text = b"".join(texts)
+    if is_comment(text) and b"\n" not in text and b"\r" not in text:  # no line of a file, so no comment
+        return _checked([text.strip()], "secret")
+    return secrets_of(text, "secret")
+
+
+def _texts_of(secret: Secret) -> list[bytes]:
     if isinstance(secret, str):
-        return secret.encode(errors="surrogateescape")  # restores non-UTF-8 bytes from the environment
+        return [secret.encode(errors="surrogateescape")]  # restores non-UTF-8 bytes from the environment
     if isinstance(secret, bytes):
-        return secret
-    return b"\n".join(_text_of(each) for each in secret)
+        return [secret]
+    return [text for each in secret for text in _texts_of(each)]
+
+
+def _checked(secrets: list[bytes], where: str) -> tuple[bytes, ...]:
+    if not 1 <= len(secrets) <= 2 or not all(16 <= len(secret) <= 1024 for secret in secrets):
+        raise ConfigError(f"{where} must have 1 or 2 lines of 16 to 1024 bytes: create it with `raftfast secret FILE`")
+    if len(secrets) == 2 and (b" " in secrets[0]) != (b" " in secrets[1]):
+        _log.warning("%s: the line with blanks counts as a secret; if it is a comment, begin it with #", where)
+    return tuple(secrets)
+
+
+def _is_insecure(value: bool | str) -> bool:
+    """Returns the truth of the argument `insecure`. A text such as "false" must not open the bus."""
+    try:
+        return parse_bool(value) if isinstance(value, str) and value else bool(value)
+    except ValueError:
+        raise ConfigError(f"insecure must be True or False, not {value!r}") from None
 
 
 class Access:
@@ -70,13 +99,13 @@ class Access:
             raise ConfigError("use --bus-ca or --secret-file, not both")
         if len(given) not in (0, len(certificates)):
             raise ConfigError("--bus-cert, --bus-key and --bus-ca must be used together")
-        self._secrets = None if secret is None else secrets_of(_text_of(secret), "secret")
+        self._secrets = None if secret is None else _given_secrets(secret)
         self._files = [Path(file).absolute() for file in (given if secret_file is None else [secret_file])]
         self._by_certificates = bool(given)
         self._watched: Watched[Trust] | None = None
         self.is_guarded = self._secrets is not None or bool(self._files)
         """Whether there is a secret or a certificate."""
-        self._insecure = insecure
+        self._insecure = _is_insecure(insecure)
 
     @property
     def host(self) -> str:

@@ -6,18 +6,21 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import secrets
 from pathlib import Path
 
 from ..commands import OK, Members, ReplyError, Value, integer, text
+from ..node.text_files import as_utf8
 from ..storage.disk import Disk
 from .command import CATEGORIES, Client, commands
-from .users import AclError, User, check_name
+from .users import AclError, User, Users, check_name
 
 __all__ = ["COMMANDS", "read_users", "replace_file"]
 
 _MOST_BITS = 4096
+_log = logging.getLogger("raftfast.server")
 
 COMMANDS, command = commands("server")
 
@@ -86,12 +89,18 @@ def acl_deluser(client: Client, username: bytes, *usernames: bytes) -> Value:
     return removed
 
 
-def read_users(path: str) -> str:
-    """Reads an ACL file. Blocking. Raises AclError if the file can't be read."""
+def read_users(users: Users, path: str) -> dict[str, User]:
+    """Returns the users in an ACL file, without changing `users`. Warns if `default` needs no password.
+
+    Blocking. Raises AclError if the file can't be read or has an error.
+    """
     try:
-        return Path(path).read_text(encoding="utf-8-sig", errors="surrogateescape")
+        found = users.parsed(as_utf8(Path(path).read_bytes()).decode("utf-8", "surrogateescape"))
     except OSError as error:
         raise AclError(f" {error.strerror or error}") from None
+    if found["default"].is_open:
+        _log.warning("%s: the user default needs no password; give it one, or write `user default off`", path)
+    return found
 
 
 def _file(client: Client) -> str:
@@ -105,7 +114,7 @@ async def acl_load(client: Client) -> Value:
     """Replaces all users by those of the ACL file."""
     path = _file(client)
     try:
-        users = client.port.users.parsed(await asyncio.to_thread(read_users, path))
+        users = await asyncio.to_thread(read_users, client.port.users, path)
     except AclError as fault:  # the current users stay
         raise ReplyError(f"ERR {path}:{fault}") from None
     client.port.change_users(users)

@@ -241,7 +241,7 @@ def users_of(acl_file: str = "", password: bytes = b"", more_commands: Iterable[
     users = Users(selectable(command_table(with_store=True, more=more_commands)))
     try:
         if acl_file:
-            users.all = users.parsed(acl_commands.read_users(acl_file))
+            users.all = acl_commands.read_users(users, acl_file)
     except AclError as fault:
         raise ConfigError(f"{acl_file}:{fault}") from None
     if password:

@@ -10,6 +10,8 @@ import hmac
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from ..node.text_files import is_comment
+
 __all__ = ["NOBODY", "AclError", "Commands", "User", "Users", "check_name"]
 
 _HEX = frozenset("0123456789abcdef")
@@ -131,13 +133,15 @@ class Users:
     def parsed(self, text: str) -> dict[str, User]:
         """Returns the users in the text of an ACL file. If `default` is missing, it has its initial settings.
 
-        Raises AclError if a line is wrong. Its text begins with the line number.
+        Raises AclError if a line is wrong, or if there are only comments. Its text begins with the line number.
         """
         users: dict[str, User] = {}
-        for number, line in enumerate(text.split("\n"), 1):
-            words = [word for word in line.strip("\r\t ").split(" ") if word]
-            if not words:
+        for number, line in enumerate(text.encode("utf-8", "surrogateescape").splitlines(), 1):
+            words = [word.decode("utf-8", "surrogateescape") for word in line.split()]
+            if not words or is_comment(line):
                 continue
+            if "#" in words[2:]:  # without a blank after it, `#` begins a hash
+                del words[words.index("#", 2) :]
             try:
                 if words[0] != "user" or len(words) < 2:
                     raise AclError("a line must begin with `user NAME`")
@@ -147,6 +151,8 @@ class Users:
                 users[words[1]] = self.changed(User(words[1]), words[2:])
             except AclError as fault:
                 raise AclError(f"{number}: {fault}") from None
+        if text.strip() and not users:
+            raise AclError("1: the file has only comments, and no line `user NAME`")
         return {"default": self._first} | users
 
     def text(self) -> str:

@@ -1,0 +1,125 @@
+"""A comment is never a secret, a password or a user."""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+from pathlib import Path
+
+import click
+import pytest
+
+from raftfast import ConfigError
+from raftfast.cli.client_port import read_password
+from raftfast.net import key_of
+from raftfast.node import watched
+from raftfast.node.access import Access, secrets_of
+from raftfast.server import users_of
+
+SECRET = b"0123456789abcdefghij"
+OTHER = b"klmnopqrstuvwxyz0123"
+COMMENT = b"# raftfast cluster secret"
+HASHED = b"#" + SECRET
+
+WITH_COMMENTS = [
+    COMMENT + b"\n" + SECRET + b"\n",
+    SECRET + b"\n" + COMMENT,
+    b"#\n\n  " + COMMENT + b"\n#" + OTHER + b"\n" + SECRET,
+    b"// raftfast cluster secret\n; raftfast cluster secret\n" + SECRET,
+    codecs.BOM_UTF8 + COMMENT + b"\r\n" + SECRET + b"\r\n",
+    (COMMENT + b"\r\n" + SECRET + b"\r\n").decode().encode("utf-16"),
+    COMMENT + b"\r" + SECRET + b"\r",
+]
+ONLY_COMMENTS = [COMMENT + b"\n", codecs.BOM_UTF8 + COMMENT + b"\n", COMMENT + b"\n" + HASHED, HASHED + b"\n" + HASHED]
+
+
+def keys_of(secret: object) -> tuple[bytes, ...]:
+    return asyncio.run(Access(secret, None, (), False).open()).keys
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    path = tmp_path / "file"
+    path.touch(0o600)
+    return path
+
+
+@pytest.mark.parametrize("content", WITH_COMMENTS)
+def test_comments_are_skipped(content: bytes, file: Path) -> None:
+    file.write_bytes(content)
+    assert secrets_of(content, "file") == (SECRET,)
+    assert read_password(file) == SECRET
+    assert keys_of(content) == (key_of(SECRET),)
+
+
+@pytest.mark.parametrize("content", ONLY_COMMENTS)
+def test_file_of_comments_is_refused(content: bytes, file: Path) -> None:
+    file.write_bytes(content)
+    with pytest.raises(ConfigError, match="only comments"):
+        secrets_of(content, "file")
+    with pytest.raises(click.ClickException, match="only comments"):
+        read_password(file)
+    with pytest.raises(ConfigError, match="only comments"):
+        users_of(str(file))
+
+
+@pytest.mark.parametrize("line", [HASHED, b"//" + SECRET, b"--" + SECRET, b"a pass phrase # of some words"])
+def test_only_line_may_look_like_a_comment(line: bytes, file: Path) -> None:
+    file.write_bytes(b"\n" + line + b"\n")
+    assert secrets_of(file.read_bytes(), "file") == (line,)
+    assert read_password(file) == line
+
+
+def test_secret_as_an_argument_keeps_what_is_no_line_of_a_file() -> None:
+    assert keys_of("#1 of all pass phrases") == (key_of(b"#1 of all pass phrases"),)
+    assert keys_of((OTHER, HASHED)) == (key_of(OTHER), key_of(HASHED))
+    assert keys_of([COMMENT, SECRET]) == (key_of(SECRET),)
+
+
+def test_title_that_counts_as_a_secret_gets_a_warning(caplog) -> None:
+    secrets_of(b"The secret of the cluster:\n" + SECRET, "file")
+    assert caplog.messages == ["file: the line with blanks counts as a secret; if it is a comment, begin it with #"]
+
+
+def test_watched_file_never_makes_a_comment_the_secret(file: Path, monkeypatch, caplog) -> None:
+    monkeypatch.setattr(watched, "LOOK_INTERVAL", 0.001)
+    file.write_bytes(SECRET)
+
+    def replace(content: bytes) -> None:
+        new = file.with_name("new")
+        new.write_bytes(content)
+        new.replace(file)
+
+    async def main() -> None:
+        access = Access(None, file, (), False)
+        trust = await access.open()
+        watching = asyncio.create_task(access.watch(trust))
+        replace(COMMENT)
+        while "only comments" not in caplog.text and trust.keys == (key_of(SECRET),):
+            await asyncio.sleep(0.001)
+        assert trust.keys == (key_of(SECRET),)
+        replace(b"\n".join([COMMENT, OTHER, b"# the old one", SECRET]))
+        while len(trust.keys) == 1:
+            await asyncio.sleep(0.001)
+        assert trust.keys == (key_of(OTHER), key_of(SECRET))
+        watching.cancel()
+
+    asyncio.run(asyncio.wait_for(main(), 30))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_acl_file_may_have_comments_and_tabs(encoding: str, file: Path, caplog) -> None:
+    text = "# users\r\nuser default off\r\n  #user bo on nopass\r\nuser\tal on >p#w\t~* +get # not +set >this\r\n"
+    file.write_bytes(text.encode(encoding))
+    users = users_of(str(file))
+    assert set(users.all) == {"default", "al"}
+    assert users.find("al", b"p#w").command_rules == "-@all +get"
+    assert users.find("al", b"this") is None
+    assert not caplog.messages
+
+
+@pytest.mark.parametrize("text", ["", "user al on >pw\n", "#user default off\nuser al\n", "user default on nopass\n"])
+def test_acl_file_that_leaves_default_open_gets_a_warning(text: str, file: Path, caplog) -> None:
+    file.write_text(text)
+    assert users_of(str(file)).all["default"].is_open
+    assert caplog.messages == [f"{file}: the user default needs no password; give it one, or write `user default off`"]
