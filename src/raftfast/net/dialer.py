@@ -18,7 +18,7 @@ from ..config import Config
 from ..errors import NodeClosed
 from .channel import ANOTHER_SECRET, CLOSED, Handshake
 from .link import BEFORE_HI, Link, LinkOwner, call_owner, reason_of
-from .names import is_shared, look_up
+from .names import is_shared, leads_elsewhere_too, look_up
 from .stats import LinkStats
 from .trust import Trust
 
@@ -56,15 +56,21 @@ def backoff_delay(failures: int, rng: random.Random, first: float, longest: floa
     return rng.uniform(max(upper / 2, min(first, longest)), upper)
 
 
-async def _connect(new_protocol: Callable[[], asyncio.Protocol], host: str, port: int) -> None:
+async def _connect(
+    new_protocol: Callable[[], asyncio.Protocol], host: str, port: int, own: list[tuple[str, int]]
+) -> None:
     """Connects to the first address of a host that accepts. Raises the error of the last one.
 
     Raises ConnectionError if the host name stands for this machine and for others, such as that of a scaled service.
-    The link could end at any of them, and each process that reached itself would take the name for its own.
+    The link could end at any of them, and each process that reached itself would take the name for its own. The same
+    holds if the name has addresses both in `own` and outside it.
     """
     ips = await look_up(host)
     if is_shared(ips):
         raise ConnectionError(f"{host} leads to {len(ips)} machines, also to this one: give each process its own name")
+    if leads_elsewhere_too(ips, [ip for ip, own_port in own if own_port == port]):
+        reason = f"{host} leads to {len(ips)} addresses, and this process listens on only some of them"
+        raise ConnectionError(f"{reason}: give each process its own name")
     *others, last = ips
     loop = asyncio.get_running_loop()
     for ip in others:
@@ -116,6 +122,8 @@ class Dialer:
         backoff: tuple[float, float] = (_FIRST_DELAY, _LONGEST_DELAY),
     ) -> None:
         self.stats = LinkStats()
+        self.own_addresses: list[tuple[str, int]] = []
+        """A host name that leads to one of these addresses is dialled only if it leads nowhere else."""
         self._owner = owner
         self._config = config
         self._rng = rng
@@ -245,13 +253,13 @@ class Dialer:
         async with asyncio.timeout(self._connect_timeout or self._config.node_timeout / 2):
             if self._trust is None:
                 link.unanswered = True
-                await _connect(lambda: link, *address)
+                await _connect(lambda: link, *address, self.own_addresses)
                 return
             over: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
             handshake = Handshake(self._trust, "dialer", lambda: link, over.set_result)
             self._handshakes.add(handshake)
             try:
-                await _connect(lambda: handshake, *address)
+                await _connect(lambda: handshake, *address, self.own_addresses)
                 reason = await asyncio.shield(over)
             finally:
                 handshake.end(CLOSED)

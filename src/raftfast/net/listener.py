@@ -49,6 +49,11 @@ class Listener:
         sockets = self._acceptor.sockets
         return int(min(sockets, key=lambda each: each.family).getsockname()[1]) if sockets else 0
 
+    @property
+    def addresses(self) -> list[tuple[str, int]]:
+        """The IP address and the port of each listening socket."""
+        return [each.getsockname()[:2] for each in self._acceptor.sockets]
+
     def descriptors(self) -> list[int]:
         """Returns the file descriptors of the port and of all its connections."""
         sockets = [each.fileno() for each in self._acceptor.sockets]

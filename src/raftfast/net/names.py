@@ -7,12 +7,13 @@ import ipaddress
 import os
 import socket
 import threading
+from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from functools import partial
 
 from .threads import in_own_thread
 
-__all__ = ["is_ours", "is_shared", "look_up"]
+__all__ = ["is_ours", "is_shared", "leads_elsewhere_too", "look_up"]
 
 _MOST = 256
 """Maximum number of names that are looked up at the same time."""
@@ -46,10 +47,20 @@ def is_shared(ips: list[str]) -> bool:
 
     A machine may have several addresses. IPv4 and IPv6 are looked at separately, because one of them may be translated.
     """
-    if len(ips) < 2:
-        return False
-    are_ours = {(":" in ip, is_ours(ip)) for ip in ips}
-    return any((version, True) in are_ours and (version, False) in are_ours for version in (False, True))
+    return len(ips) > 1 and _is_mixed(ips, is_ours)
+
+
+def leads_elsewhere_too(ips: list[str], listening: Collection[str]) -> bool:
+    """Returns whether a process that listens on `listening` has some of a name's addresses, but not all.
+
+    Another process may listen on the rest. IPv4 and IPv6 are looked at separately, because `localhost` has both.
+    """
+    return _is_mixed(ips, listening.__contains__)
+
+
+def _is_mixed(ips: list[str], is_own: Callable[[str], bool]) -> bool:
+    found = {(":" in ip, is_own(ip)) for ip in ips}
+    return any((is_ipv6, True) in found and (is_ipv6, False) in found for is_ipv6 in (False, True))
 
 
 def is_ours(ip: str) -> bool:

@@ -6,11 +6,13 @@ These functions only look at the values, not at a node's state.
 from __future__ import annotations
 
 import ipaddress
+import logging
 import os
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from itertools import pairwise
+from numbers import Real
 from typing import TypedDict
 
 from ..cluster.members import canonical_address
@@ -32,6 +34,7 @@ __all__ = [
     "checked_peers",
     "checked_place",
     "checked_port",
+    "checked_seconds",
     "checked_text",
     "is_hidden",
     "labelled",
@@ -39,6 +42,11 @@ __all__ = [
     "slot_bits",
     "split_address",
 ]
+
+_LONG_NODE_TIMEOUT = 60.0
+"""Seconds above which a node timeout was probably meant as milliseconds."""
+
+_log = logging.getLogger("raftfast.node")
 
 
 class NodeOptions(TypedDict, total=False):
@@ -88,11 +96,13 @@ class ListenAddress:
     def address(self, names: Names) -> Address:
         """Returns the address that the node announces.
 
-        Includes the node's name if `peers` lists the address it listens on.
+        Includes the node's name if `peers` lists the address it listens on. A host name that is the only entry must
+        be dialled first: several processes may have that name, and each would found a cluster without asking.
         """
         name = f"{self.host}:{self.bus_port}"
         aux = {"tls-port": "0"}
-        if name in names.listed:  # otherwise the node finds out later which entry it is
+        is_certain = len(names.listed) > 1 or is_loopback(self.host) or announced_ip(self.host)
+        if name in names.listed and is_certain:  # otherwise the node finds out later which entry it is
             aux["nodename"] = name
         cport = self.announce_bus_port or self.bus_port
         return labelled(Address(self.announce_ip, self.announce_port, cport, "", aux), self.labels)
@@ -118,6 +128,8 @@ def checked_place(
     if listen is not None and bus_port is not None:
         raise ConfigError("listen already contains the bus port: do not pass bus_port as well")
     if listen is not None:
+        if checked_text("listen", listen).lstrip().startswith(":"):  # only a port
+            listen = (f"[{host}]" if ":" in host else host or "0.0.0.0") + listen.lstrip()
         host, bus_port = split_address("listen", listen)
         port = bus_port if port is None else port
     elif names.listed and bus_port is None:
@@ -178,18 +190,28 @@ def checked_text(name: str, value: str) -> str:
     return value
 
 
+def checked_seconds(name: str, value: float | None) -> float | None:
+    """Returns `value` if it is a number or None. Raises TypeError otherwise."""
+    if value is not None and not isinstance(value, Real):
+        raise TypeError(f"{name} must be a number of seconds, not {value!r}")
+    return value
+
+
 def checked_config(config: Config | None) -> Config:
     """Returns the settings, or the defaults for None. Raises TypeError."""
     if config is None:
         return Config()
     if not isinstance(config, Config):
         raise TypeError(f"config must be a Config, not {type(config).__name__}")
+    if config.node_timeout > _LONG_NODE_TIMEOUT:
+        seconds = config.node_timeout
+        _log.warning("node_timeout is %g seconds, not milliseconds: replacing a failed leader takes that long", seconds)
     return config
 
 
 def split_address(name: str, value: str) -> tuple[str, int]:
     """Splits `host:port`, with IPv6 addresses in brackets. Raises ConfigError or TypeError."""
-    host, colon, port = checked_text(name, value).rpartition(":")
+    host, colon, port = checked_text(name, value).strip().rpartition(":")
     is_host = host.startswith("[") == host.endswith("]") and (host.startswith("[") or ":" not in host) and host
     if not (colon and is_host and port.isascii() and port.isdigit() and 0 < int(port) <= 65535):
         raise ConfigError(f"{name} must be host:port, such as app-1:7000 or [::1]:7000, not {value!r}")

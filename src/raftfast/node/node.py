@@ -41,7 +41,16 @@ from ..storage import refuse_if_in_use
 from ..typed.shared import Machine, N, S, Shared
 from . import forked
 from .access import Access, Secret
-from .arguments import NodeOptions, checked_config, checked_peers, checked_place, checked_port, checked_text, is_hidden
+from .arguments import (
+    NodeOptions,
+    checked_config,
+    checked_peers,
+    checked_place,
+    checked_port,
+    checked_seconds,
+    checked_text,
+    is_hidden,
+)
 from .backup import Backup
 from .changes import Changes
 from .context_task import ContextTask
@@ -91,7 +100,7 @@ class Node(Changes, Shared[S]):
     - `peers`: `host:port` of every process of the cluster, this one included. Pass the same list to each process, in
       any order. The processes form the cluster once all of them are there. A process that lost its folder is taken in
       again. Without `peers`, the node is a cluster of its own.
-    - `listen`: `host:port` for this process to listen on. By default the port in `peers`.
+    - `listen`: `host:port` for this process to listen on, or `:port`. By default the port in `peers`.
     - `ready_timeout`: seconds to wait at the start until the node is ready, after which `TimedOut` is raised. By
       default there is no limit.
     - `config`: other settings, see `Config`. Use the same `node_timeout` on all members; the default is 1.5 seconds.
@@ -157,6 +166,7 @@ class Node(Changes, Shared[S]):
         self.directory = str(Path(directory).absolute())  # the process may change its current folder later
         self._names = checked_peers(peers)
         self._access = Access(secret, secret_file, (bus_cert, bus_key, bus_ca), insecure)
+        given_host = host
         host = self._access.host if host is None else host
         labels = {
             "hostname": announce_hostname,
@@ -169,9 +179,11 @@ class Node(Changes, Shared[S]):
             self._names, listen, host, port, bus_port, announce_ip, announce_port, announce_bus_port, labels
         )
         self.host = self._place.host
+        if given_host not in (None, self.host):
+            _log.warning("host=%r is ignored, because listen=%r names the host too", given_host, listen)
         self.port = self._place.port
         self._access.check(self.host, self._place.bus_port)
-        self._ready_timeout = ready_timeout
+        self._ready_timeout = checked_seconds("ready_timeout", ready_timeout)
         self._machine = Machine(state, state_machine, self)
         self._data_plane = data_plane or DataPlane()
         self._rng = random.Random(secrets.randbits(64))
@@ -334,6 +346,8 @@ class Node(Changes, Shared[S]):
         self._listener = await listen(
             self.host, self.bus_port, engine.driver, self.config, trust=trust, stats=engine.dialer.stats
         )
+        if len(self._names.listed) == 1:  # whoever reaches itself under that name founds a cluster without asking
+            engine.dialer.own_addresses = self._listener.addresses
         if trust is not None:
             self._watching = loop.create_task(self._access.watch(trust))
         if self.bus_port == 0:
