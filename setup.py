@@ -61,7 +61,7 @@ def is_translated(folder):
 
 def extensions():
     """Returns the extensions to build, or none for the pure package."""
-    if os.environ.get("RAFTFAST_NO_EXTENSIONS", "") not in ("", "0"):
+    if os.environ.get("RAFTFAST_NO_EXTENSIONS", "").lower() not in ("", "0", "false", "f", "no", "n", "off"):
         return []
     if not can_compile():
         print(PURE, file=sys.stderr)

@@ -85,7 +85,7 @@ def test_bad_flag_gives_one_line_and_exit_code_2(flags, line, tmp_path, monkeypa
         ("max_voter = 3\nnodes = 2", "unknown setting max_voter, nodes"),
         ("max_voters = 0", "max_voters must be from 1 to 1024, not 0"),
         ("max_voters = true", "max_voters must be an int, not True"),
-        ("node_timeout = 'long'", "node_timeout must be a number, not 'long'"),
+        ("node_timeout = 'long'", "node_timeout must be a time such as 1.5s, not 'long'"),
         ("[node_timeout]", "node_timeout must be a number, not {}"),
         ("a = " + "[" * 100_000, "nested too deeply"),
     ],

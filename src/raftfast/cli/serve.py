@@ -13,7 +13,6 @@ import re
 import resource
 import tomllib
 from collections.abc import Callable
-from dataclasses import fields
 from pathlib import Path
 from typing import Any, cast
 
@@ -23,10 +22,12 @@ from .. import Node, server
 from ..config import BUS_PORT_OFFSET, Config
 from ..errors import ConfigError, RaftError, StorageError
 from ..node.arguments import NodeOptions
-from ..node.environment import arguments_in_environment, is_service_link
+from ..node.environment import SETTINGS, arguments_in_environment, check_names, parse_setting, variables
+from ..node.text_files import as_utf8
 from ..store import KeyValueStore
 from . import client_port, logs
 from .client_port import ClientPort
+from .flag_types import Duration, join_lists
 from .foreground import open_http, run_until, stop_on_signals
 
 __all__ = ["STORAGE_FAILED", "command", "load_config"]
@@ -44,7 +45,7 @@ _LOOPBACK = "127.0.0.1"
 """Default address of the client port, also with a cluster secret: the secret protects only the bus."""
 
 _PORT = click.IntRange(1, 65535)
-_TIMEOUT = click.IntRange(100, 1000 * 86400 * 365)
+_TIMEOUT = Duration("ms", 100, 1000 * 86400 * 365)
 _OTHER_DESCRIPTORS = 1024
 _HOST_NAME = re.compile("[0-9A-Za-z._-]*[A-Za-z][0-9A-Za-z._-]*")
 _log = logging.getLogger("raftfast.serve")
@@ -58,23 +59,25 @@ class _Folder(click.Path):
 
 
 class _Serve(click.Command):
-    """A command that ignores the variables that Kubernetes sets for Services."""
+    """A command whose flags have their defaults from the environment."""
+
+    def flags_by_variable(self) -> dict[str, click.Parameter]:
+        """Returns the flags by the names of their variables, as `variables` spells them."""
+        flags = {flag.opts[0].removeprefix("--").replace("-", "_"): flag for flag in self.params}
+        del flags["node_timeout"]  # that variable is the setting, whose unit is the second
+        return flags | {"config_file": flags["config"]}
 
     def make_context(self, *args: Any, **more: Any) -> click.Context:
-        for variable in [name for name, text in os.environ.items() if is_service_link(name, text)]:
-            del os.environ[variable]
-        return super().make_context(*args, **more)
+        given = variables()
+        defaults: dict[str | None, Any] = {}
+        for name, flag in self.flags_by_variable().items():
+            if text := given.get(name):
+                defaults[flag.name] = [text] if flag.multiple else text
+        return super().make_context(*args, **more, default_map=defaults)
 
 
-@click.command("serve", cls=_Serve, context_settings={"auto_envvar_prefix": "RAFTFAST"})
-@click.option(
-    "--dir",
-    "directory",
-    envvar="RAFTFAST_DIR",
-    required=True,
-    type=_Folder(path_type=Path),
-    help="Folder for this node's data.",
-)
+@click.command("serve", cls=_Serve)
+@click.option("--dir", "directory", required=True, type=_Folder(path_type=Path), help="Folder for this node's data.")
 @click.option("--host", help="Address for both ports.  [default: 127.0.0.1; with a secret, the bus uses all addresses]")
 @click.option("--port", default=7000, show_default=True, type=_PORT, help="Client port.")
 @click.option("--bus-port", type=_PORT, help="Bus port.  [default: client port + 10000]")
@@ -87,7 +90,12 @@ class _Serve(click.Command):
 @click.option("--availability-zone", default="", help="Zone of the node, for clients that prefer nearby nodes.")
 @click.option("--announce-client-ipv4", default="", help="Address for IPv4 clients, if it is not the one for nodes.")
 @click.option("--announce-client-ipv6", default="", help="The same for IPv6 clients.")
-@click.option("--peers", default="", help="Bus addresses (host:port) of all nodes of the cluster, separated by commas.")
+@click.option(
+    "--peers",
+    multiple=True,
+    callback=join_lists,
+    help="Bus addresses (host:port) of all nodes of the cluster, separated by commas.",
+)
 @click.option("--secret-file", type=_Folder(), help="File with the cluster secret; see raftfast secret.")
 @click.option(
     "--bus-cert", type=_Folder(), help="Certificate for the bus, in place of a secret, for clusters with other servers."
@@ -98,9 +106,8 @@ class _Serve(click.Command):
 @client_port.options
 @click.option(
     "--node-timeout",
-    allow_from_autoenv=False,  # RAFTFAST_NODE_TIMEOUT is the setting `node_timeout`, in seconds
     type=_TIMEOUT,
-    help="Node timeout in milliseconds.  [default: 15000, with --kv 1500]",
+    help="Node timeout, such as 1.5s. A bare number is in milliseconds.  [default: 15000, with --kv 1500]",
 )
 @click.option("--kv", is_flag=True, help="Serve the built-in replicated key-value store.")
 @click.option(
@@ -110,11 +117,15 @@ class _Serve(click.Command):
     help="TOML file with settings: the fields of raftfast.Config.",
 )
 @click.option(
-    "--log-format", type=click.Choice(logs.FORMATS), default="plain", show_default=True, help="Format of log lines."
+    "--log-format",
+    type=click.Choice(logs.FORMATS, case_sensitive=False),
+    default="plain",
+    show_default=True,
+    help="Format of log lines.",
 )
 @click.option(
     "--log-level",
-    type=click.Choice(logs.LEVELS),
+    type=click.Choice(logs.LEVELS, case_sensitive=False),
     default="info",
     show_default=True,
     help="Lowest level that is logged.",
@@ -125,7 +136,7 @@ class _Serve(click.Command):
 def command(
     directory: Path,
     http_port: int | None,
-    node_timeout: int | None,
+    node_timeout: float | None,
     kv: bool,
     config_file: Path | None,
     log_format: str,
@@ -136,17 +147,20 @@ def command(
     """Run a node until SIGTERM, SIGINT or a SHUTDOWN command.
 
     Every flag has an environment variable, such as RAFTFAST_BUS_PORT. So has every setting of the config file.
-    RAFTFAST_NODE_TIMEOUT is such a setting, so it is in seconds. RAFTFAST_SECRET holds the cluster secret itself.
+    RAFTFAST_NODE_TIMEOUT is such a setting, so a bare number is in seconds. RAFTFAST_SECRET holds the cluster secret
+    itself.
 
     The exit code is 0 after a requested stop. It is 3 if the disk failed or was full while the node ran; the last log
     line names the file and the reason. It is 1 if the node could not start or ended for another reason.
     """
+    logs.configure(log_format, log_level)
+    check_names({*command.flags_by_variable(), *SETTINGS, "secret"}, "raftfast serve")
+    arguments_in_environment(NodeOptions.__annotations__)  # refuses empty variables, which the flags take for unset
     options = _node_options({name: flags.pop(name) for name in NodeOptions.__annotations__ if name in flags})
     kept = directory / _SAVED_SETTINGS
     options["config"] = load_config(config_file, node_timeout, kept if kept.exists() else None, kv=kv)
     options["state_machine"] = KeyValueStore() if kv else None
     clients = ClientPort.of_flags(**flags)
-    logs.configure(log_format, log_level)
     with asyncio.Runner(loop_factory=_loop_factory(loop)) as runner:
         return runner.run(_serve(directory, options, clients, http_port))
 
@@ -166,11 +180,10 @@ def _node_options(flags: dict[str, Any]) -> NodeOptions:
             )
     if bus_port == port:
         raise click.UsageError(f"--port and --bus-port must differ, but both are {port}")
-    peers = tuple(filter(None, (peer.strip() for peer in flags["peers"].split(","))))
-    ports = {peer.rpartition(":")[2] for peer in peers}
+    ports = {peer.rpartition(":")[2] for peer in flags["peers"]}
     if str(port) in ports and str(flags["announce_bus_port"] or bus_port) not in ports:
         raise click.UsageError(f"--peers needs bus ports, but {port} is the client port; the bus port is {bus_port}")
-    return cast(NodeOptions, flags | {"bus_port": bus_port, "peers": peers})
+    return cast(NodeOptions, flags | {"bus_port": bus_port})
 
 
 def _is_announceable(host: str) -> bool:
@@ -182,7 +195,7 @@ def _is_announceable(host: str) -> bool:
     return "%" not in host
 
 
-def load_config(file: Path | None, node_timeout_ms: int | None, kept: Path | None = None, *, kv: bool) -> Config:
+def load_config(file: Path | None, node_timeout_ms: float | None, kept: Path | None = None, *, kv: bool) -> Config:
     """Returns the node's settings.
 
     The order of precedence is: `node_timeout_ms`, environment variables, `file`, `kept` (the file that CONFIG REWRITE
@@ -190,31 +203,44 @@ def load_config(file: Path | None, node_timeout_ms: int | None, kept: Path | Non
 
     Raises:
         click.ClickException: one line that names the file and what is wrong in it.
+        ConfigError: a variable has an invalid value.
     """
     settings: dict[str, Any] = {} if kv else {"node_timeout": _VALKEY_NODE_TIMEOUT}
     for each in filter(None, (kept, file)):
         settings |= _settings_of(each)
-    settings |= arguments_in_environment()[1]
+    settings |= arguments_in_environment(SETTINGS)
     if node_timeout_ms is not None:
         settings["node_timeout"] = node_timeout_ms / 1000
-    try:
-        return Config(**settings)
-    except ConfigError as error:
-        raise click.ClickException(f"{file}: {error}" if file else str(error)) from None
+    return Config(**settings)
 
 
 def _settings_of(file: Path) -> dict[str, Any]:
     try:
-        settings = tomllib.loads(file.read_text(encoding="utf-8-sig"))
+        text = b"\n".join(as_utf8(file.read_bytes()).splitlines())
+        return _checked_settings(tomllib.loads(text.decode(errors="replace")))  # a comment may be in another encoding
     except OSError as error:
         raise click.ClickException(f"{file}: {error.strerror or error}") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise click.ClickException(f"{file}: not valid TOML: {error}") from None
+    except tomllib.TOMLDecodeError as error:
+        example = 'write lines such as node_timeout = "1.5s"'
+        raise click.ClickException(f"{file}: not valid TOML: {error}; {example}") from None
     except RecursionError:
         raise click.ClickException(f"{file}: nested too deeply") from None
-    unknown = sorted(set(settings) - {field.name for field in fields(Config)})
-    if unknown:
-        raise click.ClickException(f"{file}: unknown setting {', '.join(unknown)}")
+    except ConfigError as error:
+        raise click.ClickException(f"{file}: {error}") from None
+
+
+def _checked_settings(table: dict[str, Any]) -> dict[str, Any]:
+    """Returns the fields of `Config` in a TOML table. Texts are parsed as variables are. Raises ConfigError."""
+    names = {key: key.lower().replace("-", "_") for key in table}
+    if unknown := sorted(key for key, name in names.items() if name not in SETTINGS):
+        raise ConfigError(f"unknown setting {', '.join(unknown)}")
+    settings = {}
+    for key, name in names.items():
+        if name in settings:
+            raise ConfigError(f"{name} is set twice")
+        value = table[key]
+        settings[name] = parse_setting(name, value, key) if isinstance(value, str) else value
+    Config(**settings)
     return settings
 
 
@@ -232,7 +258,8 @@ async def _serve(directory: Path, options: NodeOptions, clients: ClientPort, htt
     """Runs the node until it fails or is asked to stop, and returns the exit code. Logs `ready:` once it serves."""
     stop = stop_on_signals()
     _raise_descriptor_limit(clients.limits.max_clients)
-    secret = os.environ.pop("RAFTFAST_SECRET", None)  # keeps it out of child processes and crash reports
+    secret = variables().get("secret")
+    os.environ.pop("RAFTFAST_SECRET", None)  # keeps it out of child processes and crash reports
     node = Node(directory, **(options | {"secret": secret}))
     store = options["state_machine"]
     host = options["host"] or _LOOPBACK

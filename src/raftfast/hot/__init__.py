@@ -1,8 +1,8 @@
 """Chooses between the compiled modules ("leaves") and their pure Python twins.
 
 All leaves are compiled, or all are pure: `COMPILED` says which. The pure twins are used if no compiled module is
-installed, or if `RAFTFAST_NO_EXTENSIONS` is set to anything except the empty string or `0`. A compiled module that is
-installed but can't be loaded raises an error: there is no silent fallback.
+installed, or if `RAFTFAST_NO_EXTENSIONS` is set to anything except the empty string or a word such as `0` or `no`. A
+compiled module that is installed but can't be loaded raises an error: there is no silent fallback.
 """
 
 from __future__ import annotations
@@ -10,6 +10,8 @@ from __future__ import annotations
 import importlib.util
 import os
 from typing import TYPE_CHECKING
+
+from ..spelling import FALSE_WORDS
 
 __all__ = ["COMPILED", "Lane", "PythonWriter", "RaftLog", "Writer", "batch", "lead", "log", "nodesconf", "wire"]
 
@@ -25,7 +27,7 @@ _LEAVES = (
 
 def _choose() -> bool:
     """Returns whether to use the compiled leaves. Raises ImportError if only some of them were built."""
-    if os.environ.get("RAFTFAST_NO_EXTENSIONS", "") not in ("", "0"):
+    if os.environ.get("RAFTFAST_NO_EXTENSIONS", "").lower() not in ("", *FALSE_WORDS):
         return False
     absent = [leaf for leaf in _LEAVES if importlib.util.find_spec(f"{__name__}.{leaf}") is None]
     if absent and len(absent) < len(_LEAVES):
