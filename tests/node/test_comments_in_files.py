@@ -28,6 +28,7 @@ WITH_COMMENTS = [
     b"// raftfast cluster secret\n; raftfast cluster secret\n" + SECRET,
     codecs.BOM_UTF8 + COMMENT + b"\r\n" + SECRET + b"\r\n",
     (COMMENT + b"\r\n" + SECRET + b"\r\n").decode().encode("utf-16"),
+    b"\x1b[32m" + COMMENT + b"\x1b[0m\n" + SECRET,
     COMMENT + b"\r" + SECRET + b"\r",
 ]
 ONLY_COMMENTS = [COMMENT + b"\n", codecs.BOM_UTF8 + COMMENT + b"\n", COMMENT + b"\n" + HASHED, HASHED + b"\n" + HASHED]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import tempfile
 import time
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ import click
 
 from . import client_port
 from .bus import endpoint
+from .flag_types import Duration, Size
 from .node_process import HOST, NodeProcess, ProcessFailed
 from .plot import percentile, plot
 from .resp_client import encode_command
@@ -29,10 +31,10 @@ _REPLY_SECONDS = 30.0
 
 @click.command("bench")
 @click.argument("address", metavar="[HOST:PORT]", required=False)
-@click.option("--seconds", default=5.0, show_default=True, type=click.FloatRange(0.1), help="How long to write.")
+@click.option("--seconds", default=5.0, show_default=True, type=Duration("s", 0.1, math.inf), help="How long to write.")
 @click.option("--clients", default=32, show_default=True, type=click.IntRange(1), help="Number of connections.")
 @click.option("--pipeline", default=1, show_default=True, type=click.IntRange(1), help="Writes sent at once.")
-@click.option("--size", default=64, show_default=True, type=click.IntRange(0, 1 << 20), help="Bytes of each value.")
+@click.option("--size", default=64, show_default=True, type=Size("bytes", 0, 1 << 20), help="Bytes of each value.")
 @click.option("--nodes", default=3, show_default=True, type=click.IntRange(1, 9), help="Members to start.")
 @click.option("--password-file", type=click.Path(path_type=Path), help="File with the password of the client port.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")

@@ -21,6 +21,7 @@ from types import FrameType, TracebackType
 import click
 from rich.console import Console
 
+from .flag_types import Duration
 from .node_process import HOST, ProcessFailed, poll, unused_ports
 from .reporter import Reporter
 from .secret import make_secret
@@ -41,8 +42,8 @@ class DemoFailed(Exception):
 
 @click.command("demo")
 @click.option("--dir", "directory", type=click.Path(path_type=Path), help="Keep the processes' folders and logs here.")
-@click.option("--node-timeout", default=1000, show_default=True, type=click.IntRange(200, 5000), help="Milliseconds.")
-def command(directory: Path | None, node_timeout: int) -> int:
+@click.option("--node-timeout", default=1000, show_default=True, type=Duration("ms", 200, 5000), help="Milliseconds.")
+def command(directory: Path | None, node_timeout: float) -> int:
     """Show three processes that share a counter while they are killed.
 
     The others count on, a killed process catches up, a lost folder is replaced, and no addition is lost. Every step is

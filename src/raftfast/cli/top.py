@@ -19,6 +19,7 @@ from rich.text import Text
 
 from ..node.access import Access
 from .bus import Bus, Unanswered, access_options, open_bus
+from .flag_types import Duration
 from .view import View, addresses_of, look, table
 
 __all__ = ["command", "lines"]
@@ -26,7 +27,7 @@ __all__ = ["command", "lines"]
 
 @click.command("top")
 @click.argument("address", metavar="HOST:PORT")
-@click.option("--interval", default=1.0, show_default=True, type=click.FloatRange(0.1, 60), help="Seconds per update.")
+@click.option("--interval", default=1.0, show_default=True, type=Duration("s", 0.1, 60), help="Seconds per update.")
 @access_options
 def command(address: str, interval: float, access: Access) -> int:
     """Watch a running cluster: who leads, who lags, and how much it writes.

@@ -11,8 +11,8 @@ import re
 
 __all__ = ["as_utf8", "is_comment", "secret_lines"]
 
-# Text that was pasted or concatenated may have a no-break space or a byte order mark in front.
-_COMMENT = re.compile(rb"(?:\s|\xc2\xa0|\xef\xbb\xbf)*(?:#|(?://|;+|--)\s)")
+# Text that was pasted or concatenated may have a no-break space, a byte order mark or a colour code in front.
+_COMMENT = re.compile(rb"(?:\s|\xc2\xa0|\xef\xbb\xbf|\x1b\[[0-9;]*m)*(?:#|(?://|;+|--)\s)")
 
 
 def as_utf8(content: bytes) -> bytes:
