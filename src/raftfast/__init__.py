@@ -50,7 +50,7 @@ from .statemachine import StateMachine
 from .status import LinkStatus, PeerStatus, Status
 from .typed.containers import Change, SharedCounter, SharedDict, SharedSet, Transaction, TransactionDict
 from .typed.locks import Lease
-from .typed.queues import Job, SharedQueue
+from .typed.queues import FailedJob, Job, SharedQueue
 from .typed.state import State, command
 from .version import VERSION
 
@@ -88,6 +88,7 @@ __all__ = [
     "EntryError",
     "Event",
     "Expired",
+    "FailedJob",
     "Forgotten",
     "InvariantViolation",
     "Job",

@@ -32,6 +32,7 @@ from .pubsub import Message
 from .status import Status
 from .typed import containers, locks, queues
 from .typed.containers import D, T, Transaction, TransactionDict
+from .typed.queues import MAX_PAUSE, PAUSE, FailedJob
 from .typed.state import BlockingState as State
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ else:
     N = TypeVar("N")
 
 __all__ = [
+    "FailedJob",
     "Job",
     "Lease",
     "Lock",
@@ -208,7 +210,7 @@ class Job(_Wrapper[queues.Job[T]]):
     """An item that this thread has taken from a queue, like `raftfast.Job`.
 
     A thread can't be cancelled when another worker may have got the item. Call `check()` before each step that must not
-    happen twice.
+    happen twice. It also raises once the node closes.
     """
 
     check = _reads(queues.Job[T].check)
@@ -227,31 +229,43 @@ class Job(_Wrapper[queues.Job[T]]):
         """Fencing token: greater each time that the item is taken."""
         return self._inner.token
 
+    @property
+    def attempt(self) -> int:
+        """1 the first time. Each attempt that began counts, however it ended."""
+        return self._inner.attempt
+
 
 class SharedQueue(_Wrapper[queues.SharedQueue[T]]):
     """A replicated queue, like `raftfast.SharedQueue`. Returned by `Node.queue`."""
 
     put = _waits(queues.SharedQueue[T].put)
     get = _waits(queues.SharedQueue[T].get, TimedOut)
+    failed = _reads(queues.SharedQueue[T].failed)
+    retry = _waits(queues.SharedQueue[T].retry)
+    delete = _waits(queues.SharedQueue[T].delete)
     __len__ = _reads(queues.SharedQueue.__len__)
 
     @contextlib.contextmanager
-    def take(self, ttl: float = 10.0) -> Iterator[Job[T]]:
-        """Takes the first item for the time of the body. Waits until there is one::
+    def take(
+        self, ttl: float = 10.0, *, max_attempts: int | None = None, pause: float = PAUSE, max_pause: float = MAX_PAUSE
+    ) -> Iterator[Job[T]]:
+        """Takes the next due job for the time of the body. Waits until there is one::
 
             with jobs.take() as job:
                 send(job.item)
 
-        When the body ends, the item is removed for good. If the body raises, the item goes to the end of the queue. If
-        the process dies, the next worker gets the item within about `ttl` seconds.
+        When the body ends, the job is removed for good. If the body raises or the process dies, the job is tried again,
+        as `raftfast.SharedQueue.take` describes.
 
-        Raises LeaseLost at the end of the body if another worker has got the item meanwhile; see `Job`.
+        Raises LeaseLost at the end of the body if another worker has got the job meanwhile; see `Job`.
         """
-        job = self._thread.run(self._inner.claim(ttl), TimedOut)
+        claiming = self._inner.claim(ttl, max_attempts=max_attempts, pause=pause, max_pause=max_pause)
+        job = self._thread.run(claiming, TimedOut)
         try:
             yield Job(self._thread, job)
         except BaseException as error:
-            self._thread.run(job.finish(error))
+            with contextlib.suppress(NodeClosed):  # closing has given the job back
+                self._thread.run(job.finish(error))
             raise
         self._thread.run(job.finish())
 

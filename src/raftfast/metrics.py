@@ -19,6 +19,7 @@ from . import blocking
 from .errors import NodeClosed
 from .hot import batch
 from .node import Node
+from .typed.job_tables import JobTables, names_of
 from .version import VERSION
 
 __all__ = ["NodeCollector", "look_at"]
@@ -57,6 +58,13 @@ _OF_COUNTERS = {
     "applied_commands": "commands applied since the cluster was founded",
     "bytes_in": "the same as raftfast_received_bytes_total, under its name of raftfast 0.1",
     "bytes_out": "the same as raftfast_sent_bytes_total, under its name of raftfast 0.1",
+}
+_OF_QUEUES = {
+    "waiting_jobs": "jobs that are due and have no worker",
+    "delayed_jobs": "jobs that are delayed, or pause after an attempt",
+    "taken_jobs": "jobs that a worker has",
+    "failed_jobs": "jobs that have used up their attempts",
+    "oldest_job_seconds": "seconds for which the oldest waiting job has been due",
 }
 _SINCE_START = "total since the node started"
 
@@ -116,6 +124,8 @@ class NodeCollector(Collector):
                 if value is not None:
                     gauge.add_metric([peer.name], float(value))
             figures.append(gauge)
+        if node._machine.is_typed:
+            figures += _of_queues(node._machine.access().tables)
         times = engine.member.proposals.pending.times, engine.driver.apply_times, engine.driver.fsync_times
         for (name, text), histogram in zip(_TIMES.items(), times, strict=True):
             figures.append(_histogram(f"raftfast_{name}_seconds", text, histogram))
@@ -133,6 +143,23 @@ class NodeCollector(Collector):
             if name.startswith(("messages_in_", "messages_out_")):  # names of raftfast 0.1
                 messages.add_metric(name.split("_")[1:], value)
         return figures
+
+
+def _of_queues(tables: JobTables) -> list[Metric]:
+    """Returns the metrics of the queues that this process has opened."""
+    gauges = [GaugeMetricFamily(f"raftfast_queue_{name}", text, labels=["queue"]) for name, text in _OF_QUEUES.items()]
+    queues = [name.removeprefix("queue:") for name in list(tables.kinds) if name.startswith("queue:")]
+    if not queues:
+        return []
+    age = tables.ages.reader()
+    for queue in sorted(queues):
+        names = names_of(queue)
+        oldest = next(iter(tables.table(names.queue).values()), None)
+        counts = [len(tables.table(name)) for name in (names.later, names.held, names.failed)]
+        values = tables.count_due(names), *counts, 0.0 if oldest is None else age(oldest.rev)
+        for gauge, value in zip(gauges, values, strict=True):
+            gauge.add_metric([queue.encode(errors="replace").decode()], value)
+    return list(gauges)
 
 
 def _histogram(name: str, text: str, histogram: batch.Histogram) -> Metric:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from node_cluster import CONFIG, error_of
 
-from raftfast import Job, LeaseLost, Node, NodeClosed, State
+from raftfast import Config, Job, LeaseLost, Node, NodeClosed, State
 from raftfast.testing import Cluster
 from raftfast.typed.queues import SharedQueue
 
@@ -17,14 +18,20 @@ class Nothing(State):
     """An empty state: these tests only need queues."""
 
 
+@pytest.fixture(params=[2, 3], ids="level {}".format)
+def config(request: pytest.FixtureRequest) -> Config:
+    """Queues use other commands below level 3."""
+    return replace(CONFIG, max_level=request.param)
+
+
 async def taken(jobs: SharedQueue[str], ttl: float = 60.0) -> str:
     async with jobs.take(ttl) as job:
         return job.item
 
 
-def test_finished_job_is_removed_and_failed_job_returns_to_the_queue(run, tmp_path: Path) -> None:
+def test_finished_job_is_removed_and_failed_job_returns_to_the_queue(run, tmp_path: Path, config: Config) -> None:
     async def main() -> None:
-        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
             jobs = node.queue("jobs", str)
             for item in "abc":
                 await jobs.put(item)
@@ -73,9 +80,9 @@ def test_finished_job_is_removed_and_failed_job_returns_to_the_queue(run, tmp_pa
     run(main())
 
 
-def test_job_of_a_dead_worker_is_taken_first(run, tmp_path: Path) -> None:
+def test_job_of_a_dead_worker_is_taken_first_at_level_2(run, tmp_path: Path) -> None:
     async def main() -> None:
-        async with Cluster(3, state=Nothing, directory=tmp_path, config=CONFIG) as cluster:
+        async with Cluster(3, state=Nothing, directory=tmp_path, config=replace(CONFIG, max_level=2)) as cluster:
             (worker, other), leader = await cluster.followers(), await cluster.leader()
             jobs = leader.queue("jobs", str)
             for item in "abcd":
@@ -93,11 +100,11 @@ def test_job_of_a_dead_worker_is_taken_first(run, tmp_path: Path) -> None:
     run(main())
 
 
-def test_a_worker_that_is_cut_off_is_cancelled_before_another_one_begins(run, tmp_path: Path) -> None:
+def test_a_worker_that_is_cut_off_is_cancelled_before_another_one_begins(run, tmp_path: Path, config: Config) -> None:
     """All nodes share a loop, so their timers are in order however slow the machine is."""
 
     async def main() -> None:
-        async with Cluster(3, state=Nothing, directory=tmp_path, config=CONFIG) as cluster:
+        async with Cluster(3, state=Nothing, directory=tmp_path, config=config) as cluster:
             (one, two), told = await cluster.followers(), list[str]()
             await one.queue("jobs", str).put("a")
 
@@ -125,9 +132,9 @@ def test_a_worker_that_is_cut_off_is_cancelled_before_another_one_begins(run, tm
     run(main())
 
 
-def test_a_job_is_renewed_for_as_long_as_its_worker_works(run, tmp_path: Path) -> None:
+def test_a_job_is_renewed_for_as_long_as_its_worker_works(run, tmp_path: Path, config: Config) -> None:
     async def main() -> None:
-        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
             jobs = node.queue("jobs", str)
             await jobs.put("a")
             async with jobs.take(ttl=2.0) as job:
@@ -143,9 +150,9 @@ def test_a_job_is_renewed_for_as_long_as_its_worker_works(run, tmp_path: Path) -
     run(main())
 
 
-def test_get_finds_the_job_of_a_dead_worker(run, tmp_path: Path) -> None:
+def test_get_finds_the_job_of_a_dead_worker(run, tmp_path: Path, config: Config) -> None:
     async def main() -> None:
-        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
             jobs = node.queue("jobs", str)
             await jobs.put("a")
             await jobs.claim(0.2)  # nothing refers to the job, so it is not renewed
@@ -155,9 +162,9 @@ def test_get_finds_the_job_of_a_dead_worker(run, tmp_path: Path) -> None:
     run(main())
 
 
-def test_each_of_many_jobs_is_done_once_by_many_workers(run, tmp_path: Path) -> None:
+def test_each_of_many_jobs_is_done_once_by_many_workers(run, tmp_path: Path, config: Config) -> None:
     async def main() -> None:
-        async with Cluster(3, state=Nothing, directory=tmp_path, config=CONFIG) as cluster:
+        async with Cluster(3, state=Nothing, directory=tmp_path, config=config) as cluster:
             await cluster.leader()
             done = list[int]()
 
@@ -179,11 +186,11 @@ def test_each_of_many_jobs_is_done_once_by_many_workers(run, tmp_path: Path) -> 
     run(main())
 
 
-def test_worker_does_not_begin_a_job_whose_lease_expired_before_it_arrived(run, tmp_path: Path) -> None:
+def test_worker_does_not_begin_a_job_whose_lease_expired_before_it_arrived(run, tmp_path: Path, config: Config) -> None:
     """Another worker may have done it by then."""
 
     async def main() -> None:
-        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
             jobs = node.queue("jobs", str)
             await jobs.put("a")
             engine = node._engine

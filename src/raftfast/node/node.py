@@ -412,6 +412,7 @@ class Node(Changes, Shared[S]):
 
     async def _close(self) -> None:
         try:
+            await self._machine.hand_back_jobs()
             await self._end_start()
             engine = self._engine
             if engine is not None and not engine.failed.done():

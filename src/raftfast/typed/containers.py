@@ -6,6 +6,7 @@ writes the values as text, and `tables` replicates the texts.
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, MutableMapping
 from contextlib import ExitStack, asynccontextmanager
@@ -15,7 +16,9 @@ from typing import Any, Generic, NamedTuple, Self, TypeVar, overload
 from ..errors import Conflict
 from ..runtime.engine import Engine
 from .encoding import form_of, packed, parsed
-from .tables import Item, Tables, Watcher, Write
+from .job_tables import JobTables
+from .tables import Item, Write
+from .watchers import Watcher
 
 __all__ = [
     "Change",
@@ -38,11 +41,14 @@ _NOTHING = Item(0, "")
 _MAX_KINDS = 10_000
 """Number of tables whose types are compared. A process may use a table per user, and must not remember them all."""
 
+_WATCH_STEP = 500
+"""Number of keys that a watch compares or reports before it lets other tasks run."""
+
 
 class TableAccess(NamedTuple):
     """What the ready-made types need from a node."""
 
-    tables: Tables
+    tables: JobTables
     running: Callable[[], Engine]
     """Returns the node's engine. Raises NodeClosed if the node is not running."""
     barrier: Callable[[], Awaitable[None]]
@@ -203,6 +209,8 @@ class Changes(Generic[T]):
         self._told: dict[str, Item] = {}
         self._keys: Iterator[str] = iter(())
         """Keys to compare next."""
+        self._compared = 0
+        """Number of keys that were compared since other tasks ran."""
         self._watching = ExitStack()  # unregisters the watcher when this object is deleted
         self._watcher: Watcher | None = None
 
@@ -213,20 +221,26 @@ class Changes(Generic[T]):
         values = self._values
         if self._watcher is None:
             self._ended = values._access.running().closing
-            self._watcher = self._watching.enter_context(values._tables.watching(values._name, self._ended))
+            self._watcher = self._watching.enter_context(values._tables.watching(values._name, self._prefix))
         while not self._ended.done():
-            for key in self._keys:
+            if self._compared >= _WATCH_STEP:
+                await asyncio.sleep(0)
+                self._compared = 0
+            key = next(self._keys, None)
+            self._compared += 1
+            if key is None:
+                await self._watcher.event.wait()
+                self._keys = self._watcher.take(values._table, self._told)
+            elif key.startswith(self._prefix):
                 now = values._table.get(key)
                 before = self._told.get(key)
-                if (now and now.rev) == (before and before.rev) or not key.startswith(self._prefix):
+                if (now and now.rev) == (before and before.rev):
                     continue
                 if now is None:
                     del self._told[key]
                 else:
                     self._told[key] = now
                 return values._change(key, now, before)
-            await self._watcher.event.wait()
-            self._keys = iter(self._watcher.take(values._table, self._told))
         raise StopAsyncIteration
 
     async def aclose(self) -> None:

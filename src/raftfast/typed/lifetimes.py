@@ -1,13 +1,13 @@
 """Expiry of keys with a time to live (TTL). Each member tracks it; the leader proposes the deletion.
 
-No command of typed state contains a clock time. Each member counts from when it applied the value, so a key never
-expires early. A restart or a received snapshot starts the count again.
+Each member counts from when it applied the value, so a key never expires early. A restart or a received snapshot starts
+the count again. A member makes up for that when it becomes the leader: see `ages`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import TypeVar
@@ -24,6 +24,9 @@ _PAUSE = 0.1
 _STEP = 0.1
 """Seconds per step: keys that expire within one step are kept together."""
 
+_BATCH = 500
+"""Maximum number of keys that are handled at once. A million may expire together, and must not block the event loop."""
+
 
 class Lifetimes:
     """Expiry times of table keys. No call looks at all keys, so each is fast however many there are."""
@@ -35,7 +38,7 @@ class Lifetimes:
         """The earliest step that can still contain keys."""
 
     def add(self, name: str, key: str, end: float) -> None:
-        """Adds a key that expires at `end`, which must lie in the future."""
+        """Adds a key that expires at `end`, which must not lie in the past."""
         self._keys.setdefault(end // _STEP, {})[name, key] = None
 
     def drop(self, name: str, key: str, end: float) -> None:
@@ -45,11 +48,25 @@ class Lifetimes:
         if not keys:
             del self._keys[end // _STEP]
 
-    def over(self, now: float, most: int) -> list[tuple[str, str]]:
-        """Returns up to `most` expired keys, the oldest first. They stay until they are dropped."""
+    def __bool__(self) -> bool:
+        return bool(self._keys)
+
+    def batches(self) -> Iterator[list[tuple[str, str]]]:
+        """Yields the keys in batches. Keys may be added and dropped in between."""
+        batch: list[tuple[str, str]] = []
+        for step in list(self._keys):
+            for key in list(self._keys.get(step, ())):
+                batch.append(key)
+                if len(batch) == _BATCH:
+                    yield batch
+                    batch = []
+        yield batch
+
+    def over(self, now: float) -> list[tuple[str, str]]:
+        """Returns a batch of expired keys, the oldest first. They stay until they are dropped."""
         while self._first < now // _STEP:
             if self._first in self._keys:
-                return list(islice(self._keys[self._first], most))
+                return list(islice(self._keys[self._first], _BATCH))
             self._first += 1
         return []
 

@@ -81,8 +81,11 @@ class Held:
         self._stop_renewing()
         engine = self._access.running()
         self._until = sent + _SAFE_PART * self._ttl
+        self._renew_later(engine, self._ttl / _RENEWALS)
+
+    def _renew_later(self, engine: Engine, pause: float) -> None:
         # A timer, because most jobs end before the first renewal, and a task for each would cost more.
-        self._renewing = engine.loop.call_later(self._ttl / _RENEWALS, _start_renewing, ref(self), engine)
+        self._renewing = engine.loop.call_later(pause, _start_renewing, ref(self), engine)
 
     def _stop_renewing(self) -> None:
         if self._renewing is not None:
@@ -95,10 +98,14 @@ class Held:
         sent = engine.lease_clock()
         is_held = await self._propose_renewal()
         if self._until and renewing is self._renewing:
-            self._until = sent + _SAFE_PART * self._ttl if is_held else 0.0
-            if self._body is not None and not self._body.expired():
-                self._body.reschedule(engine.loop.time() + (self._left() if is_held else 0.0))
+            self._hold_until(sent + _SAFE_PART * self._ttl if is_held else 0.0, engine)
         return is_held
+
+    def _hold_until(self, until: float, engine: Engine) -> None:
+        """Sets the end of the safe time, at which the body is cancelled. With 0, it is cancelled at once."""
+        self._until = until
+        if self._body is not None and not self._body.expired():
+            self._body.reschedule(engine.loop.time() + (until - engine.lease_clock() if until else 0.0))
 
     async def __aenter__(self) -> Self:
         self._body = asyncio.timeout(self._left())
@@ -119,26 +126,20 @@ class Held:
 
 
 def _start_renewing(weak: ref[Held], engine: Engine) -> None:
+    """Renews something that is still held. The weak reference frees a lock if its caller gave up waiting."""
     held = weak()
     if held is not None and not engine.closing.done():
-        held._renewing = engine.loop.create_task(_renew(weak, held._ttl / _RENEWALS, engine.closing))
+        held._renewing = engine.loop.create_task(_renew(held, engine))
 
 
-async def _renew(weak: ref[Held], pause: float, ended: asyncio.Future[None]) -> None:
-    """Renews something that is held until it is lost or garbage collected.
-
-    The weak reference frees a lock if its caller gave up waiting.
-    """
-    while not ended.done():
-        held = weak()
-        wait = pause
-        try:
-            if held is None or not await held.renew():
-                return  # it expired: the body was cancelled, and `check` raises
-        except RaftError:
-            wait = pause / 10
-        del held
-        await asyncio.wait([ended], timeout=wait)
+async def _renew(held: Held, engine: Engine) -> None:
+    pause = held._ttl / _RENEWALS
+    try:
+        if not await held.renew():
+            return  # it expired: the body was cancelled, and `check` raises
+    except RaftError:
+        pause /= 10
+    held._renew_later(engine, pause)
 
 
 class Lease(Held):
@@ -201,20 +202,20 @@ class Lease(Held):
 
     async def _until_first(self, wait: bool) -> bool:
         tables = self._access.tables
-        ended = self._access.running().closing
-        await self._join_queue()
-        with tables.watching(self._name, ended) as watcher:
-            while not (self._is_valid() and self._is_first()):
-                if self._is_first():
-                    await self.renew()  # the process was suspended or the node cut off: the entry may have expired
-                elif wait:
-                    watcher.event.clear()
-                    await watcher.event.wait()
-                else:
-                    return False
-                if self._key not in tables.table(self._name):
-                    await self._join_queue()
-        return True
+        while True:
+            await self._join_queue()
+            with tables.watching(self._name, self._key) as watcher:
+                while self._key in tables.table(self._name):
+                    is_valid = self._is_valid()  # raises if the node has ended
+                    if self._is_first():
+                        if is_valid:
+                            return True
+                        await self.renew()  # the process was suspended or the node cut off: the entry may have expired
+                    elif wait:
+                        watcher.event.clear()
+                        await watcher.event.wait()
+                    else:
+                        return False
 
     def _is_first(self) -> bool:
         """Returns whether this entry is the first in this member's copy.

@@ -1,205 +1,197 @@
-"""The ready-made queue, whose items come back if their worker dies.
+"""The ready-made queue, whose jobs come back if their worker fails.
 
-`take` moves an item from the table of the queue to the table `taken:NAME`, and adds its key to `held:NAME` with a time
-to live. A key in `taken` that `held` lacks has lost its worker, so the next worker gets that item first. All this uses
-commands that members with raftfast 0.1 apply too.
+`job_tables` has the replicated part, and `workers` fetches jobs for the tasks that wait.
 """
 
 from __future__ import annotations
 
 import asyncio
-from bisect import bisect_left
-from collections import deque
-from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
-from itertools import chain, islice
+import math
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from itertools import chain
+from traceback import format_exception_only
 from types import TracebackType
-from typing import Generic, NamedTuple, TypeVar
-from zlib import crc32
+from typing import Generic, TypeVar
 
-from ..errors import LeaseLost, NodeClosed, RaftError
-from ..runtime.engine import Engine
+from ..errors import LeaseLost, NodeClosed, RaftError, Rejected
 from .containers import TableAccess, Typed, checked_ttl
+from .fifo import in_order
+from .job_tables import FIRST, LAST, Policy
 from .locks import WITHOUT_LEADER, Held
-from .tables import Item, Tables, Watcher, Write
+from .tables import Write
+from .workers import Offer, Workers
 
-__all__ = ["Job", "SharedQueue"]
+__all__ = ["MAX_PAUSE", "PAUSE", "FailedJob", "Job", "SharedQueue"]
 
 T = TypeVar("T")
 
-_NEAR = 10
-"""Number of items per member that count as near the front of a queue."""
+PAUSE = 1.0
+MAX_PAUSE = 300.0
+"""The defaults of `SharedQueue.take`, in seconds."""
+
+_CLOSING_TTL = 2.0
+"""Seconds for which a job stays taken after its node has closed, so that a thread can end the step that it is in."""
+
+_MAX_ERROR_LENGTH = 1000
 
 
-class _Names(NamedTuple):
-    """The tables of a queue."""
+@dataclass(frozen=True, slots=True)
+class FailedJob(Generic[T]):
+    """A job that has used up its attempts. Returned by `SharedQueue.failed`."""
 
-    queue: str
-    taken: str
-    held: str
+    id: int
+    attempts: int
+    error: str
+    """The type and the text of the last attempt's error, cut to 1000 characters."""
+    _text: str = field(repr=False)
+    _read: Callable[[str], T] = field(repr=False, compare=False)
 
-
-class _Found(NamedTuple):
-    """An item that a worker may take, and the table that has it."""
-
-    table: str
-    key: str
-    item: Item
+    @property
+    def item(self) -> T:
+        """The item. Raises TypeError or ValueError if this version of the program can't read it."""
+        return self._read(self._text)
 
 
 class SharedQueue(Typed[T]):
-    """A replicated first-in, first-out queue. Returned by `Node.queue`.
+    """A replicated queue of jobs, which begin in the order in which they became due. Returned by `Node.queue`.
 
     `take` gives an item to one worker, and to another one if that worker fails. `get` removes an item at once, so that
-    it is lost if its worker dies.
+    it is lost if its worker dies. Both leave an item that this version of the program can't read to other members.
 
-    `len()` and iteration read this member's copy, which may lag slightly behind. They leave out items that workers have
-    taken.
+    `len()` and iteration read this member's copy, which may lag slightly behind. They have the jobs that are due, then
+    those that are delayed or pause. They leave out taken and failed jobs.
     """
 
     def __init__(self, access: TableAccess, name: str, kind: type[T]) -> None:
         super().__init__(access, name, kind)
-        plain = name.partition(":")[2]
-        self._names = _Names(name, f"taken:{plain}", f"held:{plain}")
-        lines = access.tables.lines
-        self._line: _Line = lines.get(name) or _Line(access.tables, self._names)
-        lines[name] = self._line
+        self._queue = name.partition(":")[2]
+        known = access.tables.workers
+        self._workers: Workers = known.get(self._queue) or known.setdefault(self._queue, Workers(access, self._queue))
+        self._names = self._workers.names
 
-    async def put(self, item: T) -> None:
-        """Appends an item to the queue."""
-        await self._tables.push(self._name, self._write(item))
+    async def put(self, item: T, *, delay: float = 0.0) -> None:
+        """Appends an item to the queue, or does so after `delay` seconds, never earlier.
+
+        With a delay, raises Rejected while a member runs a raftfast older than 0.3.
+        """
+        text = self._write(item)
+        if not _checked_seconds("delay", delay):
+            await self._tables.push(self._name, text)
+        elif self._access.running().member.next_level >= 3:
+            await self._tables.push_later(self._queue, text, delay)
+        else:
+            raise Rejected("delay= needs level 3, which the cluster reaches once all members run raftfast 0.3")
 
     @asynccontextmanager
-    async def take(self, ttl: float = 10.0) -> AsyncIterator[Job[T]]:
-        """Takes the first item for the time of the body. Waits until there is one::
+    async def take(
+        self, ttl: float = 10.0, *, max_attempts: int | None = None, pause: float = PAUSE, max_pause: float = MAX_PAUSE
+    ) -> AsyncIterator[Job[T]]:
+        """Takes the next due job for the time of the body. Waits until there is one::
 
             async with jobs.take() as job:
                 await send(job.item)
 
-        When the body ends, the item is removed for good. If the body raises, the item goes to the end of the queue. If
-        the body is cancelled, the next worker gets it. If the process dies, that takes `ttl` seconds.
+        When the body ends, the job is removed for good. If the body raises, the job is due again after `pause` seconds.
+        The pause doubles with each attempt, up to `max_pause`. If the process dies, the pause begins after `ttl`
+        seconds. If the body is cancelled, there is no pause. After `max_attempts` attempts the job is kept in `failed`.
 
-        If this node can't reach the cluster for that long, the body is cancelled, and LeaseLost is raised. Another
-        worker then does the job too. See `Job` for how a database refuses the second result.
+        If this node can't reach the cluster for `ttl` seconds, or closes, the body is cancelled, and LeaseLost is
+        raised. Another worker then does the job too. See `Job` for how a database refuses the second result.
         """
-        async with await self.claim(ttl) as job:
+        async with await self.claim(ttl, max_attempts=max_attempts, pause=pause, max_pause=max_pause) as job:
             yield job
 
+    async def claim(
+        self, ttl: float, *, max_attempts: int | None = None, pause: float = PAUSE, max_pause: float = MAX_PAUSE
+    ) -> Job[T]:
+        """Waits for a job and takes it. The caller must call the job's `finish`, or use it with `async with`."""
+        if max_attempts is not None and not (type(max_attempts) is int and max_attempts > 0):
+            raise ValueError(f"max_attempts must be a positive integer or None, not {max_attempts!r}")
+        max_pause = max(_checked_seconds("pause", pause), _checked_seconds("max_pause", max_pause))
+        policy = Policy(checked_ttl(ttl), max_attempts or 0, pause, max_pause)
+        while True:
+            try:
+                offer, item = await self._next(policy)
+            except NodeClosed:
+                raise
+            except RaftError:  # for example: no leader. If a job was taken, it comes back when its lease ends.
+                await asyncio.sleep(WITHOUT_LEADER)
+                continue
+            job = Job(self._workers, offer, item, policy)
+            if job._is_valid() and not self._tables.is_closing:
+                return job
+            job._end_lease()  # the answer came too late: another worker may have the job
+            self._workers.give_back([offer])
+
     async def get(self) -> T:
-        """Removes the first item and returns it. Waits until there is one.
+        """Removes the next due item and returns it. Waits until there is one.
 
         The item is lost if this process dies before it finishes the work: `take` prevents that. If the wait is
         cancelled, the item stays in the queue, or is put back at its front.
         """
+        return (await self._next(None))[1]
+
+    async def _next(self, policy: Policy | None) -> tuple[Offer, T]:
+        """Waits for a job that this program can read."""
         while True:
-            found = await self._next()
-            taking = asyncio.ensure_future(self._remove(found))
+            offer = await self._workers.next(policy)
             try:
-                with self._line.claiming(found.key):
-                    item = await asyncio.shield(taking)
-            except asyncio.CancelledError:
-                taking.add_done_callback(self._give_back)
-                raise
-            if item is not None:
-                return self._read(item[1])
+                return offer, self._read(offer.text)
+            except Exception as error:  # a class of the user may raise anything
+                self._workers.skip(offer, error)
 
-    async def _remove(self, found: _Found) -> tuple[str, str] | None:
-        """Removes an item. Returns its key and text, or None if another worker was faster."""
-        if found.table == self._name:
-            return await self._tables.take(self._name)
-        lost, _ = await self._tables.write_all(_moved(found, self._names, None))
-        return (found.key, found.item.text) if lost is None else None
+    # ------------------------------------------------------------------ failed jobs
 
-    def _give_back(self, taken: asyncio.Future[tuple[str, str] | None]) -> None:
-        """Puts an item back whose consumer was cancelled."""
-        if not taken.cancelled() and taken.exception() is None and (item := taken.result()) is not None:
-            giving = asyncio.ensure_future(self._tables.give_back(self._name, *item))
-            giving.add_done_callback(lambda given: given.cancelled() or given.exception())
-
-    async def claim(self, ttl: float) -> Job[T]:
-        """Waits for an item and takes it. The caller must call the job's `finish`, or use it with `async with`."""
-        checked_ttl(ttl)
-        while True:
-            found = await self._next()
-            job = Job(self._access, self._names, found, self._read(found.item.text), ttl)
-            claiming = asyncio.ensure_future(job.claim())
-            try:
-                with self._line.claiming(found.key):
-                    is_mine = await asyncio.shield(claiming)
-            except asyncio.CancelledError:
-                claiming.add_done_callback(job.give_back)
-                raise
-            except NodeClosed:
-                raise
-            except RaftError:  # for example: no leader. If the item was taken, it comes back after `ttl` seconds.
-                await asyncio.sleep(WITHOUT_LEADER)
-                continue
-            if is_mine:
-                if job._is_valid():
-                    return job
-                await job._put_back(self._names.taken)  # the answer came too late: another worker may have the item
-
-    async def _next(self) -> _Found:
-        """Waits until this member's copy has an item that no other task here is taking, and returns it."""
-        while (found := self._find()) is None:
-            await self._line.wait(self._access.running())
-        return found
-
-    def _find(self) -> _Found | None:
+    def failed(self) -> list[FailedJob[T]]:
+        """Returns the jobs that have used up their attempts, the earliest first. Reads this member's copy."""
+        tables = self._tables
         names = self._names
-        claimed = self._line.claimed
-        taken = self._tables.table(names.taken)
-        held = self._tables.table(names.held)
-        if len(taken) > len(held):
-            for key, item in taken.items():
-                if key not in held and key not in claimed:
-                    return _Found(names.taken, key, item)
-        near = self._line.near
-        while self._table:
-            while near:
-                key = near.popleft()
-                if key in self._table and key not in claimed:
-                    return _Found(names.queue, key, self._table[key])
-            near.extend(self._choose())
-            if not near:
-                break
-        return None
+        items, attempts = tables.between_commands(
+            lambda: (in_order(tables.table(names.failed)), tables.table(names.attempts).copy())
+        )
+        return [
+            FailedJob(int(key), *tables.read_attempts(attempts.get(key)), item.text, self._read) for key, item in items
+        ]
 
-    def _choose(self) -> list[str]:
-        """Returns items near the front that the workers of this member take next.
+    async def retry(self, id: int) -> bool:
+        """Appends a failed job to the queue, with attempts from 1 again. Returns False if it is not in `failed`."""
+        return await self._may_have_failed(id) and await self._tables.retry_job(self._queue, str(id))
 
-        Members that all took the first item would be in each other's way. So each prefers other ones.
-        """
-        member = self._access.running().member
-        members = sorted(member.state.nodes)
-        me = bisect_left(members, member.node_id)
-        claimed = self._line.claimed
-        free = (key for key in self._table if key not in claimed)
-        found = list(islice(free, (_NEAR + len(claimed)) * len(members)))
-        return [key for key in found if crc32(key.encode()) % len(members) == me] or found[:1]
+    async def delete(self, id: int) -> bool:
+        """Deletes a failed job. Returns False if it is not in `failed`."""
+        return await self._may_have_failed(id) and await self._tables.delete_job(self._queue, str(id))
+
+    async def _may_have_failed(self, id: int) -> bool:
+        """Returns False below level 3, where no job fails and other members lack the commands."""
+        if type(id) is not int:
+            raise TypeError(f"id must be the id of a job, not {type(id).__name__}")
+        if self._tables.level() < 3:
+            await self._access.barrier()
+        return self._tables.level() >= 3
+
+    # ------------------------------------------------------------------ local
 
     def __iter__(self) -> Iterator[T]:
-        held = self._tables.table(self._names.held)
-        back = [item for key, item in self._tables.table(self._names.taken).items() if key not in held]
-        return iter([self._read(item.text) for item in chain(back, list(self._table.values()))])
+        tables = self._tables
+        names = self._names
+        copies = tables.between_commands(
+            lambda: [in_order(tables.table(name)) for name in (names.held, names.taken, names.queue, names.later)]
+        )
+        held = dict(copies[0])
+        return iter([self._read(item.text) for key, item in chain(*copies[1:]) if key not in held])
 
     def __len__(self) -> int:
-        return _count(self._tables, self._names)
+        tables = self._tables
+        names = self._names
+        return max(0, tables.between_commands(lambda: tables.count_due(names) + len(tables.table(names.later))))
 
 
-def _count(tables: Tables, names: _Names) -> int:
-    """Returns how many items have no worker."""
-    return len(tables.table(names.queue)) + len(tables.table(names.taken)) - len(tables.table(names.held))
-
-
-def _moved(found: _Found, names: _Names, to: str | None) -> list[Write]:
-    """Returns the writes that move an item to another table, or remove it, if it is unchanged and has no worker."""
-    writes: list[Write] = [(found.table, {found.key: found.item.rev}, {found.key: None}, 0.0)]
-    if found.table == names.taken:
-        writes.append((names.held, {found.key: 0}, {}, 0.0))
-    if to is not None:
-        writes.append((to, {}, {found.key: found.item.text}, 0.0))
-    return writes
+def _checked_seconds(name: str, seconds: float) -> float:
+    if not (isinstance(seconds, (int, float)) and 0 <= seconds < math.inf):
+        raise ValueError(f"{name} must be 0 or a positive number of seconds, not {seconds!r}")
+    return float(seconds)
 
 
 class Job(Held, Generic[T]):
@@ -210,162 +202,113 @@ class Job(Held, Generic[T]):
 
     - `id` is the same each time that the item is taken. Store it in a unique column, in the transaction of the result.
     - `token` is greater each time. Refuse a write if a greater one was stored.
+
+    `attempt` is 1 the first time. Each attempt that began counts, however it ended.
     """
 
-    def __init__(self, access: TableAccess, names: _Names, found: _Found, item: T, ttl: float) -> None:
-        super().__init__(access, ttl)
+    def __init__(self, workers: Workers, offer: Offer, item: T, policy: Policy) -> None:
+        super().__init__(workers.access, policy.ttl)
         self.item = item
-        self.id = int(found.key)
-        self._names = names
-        self._found = found
+        self.id = int(offer.key)
+        self.token = offer.token
+        self.attempt = self._access.tables.attempts(workers.names, offer.key)[0] + 1
+        self._workers = workers
+        self._offer = offer
+        self._policy = policy
+        self._keep(offer.sent)
+        workers.jobs[offer.key, offer.token] = self
 
     def _lost(self) -> LeaseLost:
-        name = self._names.queue.partition(":")[2]
-        return LeaseLost(f"a job of the queue {name} could not be renewed in time: another worker may do it too")
-
-    async def claim(self) -> bool:
-        """Takes the item. Returns False if another worker was faster."""
-        sent = self._access.running().lease_clock()
-        writes = _moved(self._found, self._names, self._names.taken)
-        writes.append((self._names.held, {}, {self._found.key: ""}, self._ttl))
-        lost, self.token = await self._access.tables.write_all(writes)
-        if lost is None:
-            self._keep(sent)
-        return lost is None
-
-    def give_back(self, claiming: asyncio.Future[bool]) -> None:
-        """Puts the item back if its worker was cancelled while it took the item."""
-        if not claiming.cancelled() and claiming.exception() is None and claiming.result():
-            giving = asyncio.ensure_future(self._put_back(self._names.taken))
-            giving.add_done_callback(lambda given: given.cancelled() or given.exception())
+        why = "is given back, as the node closes" if self._access.tables.is_closing else "could not be renewed in time"
+        return LeaseLost(f"a job of the queue {self._workers.queue} {why}: another worker may do it too")
 
     async def _propose_renewal(self) -> bool:
-        return (await self._write_if_mine({}, (self._names.held, {}, {self._found.key: ""}, self._ttl)))[0] is None
+        return await self._write_lease(self._policy.pause_after(self.attempt), self._ttl)
+
+    async def _write_lease(self, pause: str, ttl: float) -> bool:
+        """Restarts the lease, and sets the pause that follows its end. Returns False if the job was lost."""
+        names = self._workers.names
+        key = self._offer.key
+        text = "" if self._workers.released else pause
+        writes: list[Write] = [(names.taken, {key: self.token}, {}, 0.0), (names.held, {}, {key: text}, ttl)]
+        return (await self._access.tables.write_all(writes))[0] is None
+
+    def _end_lease(self) -> None:
+        """Makes `check` raise, and ends the renewals."""
+        self._until = 0.0
+        self._stop_renewing()
+        self._workers.jobs.pop((self._offer.key, self.token), None)
+
+    @property
+    def _pause_if_stopped(self) -> str:
+        """The pause if the worker is stopped: none. Only the first attempt keeps its place, since a job may hang."""
+        if self._policy.pause_after(self.attempt) == LAST:
+            return LAST
+        return FIRST if self.attempt == 1 else "0"
+
+    async def hand_back(self) -> None:
+        """Cancels the body and lets the lease end soon, because the node closes."""
+        self._end_lease()
+        with suppress(RaftError):
+            self._hold_until(0.0, self._access.running())
+            await self._write_lease(self._pause_if_stopped, min(self._ttl, _CLOSING_TTL))
 
     async def finish(self, error: BaseException | None = None) -> None:
-        """Removes the item for good, or puts it back if the work raised `error`.
+        """Removes the job for good, or ends the attempt if the work raised `error`.
 
-        Raises LeaseLost if another worker may have the item.
+        Raises LeaseLost if another worker may have the job.
         """
         if error is not None:
-            # An error may happen each time, and the job must not hold up the others. A cancellation is no such error.
-            await self._put_back(self._names.queue if isinstance(error, Exception) else self._names.taken)
+            await self._fail(error)
             return
         try:
-            await self._remove()
-        except BaseException:
-            await self._put_back(self._names.taken)
+            await self._confirm()
+        except BaseException as failure:
+            await self._fail(failure)
             raise
         self._stop_renewing()
+        self._workers.jobs.pop((self._offer.key, self.token), None)
 
-    async def _remove(self) -> None:
-        """Removes the item. Tries again while no other worker can have it."""
+    async def _confirm(self) -> None:
+        """Removes the job. Tries again while no other worker can have it."""
+        workers = self._workers
         while True:
             try:
-                lost, rev = await self._write_if_mine({self._found.key: None}, self._not_held)
+                if (released := workers.released) is not None:
+                    is_done = await released.confirm(self._offer.key, self.token)
+                else:
+                    is_done = await self._access.tables.confirm_job(workers.queue, self._offer.key, self.token)
             except NodeClosed:
                 raise
             except RaftError:
                 self.check()
                 await asyncio.sleep(WITHOUT_LEADER)
                 continue
-            if lost is not None and rev:  # without a revision it is gone, perhaps by an earlier try
+            if not is_done:
                 raise self._lost()
             return
 
-    async def _put_back(self, table: str) -> None:
-        """Puts the item into `table`. If the cluster can't be reached, it comes back when its time to live is over."""
-        self._until = 0.0
-        self._stop_renewing()
-        item: Write = (table, {}, {self._found.key: self._found.item.text}, 0.0)
+    async def _fail(self, error: BaseException) -> None:
+        """Ends the attempt. If the cluster can't be reached, the end of the lease does that."""
+        self._end_lease()
+        workers = self._workers
+        is_stopped = not isinstance(error, Exception) or self._access.tables.is_closing
+        pause = self._pause_if_stopped if is_stopped else self._policy.pause_after(self.attempt)
         with suppress(RaftError, TimeoutError):
             async with asyncio.timeout(self._ttl):
-                await self._write_if_mine({self._found.key: None}, self._not_held, item)
-
-    @property
-    def _not_held(self) -> Write:
-        return self._names.held, {}, {self._found.key: None}, 0.0
-
-    async def _write_if_mine(self, changes: dict[str, str | None], *writes: Write) -> tuple[str | None, int]:
-        """Changes the table `taken` and does the other writes, if no other worker has taken the item since."""
-        mine: Write = (self._names.taken, {self._found.key: self.token}, changes, 0.0)
-        return await self._access.tables.write_all([mine, *writes])
+                if (released := workers.released) is not None:
+                    to_front = is_stopped or isinstance(error, LeaseLost)
+                    await released.put_back(*self._offer[:3], to_front=to_front)
+                else:
+                    text = "".join(format_exception_only(error)).strip()[:_MAX_ERROR_LENGTH]
+                    await self._access.tables.fail_job(workers.queue, self._offer.key, self.token, pause, text)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
             await self._leave_body(kind, error, trace)
-        except LeaseLost:
-            await self._put_back(self._names.taken)
+        except LeaseLost as lost:
+            await self._fail(lost)
             raise
         await self.finish(error)
-
-
-class _Line(Watcher):
-    """The tasks of this process that want an item of one queue. A new item wakes one of them, not all."""
-
-    def __init__(self, tables: Tables, names: _Names) -> None:
-        self._tables = tables
-        self._names = names
-        self.claimed = set[str]()
-        """Keys of the items that tasks of this process are taking."""
-        self.near = deque[str]()
-        """Keys of the items to take next, unless they are gone by then."""
-        self._waiting = deque[asyncio.Future[None]]()
-        self._woken = 0
-        """Tasks that were woken and have not run since."""
-        self._watching = ExitStack()
-        self._is_due = False
-
-    @contextmanager
-    def claiming(self, key: str) -> Iterator[None]:
-        """Keeps other tasks of this process from taking the same item."""
-        self.claimed.add(key)
-        try:
-            yield
-        finally:
-            self.claimed.discard(key)
-            self.wake()
-
-    async def wait(self, engine: Engine) -> None:
-        """Waits until there may be an item for this task, or until the node ends."""
-        if not self._waiting:
-            self._loop = engine.loop
-            for name in (self._names.queue, self._names.held):
-                self._watching.enter_context(self._tables.watching(name, engine.closing, self))
-        future = engine.loop.create_future()
-        self._waiting.append(future)
-        try:
-            await future
-        except asyncio.CancelledError:
-            if future.cancelled():
-                with suppress(ValueError):  # `wake` has removed it
-                    self._waiting.remove(future)
-            else:
-                self._woken -= 1
-            self.wake()  # another task gets the item
-            raise
-        self._woken -= 1
-
-    def wake(self, ended: object = None) -> None:
-        """Wakes as many tasks as there are items, or all if the node has ended."""
-        self._is_due = False
-        free = _count(self._tables, self._names) - len(self.claimed) - self._woken
-        while self._waiting and (free > 0 or ended):
-            future = self._waiting.popleft()
-            if not future.done():
-                future.set_result(None)
-                self._woken += 1
-                free -= 1
-        if not self._waiting:
-            self._watching.close()
-
-    def changed(self, key: str) -> None:
-        if self._waiting and not self._is_due:
-            self._is_due = True
-            self._loop.call_soon(self.wake)  # once for all commands that are applied in this turn
-
-    def all_changed(self) -> None:
-        with suppress(RuntimeError):  # the loop is closed, so nothing waits
-            self._loop.call_soon_threadsafe(self.wake)

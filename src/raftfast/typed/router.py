@@ -14,10 +14,11 @@ from time import perf_counter
 from ..errors import ConfigError, InvariantViolation, SnapshotError
 from ..statemachine import LeveledMachine
 from ..version import VERSION
+from .job_tables import JobTables
 from .program import Program, is_same
 from .sizes import is_small
 from .state import State
-from .tables import Item, Tables, read_tables
+from .tables import Item, read_tables
 
 __all__ = ["AGREED", "OWN", "PROGRAM", "TABLES", "Router", "state_command"]
 
@@ -43,7 +44,7 @@ class Router(LeveledMachine):
 
     def __init__(self, own: State | None, longest: float = 0.1) -> None:
         self.own = own
-        self.tables = Tables()
+        self.tables = JobTables()
         self.tables.level = lambda: self.cluster_level()
         if own is not None:
             own._inner.forms.join(vars(own))

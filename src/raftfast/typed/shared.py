@@ -21,6 +21,7 @@ from .queues import SharedQueue
 from .router import OWN, TABLES, Router
 from .state import State
 from .versions import Versions
+from .workers import hand_back
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar  # only for type checkers; a bare `Node` means any state
@@ -164,6 +165,11 @@ class Machine:
         self._router.tables.begin(engine)
         if self._router.own is not None and self._router.own._inner.plan.commands:
             self._versions = Versions(self._router.tables, engine, self._router.own)
+
+    async def hand_back_jobs(self) -> None:
+        """Gives up the jobs that workers of this process hold. Call it before the node closes."""
+        if self._router is not None:
+            await hand_back(self._router.tables, self._node.config.node_timeout)
 
     @property
     def is_published(self) -> bool:

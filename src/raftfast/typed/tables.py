@@ -7,25 +7,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NamedTuple, TypeAlias
-from weakref import WeakValueDictionary
+from typing import NamedTuple, TypeAlias
 
 from ..runtime.engine import Engine
 from ..runtime.ready import leads
 from .encoding import Tree, form_of, packed, parsed
+from .fifo import Fifo, in_order
 from .lifetimes import Lifetimes, sweep
 from .state import State, command
+from .watchers import Listener, Watcher, Watchers
 
-__all__ = ["Item", "Tables", "Watcher", "Write", "read_tables"]
+__all__ = ["Item", "Tables", "Write", "read_tables"]
 
 _PIECE_BYTES = 1 << 18
-_MAX_EXPIRED = 500
-"""Maximum number of expired keys that one command deletes.
-
-A million may expire at once, and must not block the event loop.
-"""
 
 _MANY_TABLES = 5_000
 _MANY_KEYS = 200_000
@@ -52,15 +47,17 @@ class Tables(State):
 
     def __init__(self) -> None:
         self._tables: dict[str, dict[str, Item]] = {}
-        self._watchers: dict[str, list[Watcher]] = {}
+        self._watchers: dict[str, Watchers] = {}
         self.kinds: dict[str, Tree] = {}
         """The types of values with which this process uses the tables."""
-        self.lines: WeakValueDictionary[str, Any] = WeakValueDictionary()
-        """The tasks of this process that want an item, by queue. See `queues`."""
         self._nbytes = 0
         self.clock: Callable[[], float] = lambda: 0.0
         """Seconds for which nodes have been running with these tables."""
         self._lifetimes = Lifetimes(0.0)
+        self._queues = 0
+        """Number of tables that are queues."""
+        self.newest_waiting = 0
+        """No item that has a time to live or is in a queue has a greater revision."""
         self.level: Callable[[], int] = lambda: 1
         """Returns the level that the cluster has agreed on. See `LeveledMachine`."""
 
@@ -77,9 +74,28 @@ class Tables(State):
         """Returns a table that has more or fewer keys than `counts` says, with -1, or None if there is none."""
         return next(((name, -1) for name, count in counts.items() if len(self.table(name)) != count), None)
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether there is an item whose age matters: it has a time to live, or is in a queue."""
+        return bool(self._lifetimes or self._queues)
+
     def over(self) -> list[tuple[str, str, int]]:
-        """Returns a batch of keys that have expired by this member's clock, as `end` takes them."""
-        return [(name, key, self.rev(name, key)) for name, key in self._lifetimes.over(self.clock(), _MAX_EXPIRED)]
+        """Returns a batch of keys that have expired by this member's clock, in that order, as `end` takes them."""
+        items = [(self.table(name).get(key), name, key) for name, key in self._lifetimes.over(self.clock())]
+        found = sorted((item.end, item.rev, name, key) for item, name, key in items if item is not None)
+        return [(name, key, rev) for _, rev, name, key in found]
+
+    def shorten_lifetimes(self, age: Callable[[int], float]) -> Iterator[bool]:
+        """Lets items expire earlier whose revision is older than this member has counted. Yields after each step."""
+        for keys in self._lifetimes.batches():
+            for name, key in keys:
+                item = self.table(name).get(key)
+                if item is not None and item.ttl:
+                    left = max(0.0, item.ttl - age(item.rev))
+                    end = self.clock() + left
+                    if end < item.end:
+                        self._place(name, key, item, item._replace(end=end))
+            yield True
 
     def makes_room(self, command: bytes) -> bool:
         """Returns whether the command only deletes. Such commands are accepted even when the disk is full."""
@@ -142,7 +158,7 @@ class Tables(State):
         """Deletes expired keys, given as table, key and revision. A key with a newer revision stays."""
         for name, key, rev in items:
             if rev and self.rev(name, key) == rev:
-                self._drop(name, key)
+                self._expire(name, key)
 
     @command
     def add(self, name: str, key: str, amount: int) -> int:
@@ -160,18 +176,25 @@ class Tables(State):
     @command
     def take(self, name: str) -> tuple[str, str] | None:
         """Removes the first text. Returns its key and the text, or None if the table is empty."""
-        for key, item in self.table(name).items():
-            self._drop(name, key)
-            return key, item.text
-        return None
+        table = self.table(name)
+        if not table:
+            return None
+        key = table.first() if isinstance(table, Fifo) else next(iter(table))
+        text = table[key].text
+        self._drop(name, key)
+        return key, text
 
     @command
     def give_back(self, name: str, key: str, text: str) -> None:
         """Puts a text that was taken back at the front."""
         self._put(name, key, text)
         table = self._tables[name]
-        if isinstance(table, OrderedDict):
-            table.move_to_end(key, last=False)
+        if isinstance(table, Fifo):
+            table.move_to_front(key)
+
+    def _expire(self, name: str, key: str) -> None:
+        """Handles a key whose time to live is over."""
+        self._drop(name, key)
 
     def _put(self, name: str, key: str, text: str, ttl: float = 0.0) -> int:
         """Sets a text and returns its revision, the index of the command that is being applied."""
@@ -185,56 +208,81 @@ class Tables(State):
 
     def _place(self, name: str, key: str, before: Item | None, item: Item) -> None:
         """Replaces the item `before` and starts the new item's time to live."""
-        _place(self._tables, name, key, item)
+        table = self._tables.get(name)
+        if table is None:
+            table = self._tables[name] = _new_table(name)
+            self._queues += type(table) is Fifo
+        table[key] = item
         if before is not None and before.ttl:
             self._lifetimes.drop(name, key, before.end)
         if item.ttl:
             self._lifetimes.add(name, key, item.end)
+        if (item.ttl or type(table) is Fifo) and item.rev > self.newest_waiting:
+            self.newest_waiting = item.rev
 
     def _drop(self, name: str, key: str) -> int:
         """Deletes a key, and its table once that is empty: there may be one table per user."""
-        item = self._tables[name].pop(key)
+        table = self._tables[name]
+        item = table.remove(key) if isinstance(table, Fifo) else table.pop(key)
         self._nbytes -= _size(name, key, item)
         if item.ttl:
             self._lifetimes.drop(name, key, item.end)
-        if not self._tables[name]:
+        if not table:
             del self._tables[name]
+            self._queues -= type(table) is Fifo
+        elif name.startswith("lock:"):
+            self._notify(name, next(iter(table)))  # the first key holds the lock
         self._notify(name, key)
         return self._inner.index
 
     # ------------------------------------------------------------------ watchers
 
     @contextlib.contextmanager
-    def watching(self, name: str, ended: asyncio.Future[None], watcher: Watcher | None = None) -> Iterator[Watcher]:
-        """Yields a watcher that is notified of each change of a table, and woken when `ended` is done."""
+    def watching(self, name: str, prefix: str = "", watcher: Watcher | None = None) -> Iterator[Watcher]:
+        """Yields a watcher that is notified if a key with the prefix changes, and woken when the node ends."""
         watcher = watcher or Watcher()
-        self._watchers.setdefault(name, []).append(watcher)
-        ended.add_done_callback(watcher.wake)
+        self._watch(name, prefix, watcher)
         try:
             yield watcher
         finally:
-            ended.remove_done_callback(watcher.wake)
-            self._watchers[name].remove(watcher)
-            if not self._watchers[name]:
-                del self._watchers[name]
+            self._unwatch(name, prefix, watcher)
 
     def listen(self, name: str, call: Callable[[], None], ended: asyncio.Future[None] | None = None) -> None:
         """Calls `call` at each change of a table, before the command that changes it returns, until `ended` is done."""
-        listener = _Listener(call)
-        self._watchers.setdefault(name, []).append(listener)
+        listener = Listener(call)
+        self._watch(name, "", listener)
         if ended is not None:
-            ended.add_done_callback(lambda _: self._watchers[name].remove(listener))
+            ended.add_done_callback(lambda _: self._unwatch(name, "", listener))
+
+    def _watch(self, name: str, prefix: str, watcher: Watcher) -> None:
+        watchers = self._watchers.get(name) or Watchers()
+        watchers.add(prefix, watcher)
+        self._watchers[name] = watchers
+
+    def _unwatch(self, name: str, prefix: str, watcher: Watcher) -> None:
+        self._watchers[name].remove(prefix, watcher)
+        if not self._watchers[name]:
+            del self._watchers[name]
 
     def _notify(self, name: str, key: str) -> None:
-        for watcher in self._watchers.get(name, ()):
-            watcher.changed(key)
+        if name in self._watchers:
+            self._watchers[name].changed(key)
+
+    def _all_watchers(self) -> list[Watcher]:
+        return [watcher for watchers in list(self._watchers.values()) for watcher in watchers]
 
     def begin(self, engine: Engine) -> None:
         """Starts the clock and the deletion of expired keys, until the engine closes."""
         began = engine.loop.time() - self.clock()
         self.clock = lambda: engine.loop.time() - began
         sweeping = engine.loop.create_task(sweep(self.over, lambda: leads(engine.member), self.end))
-        engine.closing.add_done_callback(lambda _: sweeping.cancel())
+
+        def on_closing(_: object) -> None:
+            sweeping.cancel()
+            for watcher in self._all_watchers():
+                watcher.node_ended()
+
+        engine.closing.add_done_callback(on_closing)
 
     # ------------------------------------------------------------------ snapshots
 
@@ -249,7 +297,7 @@ class Tables(State):
 
     def snapshot(self) -> Iterable[bytes]:
         """Returns one line per key. **Cost**: copies each table first, without its texts."""
-        return _pieces({name: table.copy() for name, table in self._tables.items()})
+        return _pieces({name: in_order(table) for name, table in self._tables.items()})
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Replaces the tables by those of a snapshot. Raises ValueError and keeps the old tables if it is not one."""
@@ -258,19 +306,26 @@ class Tables(State):
     def replace(self, tables: dict[str, dict[str, Item]]) -> None:
         """Replaces all tables. Watchers are notified of every key that differs."""
         nbytes = 0
+        queues = 0
+        newest = 0
         lifetimes = Lifetimes(self.clock())
         for name, table in tables.items():
+            is_queue = type(table) is Fifo
+            queues += is_queue
             for key, item in table.items():
                 nbytes += _size(name, key, item)
                 if item.ttl:
                     table[key] = item = item._replace(end=self.clock() + item.ttl)
                     lifetimes.add(name, key, item.end)
+                if (item.ttl or is_queue) and item.rev > newest:
+                    newest = item.rev
         self._nbytes = nbytes
+        self._queues = queues
+        self.newest_waiting = newest
         self._tables = tables
         self._lifetimes = lifetimes
-        for watchers in self._watchers.values():
-            for watcher in watchers.copy():
-                watcher.all_changed()
+        for watcher in self._all_watchers():
+            watcher.all_changed()
 
 
 def read_tables(pieces: Iterable[bytes]) -> dict[str, dict[str, Item]]:
@@ -281,7 +336,9 @@ def read_tables(pieces: Iterable[bytes]) -> dict[str, dict[str, Item]]:
         *lines, begun = (begun + piece).split(b"\n")
         for line in lines:
             name, key, *item = _line_form.read(parsed(line))
-            _place(tables, name, key, Item(*item))
+            if name not in tables:
+                tables[name] = _new_table(name)
+            tables[name][key] = Item(*item)
     if begun:
         raise ValueError("the snapshot ends in the middle of a line")
     return tables
@@ -291,18 +348,15 @@ def _size(name: str, key: str, item: Item) -> int:
     return len(name) + len(key) + len(item.text)
 
 
-def _place(tables: dict[str, dict[str, Item]], name: str, key: str, item: Item) -> None:
-    """Puts an item into its table. Queues use an OrderedDict, which finds its first key fast after many removals."""
-    if name not in tables:
-        tables[name] = OrderedDict() if name.startswith("queue:") else {}
-    tables[name][key] = item
+def _new_table(name: str) -> dict[str, Item]:
+    return Fifo() if name.startswith("queue:") else {}
 
 
-def _pieces(tables: dict[str, dict[str, Item]]) -> Iterator[bytes]:
+def _pieces(tables: dict[str, Iterator[tuple[str, Item]]]) -> Iterator[bytes]:
     lines = []
     size = 0
     for name in sorted(tables):
-        for key, item in tables[name].items():
+        for key, item in tables[name]:
             lines.append(packed(_line_form.write((name, key, *item[:3]))) + b"\n")
             size += len(lines[-1])
             if size >= _PIECE_BYTES:
@@ -311,59 +365,3 @@ def _pieces(tables: dict[str, dict[str, Item]]) -> Iterator[bytes]:
                 size = 0
     if lines:
         yield b"".join(lines)
-
-
-class Watcher:
-    """Collects the keys of a table that changed. A key appears once, however often it changed.
-
-    Create it on the event loop that waits for it. `event` is set while there may be something to look at.
-    """
-
-    def __init__(self) -> None:
-        self.event = asyncio.Event()
-        self.event.set()
-        self._loop = asyncio.get_running_loop()
-        self._keys: dict[str, None] = {}
-        self._is_new = True
-        """Whether to compare the whole table: at first, and after it was replaced."""
-
-    def take(self, table: dict[str, Item], told: dict[str, Item]) -> list[str]:
-        """Returns and forgets the keys that may differ between the table and `told`, its last reported content."""
-        keys = self._keys
-        self._keys = {}
-        if self._is_new:
-            self._is_new = False
-            keys = dict.fromkeys((*told, *table))
-        self.event.clear()
-        return list(keys)
-
-    def changed(self, key: str) -> None:
-        self._keys[key] = None
-        self.event.set()
-
-    def all_changed(self) -> None:
-        """Reports that the whole table may have changed. May be called from any thread."""
-
-        def notify() -> None:
-            self._is_new = True
-            self.event.set()
-
-        with contextlib.suppress(RuntimeError):  # the loop is closed, so nothing waits for changes
-            self._loop.call_soon_threadsafe(notify)
-
-    def wake(self, _: object = None) -> None:
-        """Wakes the waiting task, so that it checks its condition again."""
-        self.event.set()
-
-
-class _Listener(Watcher):
-    """Calls a function at each change."""
-
-    def __init__(self, call: Callable[[], None]) -> None:
-        self._call = call
-
-    def changed(self, key: str) -> None:
-        self._call()
-
-    def all_changed(self) -> None:
-        self._call()

@@ -1,0 +1,60 @@
+"""The table of a queue: a dict that finds its first key quickly, and can move a key to the front.
+
+An OrderedDict can do both. But copying or growing one with a million keys blocks the process for most of a second.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from itertools import chain, islice
+from typing import TypeVar
+
+__all__ = ["Fifo", "in_order"]
+
+_V = TypeVar("_V")
+
+_FRONT_KEYS = 2048
+"""Keys that are added to the front at once. To find them, a dict skips the places of all keys that were removed."""
+
+
+class Fifo(dict[str, _V]):
+    """A dict whose order is that of `front`, and then its own. Remove keys only by `remove`."""
+
+    __slots__ = ("front",)
+
+    def __init__(self) -> None:
+        self.front = OrderedDict[str, None]()
+        """The first keys."""
+
+    def first(self) -> str:
+        """Returns the first key. There must be one."""
+        if not self.front:
+            self.front.update(dict.fromkeys(islice(self, _FRONT_KEYS)))
+        return next(iter(self.front))
+
+    def remove(self, key: str) -> _V:
+        self.front.pop(key, None)
+        return self.pop(key)
+
+    def move_to_front(self, key: str) -> None:
+        self.front[key] = None
+        self.front.move_to_end(key, last=False)
+
+    def ordered_keys(self) -> Iterator[str]:
+        """Yields the keys in order. Nothing may change meanwhile."""
+        return chain(self.front, (key for key in self if key not in self.front))
+
+
+def in_order(table: dict[str, _V]) -> Iterator[tuple[str, _V]]:
+    """Returns the items of a Fifo or a dict in order, as they are now. Later changes have no effect on the result.
+
+    Does not raise if another thread changes the table during the call, but the result may then be wrong.
+
+    **Cost**: the call copies the references to all keys and values, about 20 ms for a million.
+    """
+    items = zip(list(table), list(table.values()), strict=False)
+    if not isinstance(table, Fifo):
+        return items
+    front = {key: value for key in list(table.front) if (value := table.get(key)) is not None}
+    return chain(front.items(), (item for item in items if item[0] not in front))
