@@ -33,6 +33,8 @@ class DiskThread:
         self.link: Link | None = None
         self._waiting: list[Message] = []
         """Messages that came while the disk was writing."""
+        self._part_size = 0
+        """How many bytes of the next message the lane has already."""
         self._begun: _Write | None = None
         """The write whose end the lane waits for, or the node after `take_back`."""
         self._quiet: tuple[_Write, Done] | None = None
@@ -85,6 +87,7 @@ class DiskThread:
         begun, unread = lane.end()
         rest = wire.FrameDecoder().feed(unread) + self._waiting
         self._waiting = []
+        self._part_size = 0
         return taken, begun, rest
 
     def came(self, link: Link, messages: list[Message]) -> bool:
@@ -96,12 +99,27 @@ class DiskThread:
             self._go_on(self.lane)
         return True
 
+    def take_part(self, link: Link, part: memoryview) -> bool:
+        """Takes all that has arrived of an incomplete frame. Returns as `came` does."""
+        if self.lane is None or link is not self.link:
+            return False
+        if self._begun is None and not self._waiting and not self.lane.has_ended:
+            data = bytes(part[self._part_size :])
+            self._part_size = len(part)
+            self._feed(self.lane, data)
+        return True
+
     def _go_on(self, lane: Lane) -> None:
-        data = b"".join(map(wire.encode, self._waiting))
+        data = b"".join(map(wire.encode, self._waiting))[self._part_size :]
         self._waiting = []
+        self._part_size = 0
+        self._feed(lane, data)
+
+    def _feed(self, lane: Lane, data: bytes) -> None:
         text = lane.feed(data)
         if text is None:
-            self._tell(lane)  # the node must take the message
+            if lane.has_ended:
+                self._tell(lane)  # the node must take the message
         elif text:
             entries = [line.split(b" ", 3) for line in text.split(b"\n")[:-1]]
             begun = self._begun = _Write(lambda *result: self._stored(lane, *result))

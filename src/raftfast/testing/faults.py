@@ -26,10 +26,12 @@ class Faults:
 
     - `crash`: a process is killed, or its machine loses power.
     - `pause`: a process does not run for a while.
+    - `starve`: a process gets little processor time for a while.
     - `partition`: the nodes are split into two groups.
     - `one_way`: messages get through in one direction only.
     - `cut`: a link breaks.
     - `half_open`: a link stays open but delivers nothing.
+    - `slow_link`: the links of a node have little bandwidth for a while, and sometimes a small send buffer.
     - `slow_disk`, `stalled_disk`: a disk is slow, or does not respond for a while.
     - `failing_disk`, `full_disk`: a write fails and the node stops, or the disk has little space left.
     - `transfer`: a leader is asked to hand over leadership.
@@ -68,6 +70,8 @@ class Faults:
     entry: float = 0.0
     reset: float = 0.0
     wipe: float = 0.0
+    slow_link: float = 0.0
+    starve: float = 0.0
 
     @classmethod
     def kinds(cls) -> tuple[str, ...]:

@@ -587,3 +587,7 @@ class MachineWatch(Watch):
         truth = self._checks.truth_of(self._node)
         if truth is not None:
             truth.states.see(index, state, self._where)
+
+    def padding(self) -> int:
+        """Returns the padding of the run."""
+        return self._node.simulation.padding

@@ -73,6 +73,10 @@ class Watch:
     def state_seen(self, index: int, state: bytes) -> None:
         """The machine has this state after the command at `index`."""
 
+    def padding(self) -> int:
+        """Returns how many bytes to add to a snapshot that is taken now."""
+        return 0
+
 
 class WatchedMachine(LeveledMachine):
     """Passes commands on to the machine under test, and hashes everything that was applied, snapshots included.
@@ -133,7 +137,7 @@ class WatchedMachine(LeveledMachine):
     def snapshot(self) -> Iterable[bytes]:
         """Returns the hash and the machine's state, both as of now."""
         state = self.look()
-        head = b"%d %s\n" % (self.index, self.digest.hex().encode())
+        head = b"%d %s%s\n" % (self.index, self.digest.hex().encode(), b" " * self._watch.padding())
         try:
             pieces = self.inner.snapshot()
         except Exception as error:
@@ -164,7 +168,7 @@ class WatchedMachine(LeveledMachine):
         while b"\n" not in head and (piece := next(rest, None)) is not None:
             head += piece
         first, _, begun = head.partition(b"\n")
-        index, digest = first.split(b" ") if first else (b"0", b"00" * 16)
+        index, digest = first.split() if first else (b"0", b"00" * 16)
         try:
             self.inner.restore(chain([begun] if begun else (), rest))
         except Exception as error:

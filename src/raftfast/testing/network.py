@@ -1,17 +1,22 @@
 """Links between simulated nodes: ordered streams with delays, which fail in all the ways that TCP connections do.
 
-The two ends of a link notice its end separately, or never. The network does not look into messages. On request it
-loses, duplicates or reorders single messages: TCP never does that, but members must survive it.
+The two ends of a link notice its end separately, or never. On a slow path (`bandwidth`), a frame arrives in parts.
+
+The network does not look into messages. On request it loses, duplicates or reorders single messages: TCP never does
+that, but members must survive it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from math import inf
 from random import Random
 from typing import TYPE_CHECKING
 
 from ..hot import wire
 from ..messages import InstallSnapshot, Message, Reject
+from ..net.link import LINGER
+from .bandwidth import SendBuffer, SlowPath
 from .timeline import Timeline
 
 if TYPE_CHECKING:
@@ -33,18 +38,24 @@ _NEVER_TWICE = frozenset({Reject})
 Reject names a proposal by its bytes, so a copy would reject another proposal with the same bytes.
 """
 
+_NO_BYTES = memoryview(b"")
+
 
 class End:
     """One node's end of a link; its driver uses it as a `Link`.
 
     `key` is the dialled target, or None if the link was accepted. `origin` says in the trace where messages come from.
     If `swallows` is set, messages sent here are lost silently. `backlog` holds messages until a partition ends.
+    `unsent` holds the bytes that wait for a slow path. `is_in_frame` says that only a part of a frame has arrived here.
     """
 
     __slots__ = (
         "backlog",
+        "close_reason",
         "closed",
         "id",
+        "is_in_frame",
+        "is_sending",
         "key",
         "last_arrival",
         "local_ip",
@@ -53,6 +64,8 @@ class End:
         "peer_ip",
         "site",
         "swallows",
+        "unsent",
+        "was_slow",
     )
 
     def __init__(self, number: int, site: SimulatedNode, key: str | None, peer: SimulatedNode) -> None:
@@ -67,6 +80,19 @@ class End:
         self.swallows = False
         self.last_arrival = 0.0
         self.backlog: list[list[Message]] = []
+        self.unsent = SendBuffer()
+        self.is_in_frame = False
+        self.is_sending = False
+        """Whether a slow path serves this end now."""
+        self.was_slow = False
+        """Whether frames have left in parts. No message overtakes another then: it could land inside a frame."""
+        self.close_reason: str | None = None
+        """Why this end was closed, until its last bytes have left and the other node can be told."""
+
+    @property
+    def pair(self) -> tuple[int, int]:
+        """The numbers of this node and of the other one."""
+        return self.site.number, self.other.site.number
 
     def send(self, message: Message) -> None:
         """Sends one message."""
@@ -94,6 +120,7 @@ class Network:
         self._rng = rng
         self._faults = faults
         self._count = 0
+        self._slow_paths: dict[tuple[int, int], SlowPath[End]] = {}
 
     def delay(self) -> float:
         """Returns a random delay: mostly short, now and then long."""
@@ -136,16 +163,26 @@ class Network:
         if self.ends.pop(end.id, None) is None:
             return
         end.closed = True
-        other = end.other
-        if silently or end.swallows or (end.site.number, other.site.number) in self.blocked:
+        end.close_reason = reason
+        if silently or end.pair in self.blocked:
             end.swallows = True  # the other node gets no notice
-        elif not other.closed:
+        if end.unsent.size:
+            self._timeline.at(self._timeline.now + LINGER, self._finish_closing, end)
+        else:
+            self._finish_closing(end)
+
+    def _finish_closing(self, end: End) -> None:
+        reason = end.close_reason
+        end.close_reason = None
+        end.unsent.clear()
+        if reason is not None and not end.swallows and not end.other.closed:
             when = max(end.last_arrival, self._timeline.now + self.delay())
-            self._timeline.at(when, self._tell, other, reason)
+            self._timeline.at(when, self._tell, end.other, reason)
 
     def _tell(self, end: End, reason: str) -> None:
         if self.ends.pop(end.id, None) is not None:
             end.closed = True
+            end.unsent.clear()
             end.site.link_is_closed(end, f"closed by the peer: {reason}")
 
     def cut(self, end: End) -> None:
@@ -161,26 +198,33 @@ class Network:
         """Sends the messages of one write."""
         if end.swallows:
             return
-        if end.backlog or (self.blocked and (end.site.number, end.other.site.number) in self.blocked):
+        if end.backlog or (self.blocked and end.pair in self.blocked):
             end.backlog.append(messages)
             return
         if self._faults.message_chaos:
             messages = self._shuffle(messages)
         if self.codec:
             messages = wire.FrameDecoder().feed(b"".join(map(wire.encode, messages)))
+        if end.unsent.size or (self._slow_paths and end.pair in self._slow_paths):
+            self._buffer(end, messages)
+        else:
+            self._travel(end, messages, _NO_BYTES)
+
+    def _travel(self, end: End, messages: list[Message], part: memoryview) -> None:
         arrival = self._timeline.now + self.delay()
-        if arrival < end.last_arrival and not (self._faults.message_chaos and self._rng.random() < 0.3):
+        may_overtake = self._faults.message_chaos and not end.was_slow
+        if arrival < end.last_arrival and not (may_overtake and self._rng.random() < 0.3):
             arrival = end.last_arrival
         end.last_arrival = max(arrival, end.last_arrival)
-        self._timeline.at(arrival, self._arrive, end, messages)
+        self._timeline.at(arrival, self._arrive, end, messages, part)
 
-    def _arrive(self, end: End, messages: list[Message]) -> None:
+    def _arrive(self, end: End, messages: list[Message], part: memoryview) -> None:
         if end.swallows and not end.closed:
             return  # the link was cut after these messages were sent
         other = end.other
         if not other.closed:
             self.messages += len(messages)
-            other.site.messages_came(other, messages)
+            other.site.receive(other, messages, part)
 
     def _shuffle(self, messages: list[Message]) -> list[Message]:
         chance = self._faults.message_chaos
@@ -199,6 +243,49 @@ class Network:
             shuffled.insert(rng.randint(0, len(shuffled)), message)
         return shuffled
 
+    # ------------------------------------------------------------------ slow paths
+
+    def throttle(self, pairs: Iterable[tuple[int, int]], rate: float, max_buffer: int) -> None:
+        """Limits the path from the first to the second node of each pair to `rate` bytes a second.
+
+        A link on such a path is cut if more than `max_buffer` bytes wait to be sent.
+        """
+        for pair in pairs:
+            path = self._slow_paths.setdefault(pair, SlowPath(self._timeline, self._transmit))
+            path.rate = rate
+            path.max_buffer = max_buffer
+
+    def unthrottle(self, pairs: Iterable[tuple[int, int]] | None = None) -> None:
+        """Removes the limits of these pairs, or of all."""
+        for pair in list(self._slow_paths if pairs is None else pairs):
+            if pair in self._slow_paths:
+                self._slow_paths.pop(pair).rate = inf
+
+    def _buffer(self, end: End, messages: list[Message]) -> None:
+        if end.closed:
+            return
+        end.was_slow = True
+        end.unsent.add(messages)
+        path = self._slow_paths.get(end.pair) or SlowPath(self._timeline, self._transmit)
+        if end.unsent.size > path.max_buffer:
+            end.unsent.clear()
+            end.close("send buffer limit")
+        elif not end.is_sending:
+            end.is_sending = True
+            path.serve(end)
+
+    def _transmit(self, end: End, size: int) -> bool:
+        """Sends the next bytes that wait at `end`. Returns whether more can follow at once."""
+        if end.swallows:
+            end.unsent.clear()
+        is_open = end.pair not in self.blocked
+        if is_open and size and end.unsent.size:
+            self._travel(end, *end.unsent.take(size))
+        if not end.unsent.size:
+            self._finish_closing(end)
+        end.is_sending = is_open and end.unsent.size > 0
+        return end.is_sending
+
     # ------------------------------------------------------------------ partitions
 
     def block(self, pairs: Iterable[tuple[int, int]]) -> None:
@@ -210,11 +297,13 @@ class Network:
         ended = set(self.blocked if pairs is None else pairs)
         self.blocked -= ended
         for end in list(self.ends.values()):
-            if end.backlog and (end.site.number, end.other.site.number) in ended:
+            if (end.backlog or end.unsent.size) and end.pair in ended:
                 waiting = end.backlog
                 end.backlog = []
                 if self._rng.random() < 0.5:
                     end.swallows = True
-                else:
-                    for messages in waiting:
-                        self.send(end, messages)
+                    continue
+                if end.unsent.size:
+                    self._buffer(end, [])
+                for messages in waiting:
+                    self.send(end, messages)

@@ -37,6 +37,9 @@ if TYPE_CHECKING:
 
 __all__ = ["SimulatedNode"]
 
+_TIME_SLICE = 0.002
+"""Seconds for which a starved process runs before it can lose the processor again."""
+
 
 @dataclass(slots=True)
 class _Target:
@@ -73,6 +76,7 @@ class _Driver(Driver):
 
     def _apply(self, now: float) -> bool:
         self._node.simulation.checks.committed(self._node, self.member)  # now, because applying may trim the log
+        self._node.preempt()
         return super()._apply(now)
 
 
@@ -99,6 +103,9 @@ class SimulatedNode:
         self.member: Member | None = None
         self.node_id = ""
         self.paused_until = 0.0
+        self.starved_until = 0.0
+        self._starved_wait = 0.0
+        self._preempted_until = 0.0
         self.disk_stalled_until = 0.0
         self.disk_slowness = 1.0
         self.restart_after: float | None = None
@@ -192,7 +199,8 @@ class SimulatedNode:
 
     def clock(self) -> float:
         """Returns the time of the node's own clock. No two nodes' clocks agree."""
-        return self._offset + self._rate * self._timeline.now
+        now = self._timeline.now
+        return self._offset + self._rate * (now if now > self._preempted_until else self._preempted_until)
 
     def time_of(self, at: float) -> float:
         """Returns the virtual time at which the node's clock will show `at`, if its rate does not change."""
@@ -297,7 +305,26 @@ class SimulatedNode:
     def pause(self, seconds: float) -> None:
         """Pauses the process for some seconds."""
         self.note("pause", f"{seconds:.3f}")
-        self.paused_until = max(self.paused_until, self._timeline.now + seconds)
+        self._pause_until(self._timeline.now + seconds)
+
+    def starve(self, seconds: float, wait: float = 0.1) -> None:
+        """Gives the process little processor time for some seconds.
+
+        It loses the processor in the middle of its turns, each time for up to `wait` seconds. Its clock runs on.
+        """
+        self.note("starve", f"{seconds:.3f}, waits up to {wait:.3f}")
+        self.starved_until = self._timeline.now + seconds
+        self._starved_wait = wait
+
+    def preempt(self) -> None:
+        """Takes the processor from a starved process. The rest of its turn sees a later time."""
+        now = self._timeline.now
+        if self._preempted_until + _TIME_SLICE <= now < self.starved_until:
+            self._preempted_until = now + self._starved_wait * self._rng.random()
+            self._pause_until(self._preempted_until)
+
+    def _pause_until(self, when: float) -> None:
+        self.paused_until = max(self.paused_until, when)
         self._timeline.at(self.paused_until, self._resume)
 
     def _resume(self) -> None:
@@ -348,7 +375,7 @@ class SimulatedNode:
         self.note("clock", f"{rate:g} times as fast")
         now = self.clock()
         self._rate = rate
-        self._offset = now - rate * self.simulation.timeline.now
+        self._offset += now - self.clock()
         if self.is_up:
             self.wake(self._wake_at)
 
@@ -366,7 +393,8 @@ class SimulatedNode:
                 log.trim_to(applied)
 
     def recover(self) -> None:
-        """Ends the pause and all troubles of the disk and the clock."""
+        """Ends the pause and all troubles of the processor, the disk and the clock."""
+        self.starved_until = 0.0
         self.paused_until = 0.0
         self._timeline.soon(self._resume)
         self.disk_stalled_until = 0.0
@@ -482,7 +510,8 @@ class SimulatedNode:
         self._thread.look()
 
     def lend(self, link: Link, lane: Lane) -> bool:
-        return self._thread.lend(link, lane)
+        end = self.ends[link.id]
+        return not end.is_in_frame and not end.unsent.size and self._thread.lend(link, lane)
 
     def take(self, lane: Lane) -> AppendEntries | None:
         return self._thread.take(lane)
@@ -495,10 +524,10 @@ class SimulatedNode:
             self.driver.lane_moved()
 
     def take_back(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None]:
-        link = self._thread.link
+        end = cast(End, self._thread.link)
         taken, begun, rest = self._thread.take_back(lane)
         if rest:
-            self._timeline.soon(self.messages_came, link, rest)
+            self._timeline.soon(self._arrive, self.life, self._take_messages, (end, rest))
         return taken, begun
 
     def is_over(self, began: float) -> bool:
@@ -537,9 +566,16 @@ class SimulatedNode:
         if not end.closed:
             self.driver.link_opened(end)
 
-    def messages_came(self, end: End, messages: list[Message]) -> None:
-        """Takes messages from the network."""
-        self._arrive(self.life, self._take_messages, (end, messages))
+    def receive(self, end: End, messages: list[Message], part: memoryview) -> None:
+        """Takes messages from the network, and all that has arrived of the frame after them."""
+        self._arrive(self.life, self._read, (end, messages, part))
+
+    def _read(self, end: End, messages: list[Message], part: memoryview) -> None:
+        end.is_in_frame = len(part) > 0
+        if messages:
+            self._take_messages(end, messages)
+        if part and not end.closed:
+            self._thread.take_part(end, part)
 
     def _take_messages(self, end: End, messages: list[Message]) -> None:
         if end.closed:

@@ -144,6 +144,10 @@ class Simulation:
         self.operators = Operators(self)
         self.cluster_id: str | None = None
         self._small_budget = self.rng.random() < 0.3
+        self.padding = 0
+        """Bytes that are added to each snapshot of a state machine, so that it takes long on a slow link."""
+        if self.faults.slow_link and self.rng.random() < 0.5:
+            self.padding = min(20 * self.config.snapshot_piece_bytes, 50_000)
         for _ in range(nodes):
             self._new_node().start()
 
@@ -392,6 +396,18 @@ class Simulation:
             end.swallows = True
         return len(ends)
 
+    def throttle(self, node: SimulatedNode, rate: float, *, max_buffer: int | None = None) -> list[tuple[int, int]]:
+        """Limits the bandwidth between `node` and each other node to `rate` bytes a second each way, until `heal`.
+
+        A link is cut if more than `max_buffer` bytes wait to be sent; the default is the setting `max_link_buffer`.
+        Returns the pairs of node numbers that are slow now.
+        """
+        others = [other.number for other in self.nodes if other is not node]
+        pairs = [pair for other in others for pair in ((node.number, other), (other, node.number))]
+        node.note("throttle", f"{rate:.0f} bytes a second")
+        self.network.throttle(pairs, rate, self.config.max_link_buffer if max_buffer is None else max_buffer)
+        return pairs
+
     def _ends_between(self, one: SimulatedNode, other: SimulatedNode) -> list[End]:
         return [end for end in one.ends.values() if end.other.site is other]
 
@@ -407,8 +423,9 @@ class Simulation:
                 self.operators.forget(member, node_id)
 
     def heal(self) -> None:
-        """Ends all faults: starts all nodes, unblocks all links and makes all disks fast."""
+        """Ends all faults: starts all nodes, unblocks all links, and makes links, processes and disks fast."""
         self.trace.note(self.timeline.now, 0, "healed")
+        self.network.unthrottle()
         self.network.unblock()
         self.faults = Faults(delay=min(self.faults.delay, 0.002), disk_delay=min(self.faults.disk_delay, 0.001))
         self.network.calm(self.faults)

@@ -18,6 +18,9 @@ __all__ = ["Storm"]
 
 _MAX_NODES = 9
 
+_BYTES_PER_TIMEOUT = (2000, 5000, 20_000, 100_000)
+"""What a slow link carries in a node timeout. The commands and states of a run are small, so these are too."""
+
 
 class Storm:
     """Injects faults until `end`."""
@@ -80,6 +83,9 @@ class Storm:
     def _pause(self, node: SimulatedNode) -> None:
         node.pause(self._time(0.05, 0.6) if self.simulation.rng.random() < 0.5 else self._time(0.6, 4.0))
 
+    def _starve(self, node: SimulatedNode) -> None:
+        node.starve(self._time(1.0, 8.0), self._time(0.01, 0.4))
+
     def _compact(self, node: SimulatedNode) -> None:
         node.now(node.compact)
 
@@ -125,6 +131,14 @@ class Storm:
             end.swallows = True
             if rng.random() < 0.5:
                 end.other.swallows = True
+
+    def _slow_link(self, node: SimulatedNode) -> None:
+        simulation = self.simulation
+        rng = simulation.rng
+        rate = rng.choice(_BYTES_PER_TIMEOUT) / simulation.config.node_timeout
+        max_buffer = int(rate * self._time(0.5, 3.0)) if rng.random() < 0.3 else None
+        pairs = simulation.throttle(node, rate, max_buffer=max_buffer)
+        simulation.timeline.at(simulation.timeline.now + self._time(1.0, 10.0), simulation.network.unthrottle, pairs)
 
     # ------------------------------------------------------------------ disks
 

@@ -1,0 +1,85 @@
+"""Slow links and starved processes of the simulator behave as real ones do."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from raftfast.config import Config
+from raftfast.testing import CALM, SimulatedNode, Simulation
+
+PATIENT = Config(node_timeout=10.0)
+"""No link is silent for long enough to be closed."""
+
+
+def formed() -> tuple[Simulation, SimulatedNode, SimulatedNode]:
+    """Returns a cluster, its leader and a follower."""
+    simulation = Simulation(1, 3, config=PATIENT, faults=CALM, keep=100_000)
+    simulation.form()
+    simulation.run_for(1.0)
+    leader = simulation.leader()
+    assert leader is not None
+    return simulation, leader, next(node for node in simulation.nodes if node is not leader)
+
+
+def has_register(node: SimulatedNode) -> bool:
+    return b"large" in node.state_machine.values  # type: ignore[attr-defined]
+
+
+def test_large_entry_arrives_in_parts_and_takes_the_time_of_its_bytes() -> None:
+    simulation, leader, slow = formed()
+    simulation.throttle(slow, 10_000)
+    write = simulation.propose(leader, b"large " + b"x" * 20_000)
+    simulation.run_for(1.0)
+    assert write.state == "done"  # the other follower is fast
+    assert any(end.is_in_frame for end in slow.ends.values())
+    assert sum(end.unsent.size for end in leader.ends.values()) == pytest.approx(10_000, rel=0.1)
+    simulation.run_for(0.9)
+    assert not has_register(slow)
+    simulation.run_for(0.3)
+    assert has_register(slow)
+    simulation.heal()
+    simulation.converge()
+
+
+def test_link_is_cut_when_its_send_buffer_overflows() -> None:
+    simulation, leader, slow = formed()
+    simulation.throttle(slow, 10_000, max_buffer=30_000)
+    simulation.propose(leader, b"first " + b"x" * 20_000)
+    simulation.run_for(0.1)
+    assert "send buffer limit" not in simulation.trace.text()
+    simulation.propose(leader, b"second " + b"x" * 20_000)
+    simulation.run_for(0.1)
+    assert "send buffer limit" in simulation.trace.text()
+    simulation.heal()
+    simulation.converge()
+
+
+def test_partition_holds_back_the_rest_of_a_frame() -> None:
+    simulation, leader, slow = formed()
+    simulation.throttle(slow, 10_000)
+    simulation.propose(leader, b"large " + b"x" * 20_000)
+    simulation.run_for(1.0)
+    simulation.one_way(leader, slow)
+    simulation.run_for(3.0)
+    assert sum(end.unsent.size for end in leader.ends.values()) > 9000
+    simulation.heal()
+    simulation.converge()
+    assert has_register(slow)
+
+
+@pytest.mark.parametrize("is_starved", [False, True])
+def test_time_passes_inside_the_turns_of_a_starved_process(is_starved: bool) -> None:
+    simulation, leader, _ = formed()
+    if is_starved:
+        leader.starve(5.0, wait=2.0)
+    simulation.workload.begin(20.0)
+    simulation.run_for(5.0)
+    assert ("applying commands blocked the event loop" in simulation.trace.text()) is is_starved
+
+
+@pytest.mark.raft_seeds(1)
+def test_slow_links_and_starved_processes_break_no_invariant(raft_seed: int) -> None:
+    faults = replace(CALM, slow_link=0.5, starve=0.3, crash=0.1, partition=0.1, trim=0.3, message_chaos=0.02)
+    Simulation(raft_seed, 3, faults=faults, keep=100).run(15.0)
