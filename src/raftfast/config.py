@@ -100,7 +100,7 @@ class Config:
     """Seconds of silence after which a failed voter is replaced. None means 10 T."""
 
     snapshot_piece_bytes: int = 1 << 20
-    """Bytes of a snapshot that are sent in one message. At most 8 MiB."""
+    """Maximum bytes of a snapshot in one message; a slow link gets fewer. At most 8 MiB."""
 
     snapshot_inflight: int = 4
     """Maximum number of unacknowledged snapshot messages."""

@@ -356,7 +356,7 @@ def _leading() -> lead_c.Leading:
     """Returns a leader whose only member has more messages in flight than a fresh ring holds."""
     made = lead_c.Leading("me", 7, log_c.RaftLog(), 100, 1 << 20, 0.0, 0.0)
     peer = made.peers[ID] = lead_c.Follower(1, 0.0)
-    peer.linked = True
+    peer.is_streamed = True
     peer.acknowledged(0)
     for _ in range(20):
         made.lead([b"APP - x"], 0)

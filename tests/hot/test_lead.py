@@ -18,6 +18,7 @@ COUNTED = (
     "match_index",
     "next_index",
     "state",
+    "is_streamed",
     "linked",
     "unanswered",
     "answered_link",
@@ -76,9 +77,9 @@ def test_member_that_lost_its_log_does_not_count_towards_the_majority(impl: str)
     assert made.committed(voters, 0, 0, 2.0) == 0
 
 
-def test_entries_reach_the_log_and_all_linked_members(impl: str) -> None:
+def test_entries_reach_the_log_and_all_streamed_members(impl: str) -> None:
     made = leading(impl)
-    made.peers[PEERS[0]].linked = True
+    made.peers[PEERS[0]].is_streamed = True
     message = made.lead([b"APP - x", b"APP - yy"], 2)
     assert message == AppendEntries(ME, 7, 3, 5, 2, (7, 7), (b"7 APP - x", b"7 APP - yy"), 0)
     assert [made.peers[peer].sent_index for peer in PEERS[:2]] == [5, 0]
@@ -86,7 +87,7 @@ def test_entries_reach_the_log_and_all_linked_members(impl: str) -> None:
 
 def test_nothing_is_counted_if_the_log_refuses_the_entries(impl: str) -> None:
     made = leading(impl)
-    made.peers[PEERS[0]].linked = True
+    made.peers[PEERS[0]].is_streamed = True
     with pytest.raises(TypeError):
         made.lead([None], 0)
     assert made.peers[PEERS[0]].sent_index == 0
@@ -120,7 +121,7 @@ def test_twins_agree_after_the_same_random_calls(seed: int) -> None:
             elif kind == "round":
                 result = twin.enter_round(twin.round + 1, now, last // 2, now - 4)
             elif kind == "link":
-                of_peer.linked = flag
+                of_peer.is_streamed = flag
             elif kind == "drop":
                 result = of_peer.drop_inflight()
             elif kind == "sent":
@@ -155,7 +156,7 @@ def steady(impl: str, next_entry: Any = None) -> Any:
     leaf_of = leaf(impl, "lead")
     made = leading(impl, 3, 40, 1 << 20)
     for peer in PEERS[:2]:
-        made.peers[peer].linked = True
+        made.peers[peer].is_streamed = True
         made.peers[peer].state = leaf_of.ProgressState.REPLICATE
 
     class Steady(leaf_of.SteadyLeader):  # type: ignore[misc, name-defined]

@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
 from wiring import Wiring
-
-from raftfast.hot.batch_py import Histogram
-from raftfast.runtime.driver import Driver
 
 NOBODY = b"f" * 40
 ADDRESS = b"10.0.0.9:7000@17000,,tls-port=0,shard-id=" + NOBODY
@@ -43,27 +38,33 @@ def test_an_entry_without_effect_leaves_the_voters_as_they_are(entry: bytes) -> 
 
 
 @pytest.mark.parametrize(
-    ("entries", "milliseconds", "most"),
-    [(20, 2, 16), (1, 1, 16), (1, 2, 8), (1, 6, 4), (20, 20, 4)],
+    ("entries", "milliseconds", "busy", "most"),
+    [
+        (20, 2, 2, 16),
+        (1, 1, 1, 16),
+        (1, 2, 2, 8),
+        (1, 6, 6, 4),
+        (20, 20, 20, 4),
+        pytest.param(1, 20, 1, 16, id="the process waited for a core"),
+        pytest.param(1, 101, 1, 4, id="apply slept for longer than a heartbeat"),
+    ],
 )
-def test_entries_get_more_commands_if_each_entry_is_applied_quickly(entries: int, milliseconds: int, most: int) -> None:
+def test_entries_get_more_commands_if_each_entry_is_applied_quickly(
+    entries: int, milliseconds: int, busy: int, most: int
+) -> None:
     """Under load there is always more to apply, so a turn takes its 2 ms even if the entries are short. Only the time
     for each entry shows that they can be longer again after a slow moment."""
-    intake, raft = SimpleNamespace(most_entry_commands=8), SimpleNamespace(last_applied=5)
+    world = Wiring("a")
+    host = world["a"]
+    member = host.member
+    member.proposals.intake.most_entry_commands = 8
 
     def run(now: float, is_over: object) -> bool:
-        raft.last_applied += entries
+        member.raft.last_applied += entries
+        world.now += milliseconds / 1000
+        host.processor_clock = lambda: busy / 1000  # type: ignore[method-assign]
         return True
 
-    driver = Driver.__new__(Driver)
-    driver.apply_times = Histogram()
-    driver.member = SimpleNamespace(  # type: ignore[assignment]
-        proposals=SimpleNamespace(intake=intake),
-        raft=raft,
-        applier=SimpleNamespace(run=run),
-        answers=[],
-        config=SimpleNamespace(heartbeat_interval=1.0),
-    )
-    driver.world = SimpleNamespace(clock=lambda: milliseconds / 1000, is_over=None)  # type: ignore[assignment]
-    assert driver._apply(0.0)
-    assert intake.most_entry_commands == most
+    member.applier.run = run  # type: ignore[method-assign]
+    assert host.driver._apply(world.now)
+    assert member.proposals.intake.most_entry_commands == most

@@ -237,13 +237,6 @@ def unsent_proposal(world: Wiring) -> Host:
     return world["b"]
 
 
-def probed_member(world: Wiring) -> Host:
-    world.held = lambda sender, to, message: isinstance(message, AppendEntries)
-    world.cut_all(world["a"], world["b"])
-    world.now += 0.05
-    return world["a"]
-
-
 def change_that_is_not_committed(world: Wiring) -> Host:
     world.held = lambda sender, to, message: isinstance(message, AppendEntriesAck)
     world["a"].entry(slots(world["a"]))
@@ -281,7 +274,6 @@ def foreign_member(world: Wiring) -> Host:
         read_without_answers,
         read_of_a_follower,
         unsent_proposal,
-        probed_member,
         change_that_is_not_committed,
         change_that_a_follower_does_not_know_as_committed,
         term_in_flight,
@@ -402,26 +394,30 @@ def test_write_that_cannot_begin_stops_the_node(monkeypatch: pytest.MonkeyPatch)
     assert host.member.closed
 
 
-def test_leader_learns_that_its_own_copy_is_durable_with_the_first_answer() -> None:
-    """The leader does not wake up only for that, unless a procedure waits for the end of a turn."""
-    world = steady()
+@pytest.mark.parametrize("is_probed", [False, True])
+def test_slow_member_does_not_keep_the_leader_off_the_steady_path(is_probed: bool) -> None:
+    """The member has a full window, or has not answered a probe. It gets everything in order once it answers."""
+    world = steady(max_inflight=2)
     leader = world["a"]
-    world.held = lambda sender, to, message: isinstance(message, AppendEntriesAck)
-    token = leader.propose(b"x")
-    world.flow()
-    index = leader.member.raft.log.last_index
-    assert leader.member.raft.durable_index == index - 1
+    slow = world["b"]
+    world.held = lambda sender, to, message: to is slow and isinstance(message, AppendEntries)
+    if is_probed:
+        world.cut_all(leader, slow)
+        world.run(0.1)
+    for _ in range(3):
+        leader.propose(b"x")
+        world.flow()
+    path = leader.driver._path
+    assert path is not None
+    for number in range(10):
+        token = leader.propose(b"%d" % number)
+        world.flow()
+        assert token.ok
+        assert leader.driver._path is path
+    assert len(world.kept) <= 3
     world.release()
-    world.flow()
-    assert token.ok
-    assert leader.member.raft.durable_index == index
-    world.held = lambda sender, to, message: isinstance(message, AppendEntriesAck)
-    leader.propose(b"y")
-    world.flow()
-    leader.driver.leave_path()
-    world.flow()
-    assert leader.member.raft.durable_index == index + 1
-    assert leader.driver._path is not None  # a whole turn has ended
+    world.until(lambda: slow.machine.applied == leader.machine.applied)
+    assert all(message.success for _, _, message in world.passed[-50:] if isinstance(message, AppendEntriesAck))
 
 
 # ------------------------------------------------------------------ when a follower applies entries

@@ -66,8 +66,9 @@ def test_receiver_that_cannot_write_holds_only_two_windows_of_a_snapshot(log_han
     assert sum(isinstance(message, SnapshotPiece) and bool(message.data) for _, _, message in world.passed) <= 4
     assert world["a"].member.counters.get("links_silent", 0) == 0
     c.disk_held = False
-    while orders:
-        write_one(c, orders)
+    for _ in range(100):
+        if orders:
+            write_one(c, orders)
         world.run(0.1)
         assert len(orders) <= 4
     assert c.member.counters["snapshots_installed"] == before + 1

@@ -21,7 +21,6 @@ from wiring import Host, Token, Wiring
 from raftfast.cluster.entries import SlotChange
 from raftfast.errors import RaftError
 from raftfast.messages import AppendEntries
-from raftfast.testing.disk_thread import DiskThread
 from steady_events import count_steady_events
 
 SEEDS = int(os.environ.get("RAFTFAST_DIFFERENTIAL_SEEDS", "6"))
@@ -190,9 +189,6 @@ class Pair:
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + SEEDS))
 def test_steady_path_gives_the_same_results_as_whole_turns(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     print(f"seed {seed}")
-    if seed % 2 == 0:  # in these runs, the disk wakes the leader after each write
-        append = DiskThread.append
-        monkeypatch.setattr(DiskThread, "append", lambda *job: append(*job[:-1], is_quiet=False))
     steps = count_steady_events(monkeypatch)
     pair = Pair(seed)
     for _ in range(30):

@@ -21,7 +21,7 @@ def test_repeated_answers_do_not_cause_repeated_pieces(inflight: int) -> None:
     answers = deque([0] * 8)  # the first question was doubled three times on its way
     while answers:
         transfer.answered(answers.popleft(), 0.0)
-        for read in transfer.next_reads("b", config):
+        for read in transfer.next_reads("b", config, 0.0):
             pieces += 1
             ordered += read.size if read.offset == ordered else 0
             answers += [ordered, ordered]  # and so is every answer
@@ -33,18 +33,18 @@ def test_transfer_with_lost_pieces_asks_and_continues_from_the_answer() -> None:
     config = Config(snapshot_piece_bytes=10, snapshot_inflight=3)
     transfer = Transfer(Source(5, 1, frozenset(), 100, None), 0.0)
     transfer.answered(0, 0.0)
-    assert [read.offset for read in transfer.next_reads("b", config)] == [0, 10, 20]
+    assert [read.offset for read in transfer.next_reads("b", config, 0.0)] == [0, 10, 20]
     transfer.answered(10, 1.0)  # the pieces at 10 and 20 are lost
-    assert [read.offset for read in transfer.next_reads("b", config)] == [30]
+    assert [read.offset for read in transfer.next_reads("b", config, 0.0)] == [30]
     assert not transfer.must_ask(2.0, 1.0)
     assert transfer.must_ask(2.1, 1.0)
     assert not transfer.must_ask(2.2, 1.0)
-    assert transfer.next_reads("b", config) == []
+    assert transfer.next_reads("b", config, 0.0) == []
     assert transfer.must_ask(3.2, 1.0)  # the question was lost too
     transfer.answered(10, 3.3)
-    assert [read.offset for read in transfer.next_reads("b", config)] == [10, 20, 30]
+    assert [read.offset for read in transfer.next_reads("b", config, 0.0)] == [10, 20, 30]
     transfer.answered(100, 4.0)  # the receiver had them all
-    assert transfer.next_reads("b", config) == []
+    assert transfer.next_reads("b", config, 0.0) == []
     assert not transfer.must_ask(99.0, 1.0)
 
 

@@ -131,7 +131,6 @@ class Host:
         self.given_back: list[tuple[Any, Message]] = []
         self.thread = DiskThread(self.disk, self.run, self.lane_came)
         self.append = self.thread.append
-        self.look = self.thread.look
         self.lend = self.thread.lend
         self.take = self.thread.take
         self.driver = Driver(self.member, storage, Reserve(storage, 0), self)
@@ -176,6 +175,9 @@ class Host:
 
     def clock(self) -> float:
         return self.wiring.now
+
+    def processor_clock(self) -> float:
+        return 0.0
 
     def soon(self, turn: Callable[[], None]) -> None:
         self.due = turn
@@ -309,6 +311,7 @@ class End:
     key: str | None
     local_ip: str
     peer_ip: str
+    partial_bytes: int = 0
 
     def send(self, message: Message) -> None:
         self.host.wiring.post(self.id, message)

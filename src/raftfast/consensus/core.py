@@ -15,6 +15,7 @@ from ..hot import lead
 from ..messages import RAW_TYPES, Message, Role
 from ..records import HardState
 from .durability import Durability
+from .lag import Lag
 from .leading import Leadership
 from .trimming import Trimming
 from .update import Send, Update
@@ -75,6 +76,9 @@ class Core:
         self.leader_id: str | None = None
         self.role = Role.FOLLOWER
         self.verified_index = 0
+        self.leader_commit = 0
+        """The highest commit index that the leader of this term has told. It may be above this node's log."""
+        self.lag = Lag(config)
         self.repl_offset = 0
         self.leadership: Leadership | None = None
         self.members: frozenset[str] = frozenset(members)
@@ -136,6 +140,23 @@ class Core:
     def is_leader(self) -> bool:
         """Whether this node is the leader."""
         return self.leadership is not None
+
+    @property
+    def is_led(self) -> bool:
+        """Whether this node knows a leader, and that an entry of its term is committed.
+
+        Until then nobody knows which earlier entries are committed.
+        """
+        if self.leadership is not None:
+            return self.commit_index >= self.leadership.first_index
+        return self.leader_id is not None and self.log.term_at(self.commit_index) == self.current_term
+
+    @property
+    def keeps_up(self) -> bool:
+        """Whether this node has applied what its leader had committed at most T ago (PROTOCOL 5.7)."""
+        if self.leadership is not None and self.last_applied == self.commit_index:
+            return self.is_led
+        return self.is_led and self.lag.keeps_up(self.last_applied, self.now)
 
     @property
     def leader_counts_rounds(self) -> bool:
@@ -244,6 +265,7 @@ class Core:
             return
         self._update.reads_failed.extend(self.leadership.reads.fail_all())
         self.leadership = None
+        self.lag.clear()
         self._contact = self.now
         self._deadline = self.now + self._election_timeout()
 

@@ -116,6 +116,9 @@ class Following(Elections):
             return False
         if term > self.current_term:
             self._adopt_term(term)
+        if self.leader_id != sender:
+            self.leader_commit = 0
+            self.lag.clear()
         self.role = Role.FOLLOWER
         self.leader_id = self._term_leader = sender
         self._granted.clear()
@@ -130,6 +133,18 @@ class Following(Elections):
         if confirmation_round is not None:
             self._leader_round = max(confirmation_round, self._leader_round or 0)
 
+    def on_leader_bytes(self, sender: str, frame_began_at: float) -> None:
+        """Starts the election timer again if a long frame of the leader is arriving. Its heartbeats wait behind it.
+
+        The frame must have begun within T of the leader's last message. Otherwise a former leader that only publishes
+        messages would prevent an election.
+        """
+        if sender != self.leader_id or self._old_leader is None:
+            return
+        if frame_began_at - self._old_leader[1] < self.config.node_timeout:
+            self._contact = self.now
+            self._deadline = self.now + self._election_timeout()
+
     def _agreed(self, end: int, leader_commit: int) -> None:
         """Notes that the log agrees with the leader's up to `end`, the last entry of its message.
 
@@ -137,6 +152,11 @@ class Following(Elections):
         """
         self.verified_index = max(self.verified_index, end)
         self.commit_index = max(self.commit_index, min(leader_commit, end))
+        if leader_commit > self.leader_commit:
+            self.leader_commit = leader_commit
+        # A member that needs a snapshot is told 0, which says nothing about how far behind it is.
+        if self.now >= self.lag.next_sample_at and leader_commit and self.is_led:
+            self.lag.add(self.leader_commit, self.now)
 
     def _on_append_entries(self, sender: str, message: AppendEntries, link: int | None) -> None:
         prev = message.prev_log_index

@@ -26,6 +26,10 @@ ProgressState = lead.ProgressState
 _LATE_NOTICE = 0.020
 """Seconds after which members learn that commands are committed, if no later entries have told them by then."""
 
+_MAX_PROBE_BYTES = 16 << 10
+"""A probe leaves out entries that are longer than this. The member may refuse them, and over a slow link it would not
+know its leader until they have arrived."""
+
 
 class Progress(lead.Follower):
     """The progress of one member, with what only links, snapshots and notices need."""
@@ -57,7 +61,7 @@ class Progress(lead.Follower):
 
     def link_down(self) -> None:
         """Forgets what was in flight, because the outbound link and the answers due on it are gone."""
-        self.linked = self.unanswered = False
+        self.linked = self.is_streamed = self.unanswered = False
         if self.state is ProgressState.REPLICATE and self.match_index:
             self.next_index = self.match_index + 1
         self._enter_state(self.state)
@@ -102,7 +106,7 @@ class Progress(lead.Follower):
         return self.linked and not self.lost_log and (bool(self.echoes_rounds) or not self.unanswered)
 
     def is_steady(self, last_index: int) -> bool:
-        """Returns whether the peer accepts entries in a pipeline and has been sent the whole log."""
+        """Returns whether the peer accepts entries in a pipeline and was sent the whole log."""
         is_served = bool(self.echoes_rounds) and not self.lost_log
         return is_served and self.state is ProgressState.REPLICATE and self.next_index == last_index + 1
 
@@ -140,6 +144,8 @@ class Leadership(lead.Leading):
         self._config = config
         self._old_leader = old_leader
         self.reads = ReadRounds()
+        self.snapshot_bytes = 0
+        """About how large a snapshot is. Up to this size the log is kept for members that are silent."""
         self.heartbeat_at = now + config.heartbeat_interval
         self._announced_index = 0
         """Members that do not know this commit index yet are notified, even without new entries."""
@@ -205,16 +211,16 @@ class Leadership(lead.Leading):
             progress.awaited_index = self.newest_awaited = index
 
     def notices(self, commit_index: int) -> list[Send]:
-        """Returns the notices for members whose forwarded entry is now committed."""
+        """Returns the notices for streamed members whose forwarded entry is now committed."""
         sends: list[Send] = []
         for peer, progress in self.peers.items():
-            if progress.sent_commit < progress.awaited_index <= commit_index and progress.linked:
+            if progress.sent_commit < progress.awaited_index <= commit_index and progress.is_streamed:
                 self._send(sends, peer, progress, self._log.last_index, commit_index)
         self._messages.clear()
         return sends
 
     def is_steady(self, commit_index: int) -> bool:
-        """Returns whether only new commands remain to be sent, and every linked member can get the same message."""
+        """Returns whether only new commands remain to be sent, and all members that can take them get one message."""
         reads = self.reads
         last = self._log.last_index
         if (
@@ -225,7 +231,16 @@ class Leadership(lead.Leading):
             or self.newest_change > commit_index
         ):
             return False
-        return all(progress.is_steady(last) for progress in self.peers.values() if progress.linked)
+        return all(progress.is_steady(last) for progress in self.peers.values() if self._may_send(progress))
+
+    def choose_streamed(self) -> list[str]:
+        """Returns the members that can take entries now, and has `lead` send to them. Call it if `is_steady`."""
+        for progress in self.peers.values():
+            progress.is_streamed = self._may_send(progress)
+        return [peer for peer, progress in self.peers.items() if progress.is_streamed]
+
+    def _may_send(self, progress: Progress) -> bool:
+        return progress.may_send(self._config.max_inflight, self._config.max_inflight_bytes)
 
     # ------------------------------------------------------------------ messages of a whole turn
 
@@ -283,11 +298,8 @@ class Leadership(lead.Leading):
 
     def _send_entries(self, sends: list[Send], peer: str, progress: Progress, commit_index: int) -> bool:
         """Sends all entries that fit the member's window. Returns whether there were any."""
-        config = self._config
         before = len(sends)
-        while progress.next_index <= self._log.last_index:
-            if not progress.may_send(config.max_inflight, config.max_inflight_bytes):
-                break
+        while progress.next_index <= self._log.last_index and self._may_send(progress):
             self._send(sends, peer, progress, progress.next_index - 1, commit_index, with_entries=True)
         return len(sends) > before
 
@@ -309,6 +321,9 @@ class Leadership(lead.Leading):
             message = self.message(prev, log.term_at(prev) if prev else 0, commit_index, terms, lines)
             made = self._messages[prev, with_entries] = message, sum(map(len, lines))
         message, nbytes = made
+        if progress.state is ProgressState.PROBE and nbytes > _MAX_PROBE_BYTES:
+            self._send(sends, peer, progress, prev, commit_index)
+            return
         sends.append(Send(peer, message))
         progress.sent_round = self.round
         progress.newest_end = prev + len(message.lines)
@@ -367,6 +382,12 @@ class Leadership(lead.Leading):
             self.peers[peer].link_down()
         if peer == self.transfer_target:
             self._transfer = None
+
+    def on_receiving(self, peer: str, now: float) -> None:
+        """Counts a member as live, because it reports that our bytes arrive. Its answers wait behind them."""
+        progress = self.peers.get(peer)
+        if progress is not None:
+            progress.heard_at = progress.silent_since = progress.fresh_at = now
 
     def never_heard(self) -> list[str]:
         """Returns the members that were added under this leader and have not answered it yet."""
@@ -431,13 +452,22 @@ class Leadership(lead.Leading):
             progress.snapshot_index = progress.hold_index = last_included_index
 
     def least_needed(self, now: float) -> int:
-        """Returns the index up to which no live member and no running transfer needs the log."""
-        needed = [
-            progress.snapshot_index or progress.hold_index or progress.match_index
-            for peer, progress in self.peers.items()
-            if not progress.lost_log and (progress.snapshot_index or self.is_live(peer, now))
-        ]
-        return min(needed, default=(1 << 64) - 1)
+        """Returns the index up to which no member needs the log.
+
+        A silent member counts while the log can still bring it up to date, and is smaller than a snapshot.
+        """
+        boundary = self._log.boundary_index
+        is_cheaper = self._log.nbytes <= self.snapshot_bytes
+        least = (1 << 64) - 1
+        for peer, progress in self.peers.items():
+            if progress.lost_log:
+                continue
+            needed = progress.snapshot_index or progress.hold_index or progress.match_index
+            # A member that has not answered this leader probably has most of what the leader had at the beginning.
+            fits_log = (needed or progress.begun_after) >= boundary
+            if progress.snapshot_index or self.is_live(peer, now) or (is_cheaper and fits_log):
+                least = min(least, needed)
+        return least
 
     # ------------------------------------------------------------------ transfer of leadership
 

@@ -60,8 +60,8 @@ class Raft(Following):
     def is_steady(self) -> bool:
         """Whether the term and the vote are durable, and all unapplied entries are plain commands.
 
-        On a leader, no promise may wait for the disk, and every linked member must have been sent the whole log and
-        accept entries in a pipeline.
+        On a leader, no promise may wait for the disk. Each member that can take entries must have been sent the whole
+        log and accept them in a pipeline.
         """
         if self.standing is not Standing.MEMBER or self._durability.hard_state != self.hard_state:
             return False
@@ -224,6 +224,8 @@ class Raft(Following):
 
     def link_down(self, peer: str) -> None:
         self._linked.discard(peer)
+        if peer == self.leader_id:
+            self.lag.clear()
         if self.leadership is not None:
             self.leadership.link_down(peer)
 
@@ -353,6 +355,8 @@ class Raft(Following):
                 leadership.begin_round(self._round, self.now, self.commit_index)
                 leadership.reads.begin(self._round, self.commit_index)
                 self._confirm_reads(leadership)
+            if self.now >= self.lag.next_sample_at and self.is_led:
+                self.lag.add(self.commit_index, self.now)
             founded = self._voters.founded
             durable = self._durability
             is_founder = self.standing is Standing.JOINER

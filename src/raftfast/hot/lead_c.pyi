@@ -13,6 +13,7 @@ class Follower:
     next_index: int
     state: ProgressState
     linked: bool
+    is_streamed: bool
     unanswered: bool
     answered_link: bool
     applies_voters: bool

@@ -57,6 +57,7 @@ cdef class Follower:
     cdef public uint64_t next_index
     cdef public object state
     cdef public bint linked
+    cdef public bint is_streamed
     cdef public bint unanswered
     cdef public bint answered_link
     cdef public bint applies_voters
@@ -258,15 +259,15 @@ cdef class Leading:
         self._rounds = deque()
 
     def has_window(self):
-        """Returns whether the window of every linked member has room for another AppendEntries."""
+        """Returns whether the window of every streamed member has room for another AppendEntries."""
         cdef Follower peer
         for peer in self.peers.values():
-            if peer.linked and not peer._has_window(self._most, self._most_bytes):
+            if peer.is_streamed and not peer._has_window(self._most, self._most_bytes):
                 return False
         return True
 
     def lead(self, entries, commit_index):
-        """Appends entries to the log, and returns the AppendEntries that brings them to all linked members.
+        """Appends entries to the log, and returns the AppendEntries that brings them to all streamed members.
 
         That message has the commit index, so no notice is due any more.
         """
@@ -280,7 +281,7 @@ cdef class Leading:
         for line in <tuple>lines:
             nbytes += PyBytes_GET_SIZE(line)
         for peer in self.peers.values():
-            if peer.linked:
+            if peer.is_streamed:
                 peer._sent(prev, len(<tuple>lines), nbytes, commit)
         self.notice_at = NEVER
         return self._message(prev_index, prev_term, commit_index, terms, lines)
@@ -415,7 +416,7 @@ cdef class SteadyLeader:
     ):
         """`raft` has the attributes `now`, `current_term`, `commit_index` and `commit_to`.
 
-        `answering` has the link of each linked member, with what waits for an answer on it. `next_entry` is that of
+        `answering` has the link of each streamed member, with what waits for an answer on it. `next_entry` is that of
         `batch.Pending`. `new_job` gets a ticket, the first index and the lines to store.
         """
         self._raft = raft

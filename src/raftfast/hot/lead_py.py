@@ -55,6 +55,7 @@ class Follower:
         "fresh_at",
         "heard_at",
         "inflight_bytes",
+        "is_streamed",
         "knew_commit",
         "linked",
         "lost_log",
@@ -78,6 +79,8 @@ class Follower:
         self.next_index = next_index
         self.state = ProgressState.PROBE
         self.linked = False
+        self.is_streamed = False
+        """Whether `Leading.lead` sends new entries to the peer."""
         self.sent_index = 0
         """The highest index that a message on this link covered, be it an AppendEntries or a snapshot."""
         self.sent_commit = 0
@@ -260,14 +263,14 @@ class Leading:
         self._rounds: deque[tuple[int, float, int]] = deque()  # the recent rounds; see `enter_round`
 
     def has_window(self) -> bool:
-        """Returns whether the window of every linked member has room for another AppendEntries."""
+        """Returns whether the window of every streamed member has room for another AppendEntries."""
         for peer in self.peers.values():
-            if peer.linked and not peer.has_window(self._most, self._most_bytes):
+            if peer.is_streamed and not peer.has_window(self._most, self._most_bytes):
                 return False
         return True
 
     def lead(self, entries: Sequence[bytes], commit_index: int) -> AppendEntries:
-        """Appends entries to the log, and returns the AppendEntries that brings them to all linked members.
+        """Appends entries to the log, and returns the AppendEntries that brings them to all streamed members.
 
         That message has the commit index, so no notice is due any more.
         """
@@ -277,7 +280,7 @@ class Leading:
         terms, lines = extend(log, self._term, entries)
         nbytes = sum(map(len, lines))
         for peer in self.peers.values():
-            if peer.linked:
+            if peer.is_streamed:
                 peer.sent(prev, len(lines), nbytes, commit_index)
         self.notice_at = float("inf")
         return self.message(prev, prev_term, commit_index, terms, lines)
@@ -378,7 +381,7 @@ class SteadyLeader:
     ) -> None:
         """`raft` has the attributes `now`, `current_term`, `commit_index` and `commit_to`.
 
-        `answering` has the link of each linked member, with what waits for an answer on it. `next_entry` is that of
+        `answering` has the link of each streamed member, with what waits for an answer on it. `next_entry` is that of
         `batch.Pending`. `new_job` gets a ticket, the first index and the lines to store.
         """
         self._raft = raft

@@ -6,7 +6,7 @@ to the parts that need it. The rules are in the other files of this folder, in `
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from typing import Any
 
@@ -103,6 +103,11 @@ class Member(Context):
         return self._leader
 
     @property
+    def keeps_log_for_silent_members(self) -> bool:
+        """Whether a leader keeps entries that a silent member lacks. Otherwise it trims as Valkey does (PROTOCOL 7)."""
+        return self.state_machine is not None and self.state.level >= 3
+
+    @property
     def leader_link(self) -> LinkInfo | None:
         """The link on which this node sends commands and reads to the leader; None if it cannot reach the leader."""
         info = self.links.outbound.get(self.raft.leader_id or "")
@@ -121,6 +126,18 @@ class Member(Context):
         self.enter(now)
         for message in messages:
             self.links.take(link, message, now, self.deliver)
+
+    def on_partial_frames(self, partial_bytes: Mapping[int, int], now: float) -> None:
+        """Tells peers that their long frames are arriving, so that a slow link does not count as silent (PROTOCOL 9).
+
+        Call it before each `tick`, with the arrived bytes of each incomplete frame, by link.
+        """
+        self.enter(now)
+        for info in self.links.receiving(partial_bytes, now):
+            if self.peers.serves(info) and self.phase is not Phase.FORGOTTEN:
+                self.raft.on_leader_bytes(info.node_id or "", info.frame_began_at)
+                if not info.is_valkey:
+                    self.links.send(info, m.ReadIndexNo(0), now)
 
     def link_closed(self, link: int, reason: str, now: float) -> None:
         """Removes a connection that has ended."""
@@ -236,7 +253,14 @@ class Member(Context):
             self.barriers.confirmed(message.number, message.index)
 
     def _on_read_index_no(self, info: LinkInfo, message: m.ReadIndexNo) -> None:
-        self.barriers.refused(message.number, self.now + self.config.heartbeat_interval)
+        if message.number:
+            self.barriers.refused(message.number, self.now + self.config.heartbeat_interval)
+            return
+        # Number 0 says that our bytes arrive at the peer.
+        info.restart_waits(self.now)
+        if self.raft.leadership is not None:
+            self.raft.leadership.on_receiving(info.node_id or "", self.now)
+            self.snapshot_sender.on_receiving(info.node_id or "", self.now)
 
     def _on_transfer_leader(self, info: LinkInfo, message: m.TransferLeader) -> None:
         raft = self.raft

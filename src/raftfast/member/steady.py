@@ -33,7 +33,7 @@ def steady_path(member: Member) -> LeaderPath | FollowerPath | None:
         return None
     if proposals.is_behind or not member.barriers.nothing_open:
         return None
-    if member.snapshot_sender.running or member.snapshot_receiver.is_busy or member.awaited or member.meetings.kept:
+    if member.snapshot_receiver.is_busy or member.awaited or member.meetings.kept:
         return None
     if raft.leadership is not None:
         if member.phase is Phase.ALONE:
@@ -49,13 +49,17 @@ def steady_path(member: Member) -> LeaderPath | FollowerPath | None:
 
 
 class LeaderPath(lead.SteadyLeader):
-    """The path of a leader whose linked members all accept entries in a pipeline."""
+    """The path of a leader. It serves the members that accept entries in a pipeline and were sent the whole log.
+
+    The other members can take no entries until they answer. Their answers and heartbeats get whole turns, so a slow
+    member does not keep the commands of the others off this path.
+    """
 
     may_apply_late = False
 
     def __init__(self, member: Member, leadership: Leadership) -> None:
         links = member.links
-        linked = [links.outbound[peer] for peer, progress in leadership.peers.items() if progress.linked]
+        linked = [links.outbound[peer] for peer in leadership.choose_streamed()]
         answering = {info.link: (info.waits, leadership.peers[info.node_id or ""]) for info in linked}
         raft = member.raft
         next_entry = member.proposals.pending.take_next
@@ -64,8 +68,6 @@ class LeaderPath(lead.SteadyLeader):
         self._leadership = leadership
         self.latest = member.now + member.config.node_timeout / 2
         """An event after this time means that the process was paused."""
-        self.stores_quietly = raft.voters != {raft.node_id}
-        """Whether this node's own copy commits nothing before a member has answered."""
         self._proposing = {
             info.link: peer
             for peer, info in links.inbound.items()
@@ -113,7 +115,6 @@ class FollowerPath:
     """The path of a follower that receives the next commands from its leader."""
 
     may_apply_late = True
-    stores_quietly = False
 
     def __init__(self, member: Member, to_leader: LinkInfo, from_leader: LinkInfo) -> None:
         self._member = member

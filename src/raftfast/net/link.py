@@ -133,6 +133,11 @@ class Link(wire.Port, asyncio.Protocol):
         return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     @property
+    def partial_bytes(self) -> int:
+        """Bytes that have arrived of a frame that is not complete yet."""
+        return self._decoder.buffered
+
+    @property
     def writable(self) -> bool:
         """Whether the link is open and at most about 64 KiB wait to be sent."""
         return self.close_reason is None and self._transport is not None and not self._paused

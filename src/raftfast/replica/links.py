@@ -6,7 +6,7 @@ identified peers are handled in `member`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Protocol
@@ -51,6 +51,7 @@ class LinkInfo:
     - `address` is where the peer is. `announced` is the address as the peer gave it, or None if that has no ip.
     - `founders` and `over` come from a peer that may found a cluster (PROTOCOL 8.1).
     - `waits` has, for each kind of answer that is due, the time of our oldest message without one.
+    - `partial_bytes` had arrived of an incomplete frame at the last tick. `frame_began_at` is when it was first seen.
     - `is_proven` and `refused_index` are for leaders of other makes that this node does not know; see `peers`.
     - `early` has the messages that came before HELLO, and `early_bytes` their size.
     """
@@ -68,10 +69,16 @@ class LinkInfo:
     founders: tuple[str, ...] = ()
     over: tuple[str, ...] = ()
     waits: dict[str, float] = field(default_factory=dict)
+    partial_bytes: int = 0
+    frame_began_at: float = 0.0
     is_proven: bool = False
     refused_index: int = 0
     early: list[Message] = field(default_factory=list)
     early_bytes: int = 0
+
+    def restart_waits(self, now: float) -> None:
+        """Gives all answers that are due their full time again."""
+        self.waits.update(dict.fromkeys(self.waits, now))
 
     @property
     def is_meet(self) -> bool:
@@ -193,7 +200,22 @@ class Links:
     def after_pause(self, now: float) -> None:
         """Restarts all waits after a pause of this process, because answers may have arrived unread."""
         for info in self.infos.values():
-            info.waits.update(dict.fromkeys(info.waits, now))
+            info.restart_waits(now)
+
+    def receiving(self, partial_bytes: Mapping[int, int], now: float) -> list[LinkInfo]:
+        """Returns the inbound links on which more of an incomplete frame has arrived since the last call.
+
+        `partial_bytes` has the arrived bytes of each such frame, by link.
+        """
+        moved = []
+        for info in self.inbound.values():
+            size = partial_bytes.get(info.link, 0)
+            if size and size != info.partial_bytes:
+                if not 0 < info.partial_bytes < size:
+                    info.frame_began_at = now
+                moved.append(info)
+            info.partial_bytes = size
+        return moved
 
     def level_of(self, node_id: str) -> int:
         """Returns the highest level that a member agrees to; 1 if this node has no link to it."""

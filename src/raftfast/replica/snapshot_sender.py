@@ -5,8 +5,9 @@ A snapshot is written completely before it is sent. The node writes it, and read
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from ..config import Config
@@ -20,6 +21,9 @@ from .orders import Capture, PieceRead
 __all__ = ["SnapshotSender", "Source", "Transfer"]
 
 _MAX_TAIL_FACTOR = 64
+
+_MIN_WINDOW_BYTES = 32 << 10
+"""Bytes that may be in flight before anything is known about the link. 1 Mbit/s carries them in a quarter second."""
 
 _FRAME_MARGIN = 256
 """More than the size of the frame's header and the first line of INSTALL_SNAPSHOT."""
@@ -49,6 +53,8 @@ class Transfer:
 
     An answer that asks for nothing new triggers no message. It may be a duplicate, and answering duplicates would
     create more of them. If nothing has moved for a while, the leader asks the receiver instead.
+
+    The window follows the speed of the link, so that pieces arrive often and a cut loses little.
     """
 
     source: Source
@@ -56,11 +62,17 @@ class Transfer:
     wanted: int = 0
     sent: int = 0
     asking: bool = True
+    arrivals: deque[tuple[float, int]] = field(default_factory=deque)
+    """When the recent pieces were acknowledged, each with its offset."""
 
     def answered(self, next_offset: int, now: float) -> None:
         if next_offset > self.source.total or not (self.asking or next_offset > self.wanted):
             return
-        self.sent = next_offset if self.asking else max(self.sent, next_offset)
+        if self.wanted < next_offset <= self.sent:  # the pieces after it may still be on their way
+            self.arrivals.append((now, self.wanted))
+        else:
+            self.sent = next_offset
+            self.arrivals.clear()
         self.wanted = next_offset
         self.asking = False
         self.moved_at = now
@@ -74,12 +86,16 @@ class Transfer:
         self.moved_at = now
         return True
 
-    def next_reads(self, peer: str, config: Config) -> list[PieceRead]:
+    def next_reads(self, peer: str, config: Config, now: float) -> list[PieceRead]:
         """Returns the pieces that may be read and sent now."""
         reads: list[PieceRead] = []
-        window = config.snapshot_inflight * config.snapshot_piece_bytes
+        while self.arrivals and now - self.arrivals[0][0] > config.node_timeout / 4:
+            self.arrivals.popleft()
+        recent_bytes = self.wanted - self.arrivals[0][1] if self.arrivals else 0
+        piece_bytes = min(config.snapshot_piece_bytes, (_MIN_WINDOW_BYTES + recent_bytes) // config.snapshot_inflight)
+        window = config.snapshot_inflight * piece_bytes
         while not self.asking and self.sent < self.source.total and self.sent - self.wanted < window:
-            size = min(config.snapshot_piece_bytes, self.source.total - self.sent)
+            size = min(piece_bytes, self.source.total - self.sent)
             reads.append(PieceRead(peer, self.source.handle, self.sent, size))
             self.sent += size
         return reads
@@ -264,7 +280,12 @@ class SnapshotSender:
             return
         if ack.last_included_index == transfer.source.index:
             transfer.answered(ack.next_offset, self._context.now)
-            self._context.orders.piece_reads += transfer.next_reads(peer, self._context.config)
+            self._context.orders.piece_reads += transfer.next_reads(peer, self._context.config, self._context.now)
+
+    def on_receiving(self, peer: str, now: float) -> None:
+        """Puts off asking `peer` for its offset, because it reports that our bytes arrive."""
+        if peer in self.running:
+            self.running[peer].moved_at = now
 
     def link_down(self, peer: str) -> None:
         """Ends the transfer to `peer`, because the outbound link is gone. It resumes on the next link.

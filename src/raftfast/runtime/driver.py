@@ -29,6 +29,7 @@ from ..messages import AppendEntries, Message
 from ..records import AppFile, StoredState
 from ..statemachine import StateMachine
 from ..storage import Storage
+from .command_context import new_command_context
 from .group_commit import Rewrite, join_jobs
 from .node_log import NodeLog
 from .reserve import LOOK_INTERVAL, Reserve
@@ -41,7 +42,7 @@ _WARNING = 30
 _CRITICAL = 50
 
 _LONG_STEP = 0.005
-"""Maximum seconds that applying the commands of one entry should take. Shorter delays are never logged."""
+"""Maximum processor time in seconds that the commands of one entry should take. Shorter delays are never logged."""
 
 _PATIENCE = 0.005
 """Seconds after an apply on the steady path for which a follower collects committed entries, if nobody on this node
@@ -54,6 +55,9 @@ _SLOW_DISK = "the disk was slow to store log entries"
 
 _EARLIER = 4
 """While the disk is short of space, the file is rewritten when its log is this many times smaller than usual."""
+
+_MAX_GUESSED_GROWTH = 4 << 20
+"""Bytes by which a state of unknown size is assumed to have grown at most since it was stored."""
 
 
 class Driver:
@@ -108,10 +112,9 @@ class Driver:
         """Until then, a follower may leave committed entries unapplied."""
         self._wakes_at = float("inf")
         self._node_log = NodeLog(member, world.log, world.clock())
-        self.storing_since = 0.0
+        self._run_in_command_context = new_command_context().run
+        self._storing_since = 0.0
         """When the write in progress began."""
-        self._is_quiet = False
-        """Whether the end of that write is only reported after `World.look`."""
         self._unlooked_bytes = 0
         """Bytes stored since the free disk space and the size of the file were last checked."""
         self._due_bytes = 0.0
@@ -138,7 +141,6 @@ class Driver:
         world = self.world
         if member.closed:
             return
-        self._look_at_disk()
         path = self._path
         now = world.clock()
         try:
@@ -198,15 +200,13 @@ class Driver:
         if not self._jobs or self.jobs_done < self._jobs_taken:
             return
         first = self._jobs.popleft()
-        self.storing_since = self.world.clock()
+        self._storing_since = self.world.clock()
         if isinstance(first, Rewrite):
             self.run("disk", lambda: self._rewrite(first), lambda error: self._rewritten(first, error))
         else:
             joined = join_jobs(first, self._jobs) if self._jobs else first
             if joined.image is None and joined.hard_state is None and joined.truncate_from is None:
-                is_quiet = self._path is not None and self._path.stores_quietly and not self._jobs
-                done = partial(self._appended, joined)
-                self._is_quiet = self.world.append(joined.first_index, joined.lines, done, is_quiet)
+                self.world.append(joined.first_index, joined.lines, partial(self._appended, joined))
             else:
                 self.run("disk", lambda: self._store(joined), lambda _: self._appended(joined, 0, None))
         self._jobs_taken = self.jobs_queued - len(self._jobs)
@@ -218,7 +218,7 @@ class Driver:
             return
         now = self.world.clock()
         self.jobs_done = self._jobs_taken
-        self.wrote(nbytes, [now - self.storing_since])
+        self.wrote(nbytes, [now - self._storing_since])
         path = self._path
         try:
             if path is not None and now <= path.latest and self._unlooked_bytes <= self._due_bytes:
@@ -232,12 +232,6 @@ class Driver:
             return
         self.guard(self._stored, job)
 
-    def _look_at_disk(self) -> None:
-        """Asks for the end of a quiet write, which the disk's thread does not report by itself."""
-        if self._is_quiet:
-            self._is_quiet = False
-            self.world.look()
-
     def wrote(self, nbytes: int, times: list[float]) -> None:
         """Counts writes to the log. `times` has how many seconds each took."""
         self._unlooked_bytes += nbytes
@@ -247,7 +241,6 @@ class Driver:
                 self._node_log.slow(_SLOW_DISK, each, self.world.clock())
 
     def link_messages(self, link: Link, messages: list[Message]) -> None:
-        self._look_at_disk()
         now = self.world.clock()
         for at, message in enumerate(messages):
             path = self._path
@@ -321,24 +314,35 @@ class Driver:
         Returns whether another turn is needed.
         """
         member = self.member
-        intake = self.member.proposals.intake
-        first = self.member.raft.last_applied
-        more = member.applier.run(now, self.world.is_over)
+        world = self.world
+        first = member.raft.last_applied
+        began = world.processor_clock()
+        more = self._run_in_command_context(member.applier.run, now, world.is_over)
         if member.answers:
-            self.world.answer(member.answers)
-        took = self.world.clock() - now
-        if self.member.raft.last_applied > first:
-            self.apply_times.add(took)
-        if took > _LONG_STEP:  # an entry is applied in one step: put fewer commands into the next ones
-            if took > member.config.heartbeat_interval:
-                self._node_log.slow("applying commands blocked the event loop", took, now + took)
-                self._wakes_at = max(self._wakes_at, now + took)  # keeps `tick` from logging this delay again
-            intake.most_entry_commands = max(intake.most_entry_commands // 2, 1)
-        elif intake.most_entry_commands < batch.MOST_COMMANDS and took < _LONG_STEP / 4 * (
-            member.raft.last_applied - first
-        ):  # compare the time per entry: under constant load each turn uses up its time, however short the entries are
-            intake.most_entry_commands = min(intake.most_entry_commands * 2, batch.MOST_COMMANDS)
+            world.answer(member.answers)
+        if member.raft.last_applied > first:
+            seconds = world.clock() - now
+            self.apply_times.add(seconds)
+            if seconds > _LONG_STEP or member.proposals.intake.most_entry_commands < batch.MOST_COMMANDS:
+                self._resize_entries(member.raft.last_applied - first, seconds, world.processor_clock() - began, now)
         return more
+
+    def _resize_entries(self, count: int, seconds: float, busy_seconds: float, began: float) -> None:
+        """Sets how many commands the next entries get, after `count` entries were applied. An entry is one step.
+
+        The processor time decides, because smaller entries only add work to a process that waits for a core. The clock
+        counts once it exceeds a heartbeat, because `apply` may sleep or wait for I/O.
+        """
+        intake = self.member.proposals.intake
+        heartbeat = self._config.heartbeat_interval
+        if seconds > heartbeat:
+            self._node_log.slow("applying commands blocked the event loop", seconds, began + seconds)
+            self._wakes_at = max(self._wakes_at, began + seconds)  # keeps `tick` from logging this delay again
+        load = max(busy_seconds / _LONG_STEP, seconds / heartbeat)
+        if load > 1:
+            intake.most_entry_commands = max(intake.most_entry_commands // 2, 1)
+        elif load < count / 4:  # for each entry: under constant load a turn uses up its time, however short they are
+            intake.most_entry_commands = min(intake.most_entry_commands * 2, batch.MOST_COMMANDS)
 
     def _wake(self, at: float) -> None:
         at = min(at, self._look_at)
@@ -383,14 +387,21 @@ class Driver:
             return
         if now >= self._look_at:  # also if this node writes nothing, since other processes use the disk too
             self._look()
-        self.guard(self.member.tick, now)
+        self.guard(self._tick_member, now)
+
+    def _tick_member(self, now: float) -> None:
+        member = self.member
+        # Polled here, so that reading from a link costs nothing more.
+        member.on_partial_frames({link.id: size for link in self.links.values() if (size := link.partial_bytes)}, now)
+        if member.raft.leadership is not None and member.keeps_log_for_silent_members and not member.installing:
+            member.raft.leadership.snapshot_bytes = self._estimate_snapshot_bytes()
+        member.tick(now)
 
     def guard(self, call: Callable[..., Any], *args: Any) -> None:
         """Passes an event to the member. Any exception ends the node; an `Exception` does not reach the event loop."""
         if self.member.closed:
             return
         self.catch_up()
-        self._look_at_disk()
         try:
             call(*args)
         except BaseException as error:
@@ -410,7 +421,6 @@ class Driver:
         """Leaves the steady path, because a procedure begins or waits for the end of a whole turn."""
         self.catch_up()
         self._path = None
-        self._look_at_disk()
 
     def _carry_out(self, orders: Orders) -> None:
         world = self.world
@@ -617,6 +627,14 @@ class Driver:
         it."""
         machine = self.member.state_machine
         return machine.snapshot_bytes() if isinstance(machine, StateMachine) else None
+
+    def _estimate_snapshot_bytes(self) -> int:
+        """Returns about how many bytes a snapshot would have now."""
+        reported = self._bytes_of_app()
+        if reported is not None:
+            return reported
+        growth, _ = self.storage.bytes_up_to(self.member.raft.log.boundary_index)
+        return self.storage.state_bytes + min(growth, _MAX_GUESSED_GROWTH)
 
     def compact(self, *, moves: bool = True) -> bool:
         """Moves the stored state up to the last applied entry: writes the app state, then rewrites the file atomically.

@@ -67,6 +67,7 @@ class Engine:
         """Done as soon as the node begins to end, for any reason."""
         self._watching: list[asyncio.Future[None]] = []
         self.clock = self.loop.time
+        self.processor_clock = time.thread_time
         self.lease_clock = _lease_clock
         self.lends_after = 8
         self.soon = self.loop.call_soon
@@ -104,14 +105,9 @@ class Engine:
 
     # ------------------------------------------------------------------ `World`
 
-    def append(self, first_index: int, lines: Sequence[bytes], done: Done, is_quiet: bool) -> bool:
+    def append(self, first_index: int, lines: Sequence[bytes], done: Done) -> None:
         self._appended = done
-        return self._writer.write(*self.driver.storage.prepare(first_index, lines), is_quiet)
-
-    def look(self) -> None:
-        if self._writer.look():
-            self.driver.storing_since = self.clock() - self._writer.seconds
-            self._on_written()
+        self._writer.write(*self.driver.storage.prepare(first_index, lines))
 
     def lend(self, lent: WorldLink, lane: Lane) -> bool:
         link = cast(Link, lent)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ..member import Event, Member
-from .ready import is_ready, waits_for
+from .ready import CATCHING_UP, is_ready, waits_for
 
 __all__ = ["NodeLog"]
 
@@ -18,6 +18,9 @@ _SILENCE = 60.0
 
 _FIRST_PAUSE = 1.0
 """Seconds after which a node that is not ready logs the reason for the first time."""
+
+_PROGRESS_PAUSE = 5.0
+"""Seconds between two `not ready` lines at most while they show progress."""
 
 _CHANGES = {
     "member-joined": "{} is a member",
@@ -58,6 +61,8 @@ class NodeLog:
         self._ready_at = self._said_at = now
         """When the node was last ready or started, and when its readiness was last logged or confirmed."""
         self._pause = _FIRST_PAUSE
+        self._reason = ""
+        """What the last `not ready` line said."""
 
     def cluster_changed(self, event: Event) -> None:
         """Logs a change of the cluster. Until this node is ready, only its own changes are logged."""
@@ -121,9 +126,12 @@ class NodeLog:
             self._pause = _FIRST_PAUSE
             self._log_left_over()
         elif now >= self._said_at + self._pause:
+            reason = waits_for(self._member)
+            shows_progress = reason.startswith(CATCHING_UP) and reason != self._reason
+            self._reason = reason
             self._said_at = now
-            self._pause = min(2 * self._pause, _SILENCE)
-            self._log(_WARNING, f"not ready for {waited:.0f} s: {waits_for(self._member)}")
+            self._pause = min(2 * self._pause, _PROGRESS_PAUSE if shows_progress else _SILENCE)
+            self._log(_WARNING, f"not ready for {waited:.0f} s: {reason}")
 
     def _log_left_over(self) -> None:
         """Warns of failed members that are no longer listed in `peers` but still count for the majority."""

@@ -8,27 +8,18 @@ from collections.abc import Iterator
 from ..member import Member, Phase
 from ..membership.lifecycle import FORGOTTEN
 
-__all__ = ["is_ready", "leads", "waits_for"]
+__all__ = ["CATCHING_UP", "is_ready", "leads", "waits_for"]
+
+CATCHING_UP = "catching up: "
+"""The beginning of each text of `waits_for` that shows progress."""
 
 
 def is_ready(member: Member) -> bool:
-    """Returns whether the node serves calls: it is a member that reaches its leader, has applied all committed entries,
-    and votes if it may."""
-    raft = member.raft
-    is_current = _is_led(member) and _reaches_leader(member) and raft.last_applied == raft.commit_index
+    """Returns whether the node serves calls: it is a member that reaches its leader, keeps up with it, and votes if it
+    may."""
+    is_current = member.raft.keeps_up and _reaches_leader(member)
     votes = member.is_voter(member.node_id) or len(member.state.voters()) >= member.config.max_voters
     return member.phase.is_inside and is_current and votes
-
-
-def _is_led(member: Member) -> bool:
-    """Returns whether the node knows a leader that has committed an entry of its own term.
-
-    Until then nobody knows which earlier entries are committed.
-    """
-    raft = member.raft
-    if raft.leadership is not None:
-        return raft.commit_index >= raft.leadership.first_index
-    return raft.leader_id is not None and raft.log.term_at(raft.commit_index) == raft.current_term
 
 
 def _reaches_leader(member: Member) -> bool:
@@ -73,11 +64,26 @@ def waits_for(member: Member) -> str:
     leader = "this node" if raft.is_leader else member.called(raft.leader_id, heard)
     if member.phase.is_inside and not _reaches_leader(member):
         return f"waiting for a link to the leader, {leader} ({founding.why_unanswered(leader)})"
-    if not _is_led(member):
-        return f"waiting for a majority to follow {leader}"
-    if raft.last_applied == raft.commit_index:
+    if raft.keeps_up:
         return joining or "waiting to become a voter"
-    return f"catching up: {raft.last_applied} of {raft.commit_index} entries are applied"
+    return _catching_up(member, leader)
+
+
+def _catching_up(member: Member, leader: str) -> str:
+    """Returns how far a node has come that has a leader and does not keep up with it."""
+    raft = member.raft
+    receiver = member.snapshot_receiver
+    if receiver.name is not None:
+        total = receiver.name.total
+        if receiver.ordered == total:
+            return f"{CATCHING_UP}installing a snapshot of {total} bytes"
+        return f"{CATCHING_UP}{100 * receiver.ordered // total} % of a snapshot of {total} bytes have arrived"
+    committed = raft.commit_index if raft.is_leader else max(raft.commit_index, raft.leader_commit)
+    if raft.last_applied < committed:
+        return f"{CATCHING_UP}{raft.last_applied} of {committed} entries are applied"
+    if raft.is_leader or raft.holds_only_founding or (raft.leader_commit and not raft.is_led):
+        return f"waiting for a majority to follow {leader}"
+    return f"{CATCHING_UP}waiting for entries or a snapshot from {leader}"
 
 
 def _replaced(member: Member) -> Iterator[str]:

@@ -36,6 +36,10 @@ class Link(Protocol):
     def peer_ip(self) -> str: ...
     @property
     def local_ip(self) -> str: ...
+    @property
+    def partial_bytes(self) -> int:
+        """Bytes that have arrived of a frame that is not complete yet."""
+
     def send(self, message: Message, /) -> object: ...
     def send_many(self, messages: list[Message], /) -> object: ...
     def close(self, reason: str, /) -> None: ...
@@ -47,6 +51,9 @@ class World(Protocol):
     def clock(self) -> float:
         """Returns the time in seconds. It never goes back."""
 
+    def processor_clock(self) -> float:
+        """Returns the seconds for which this thread has run. They do not count while it waits for a core."""
+
     def soon(self, turn: Callable[[], None], /) -> object:
         """Calls `turn` after the events that have already arrived."""
 
@@ -56,15 +63,11 @@ class World(Protocol):
     def run(self, worker: Worker, work: Callable[[], Any], done: Done, /) -> None:
         """Runs `work` in a worker, then calls `done(its result, None)` or `done(None, its error)`."""
 
-    def append(self, first_index: int, lines: Sequence[bytes], done: Done, is_quiet: bool, /) -> bool:
+    def append(self, first_index: int, lines: Sequence[bytes], done: Done, /) -> None:
         """Stores log lines, then calls `done` as `run` does. The result is the number of bytes written.
 
-        This never runs at the same time as a job of the "disk" worker. If `is_quiet`, it may wait for a call of `look`
-        before it calls `done`. Returns whether it does that.
+        This never runs at the same time as a job of the "disk" worker.
         """
-
-    def look(self) -> None:
-        """Calls `done` of a quiet append: now if it has ended, and otherwise as soon as it ends."""
 
     @property
     def lends_after(self) -> int:

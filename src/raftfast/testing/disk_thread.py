@@ -17,7 +17,7 @@ __all__ = ["DiskThread"]
 
 
 class DiskThread:
-    """Implements `append`, `look`, `lend`, `take` and `take_back` of a `World`."""
+    """Implements `append`, `lend`, `take` and `take_back` of a `World`."""
 
     def __init__(
         self,
@@ -37,33 +37,16 @@ class DiskThread:
         """How many bytes of the next message the lane has already."""
         self._begun: _Write | None = None
         """The write whose end the lane waits for, or the node after `take_back`."""
-        self._quiet: tuple[_Write, Done] | None = None
-        """The write whose end the node does not hear of before `look`, and its `done`."""
 
-    def append(self, first_index: int, lines: Sequence[bytes], done: Done, is_quiet: bool) -> bool:
+    def append(self, first_index: int, lines: Sequence[bytes], done: Done) -> None:
         begun = self._begun
         self._begun = None
         if begun is not None:
             begun.then = done
             if begun.result is not None:
                 self._run("disk", begun.result, done)
-        elif is_quiet:
-            quiet = _Write(lambda *result: None)
-            self._quiet = quiet, done
-            self._store(first_index, lines, quiet.done)
-            return True
         else:
             self._store(first_index, lines, done)
-        return False
-
-    def look(self) -> None:
-        quiet = self._quiet
-        self._quiet = None
-        if quiet is not None:
-            write, done = quiet
-            write.then = done
-            if write.outcome is not None:
-                done(*write.outcome)
 
     def _store(self, first_index: int, lines: Sequence[bytes], done: Done) -> None:
         def append() -> int:
@@ -152,8 +135,6 @@ class _Write:
         self.then = then
         self.result: Callable[[], Any] | None = None
         """Returns or raises the result, once there is one."""
-        self.outcome: tuple[Any, BaseException | None] | None = None
-        """The result and the error."""
 
     def done(self, result: Any, error: BaseException | None) -> None:
         def again() -> Any:
@@ -162,5 +143,4 @@ class _Write:
             return result
 
         self.result = again
-        self.outcome = result, error
         self.then(result, error)

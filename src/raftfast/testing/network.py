@@ -46,7 +46,7 @@ class End:
 
     `key` is the dialled target, or None if the link was accepted. `origin` says in the trace where messages come from.
     If `swallows` is set, messages sent here are lost silently. `backlog` holds messages until a partition ends.
-    `unsent` holds the bytes that wait for a slow path. `is_in_frame` says that only a part of a frame has arrived here.
+    `unsent` holds the bytes that wait for a slow path. `partial_bytes` have arrived here of an incomplete frame.
     """
 
     __slots__ = (
@@ -54,13 +54,13 @@ class End:
         "close_reason",
         "closed",
         "id",
-        "is_in_frame",
         "is_sending",
         "key",
         "last_arrival",
         "local_ip",
         "origin",
         "other",
+        "partial_bytes",
         "peer_ip",
         "site",
         "swallows",
@@ -81,7 +81,7 @@ class End:
         self.last_arrival = 0.0
         self.backlog: list[list[Message]] = []
         self.unsent = SendBuffer()
-        self.is_in_frame = False
+        self.partial_bytes = 0
         self.is_sending = False
         """Whether a slow path serves this end now."""
         self.was_slow = False

@@ -202,6 +202,10 @@ class SimulatedNode:
         now = self._timeline.now
         return self._offset + self._rate * (now if now > self._preempted_until else self._preempted_until)
 
+    def processor_clock(self) -> float:
+        """Returns 0, because simulated work takes no processor time."""
+        return 0.0
+
     def time_of(self, at: float) -> float:
         """Returns the virtual time at which the node's clock will show `at`, if its rate does not change."""
         return (at - self._offset) / self._rate
@@ -503,15 +507,12 @@ class SimulatedNode:
     def run(self, worker: Worker, work: Callable[[], Any], done: Done) -> None:
         self._workers[worker].put(work, done)
 
-    def append(self, first_index: int, lines: Sequence[bytes], done: Done, is_quiet: bool = False) -> bool:
-        return self._thread.append(first_index, lines, done, is_quiet)
-
-    def look(self) -> None:
-        self._thread.look()
+    def append(self, first_index: int, lines: Sequence[bytes], done: Done) -> None:
+        self._thread.append(first_index, lines, done)
 
     def lend(self, link: Link, lane: Lane) -> bool:
         end = self.ends[link.id]
-        return not end.is_in_frame and not end.unsent.size and self._thread.lend(link, lane)
+        return not end.partial_bytes and not end.unsent.size and self._thread.lend(link, lane)
 
     def take(self, lane: Lane) -> AppendEntries | None:
         return self._thread.take(lane)
@@ -571,7 +572,7 @@ class SimulatedNode:
         self._arrive(self.life, self._read, (end, messages, part))
 
     def _read(self, end: End, messages: list[Message], part: memoryview) -> None:
-        end.is_in_frame = len(part) > 0
+        end.partial_bytes = len(part)
         if messages:
             self._take_messages(end, messages)
         if part and not end.closed:

@@ -1,0 +1,19 @@
+"""The context variables that commands see, whichever caller made the node apply them."""
+
+from __future__ import annotations
+
+import contextvars
+import decimal
+
+__all__ = ["new_command_context"]
+
+
+def new_command_context() -> contextvars.Context:
+    """Returns a copy of the current context that later changes do not reach.
+
+    An empty context would lose what the program has set before it started the node, such as a decimal precision.
+    """
+    context = contextvars.copy_context()
+    # The copy would share the mutable decimal context with the task that starts the node.
+    context.run(decimal.setcontext, decimal.getcontext().copy())
+    return context
