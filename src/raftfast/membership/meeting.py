@@ -7,8 +7,9 @@ arrives. If its last entry is not applied yet, the decision waits for that.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
+from zlib import crc32
 
 from ..errors import MeetError
 from ..messages import AddMe, Meet, MeetRejected, Message, Welcome
@@ -37,9 +38,16 @@ class _Asked:
     token: Any
     address: tuple[str, int]
     deadline: float
+    withdraw_at: float
+    """When to assume that the MEET waits in a ring of fresh nodes."""
     info: LinkInfo | None = None
     sent: bool = False
     answered: bool = False
+
+    @property
+    def is_to_fresh_node(self) -> bool:
+        """Whether the other node has greeted as a fresh one. A Valkey server does not say it, and may be fresh."""
+        return self.info is not None and self.info.cluster in ("-", None)
 
     @property
     def where(self) -> str:
@@ -66,9 +74,18 @@ class Meetings:
 
     def begin(self, token: Any, address: tuple[str, int], now: float) -> None:
         """Starts to meet the node whose bus is at `address`, because a client asked for it."""
+        self._dial(_Asked(token, address, now + self._context.config.joiner_timeout, now + self._ring_timeout))
+
+    def _dial(self, asked: _Asked) -> None:
         self._count += 1
-        self.asked[f"{MEET_TARGET}{self._count}"] = _Asked(token, address, now + self._context.config.joiner_timeout)
+        self.asked[f"{MEET_TARGET}{self._count}"] = asked
         self._peers.moved = True
+
+    @property
+    def _ring_timeout(self) -> float:
+        """Seconds from T to 2 T. They depend on the node's id, so that one node of a ring acts before the others."""
+        fraction = crc32(self._context.node_id.encode()) / (1 << 32)
+        return self._context.config.node_timeout * (1 + fraction)
 
     def dialled_with(self, targets: Mapping[str, tuple[str, int]]) -> dict[str, tuple[str, int]]:
         """Returns the targets to dial, including those of MEETs that are not answered yet.
@@ -142,10 +159,30 @@ class Meetings:
         asked.answered = True
 
     def tick(self, now: float) -> None:
-        """Fails the MEETs that did not succeed in time."""
+        """Fails the MEETs that did not succeed in time, and ends the wait in a ring."""
         for target, asked in list(self.asked.items()):
             if now >= asked.deadline:
                 self._finish(target, self._why_late(asked))
+        if self.kept and self._context.phase is Phase.ALONE and not self._may_have_begun:
+            self._break_ring(now)
+
+    def _break_ring(self, now: float) -> None:
+        """Steps down for a kept MEET if fresh nodes have kept all of our own for long: they may wait for this node.
+
+        Our MEETs are withdrawn by closing their links, and are sent again when this node is a member.
+        """
+        if not all(
+            asked.is_to_fresh_node and not asked.answered and now >= asked.withdraw_at for asked in self.asked.values()
+        ):
+            return
+        withdrawn = list(self.asked.values())
+        self.asked = {}
+        for asked in withdrawn:
+            if asked.info is not None:
+                self._links.close(asked.info, "the MEET is withdrawn")
+        self.look(now)
+        for asked in withdrawn:
+            self._dial(replace(asked, info=None, sent=False))
 
     def _why_late(self, asked: _Asked) -> str:
         other = asked.info.node_id or "" if asked.info is not None else ""
@@ -210,14 +247,21 @@ class Meetings:
             self._refuse(info, message)
 
     def _must_wait(self, info: LinkInfo, message: Message) -> bool:
-        """Returns whether a pending entry may show that this node is not alone any more.
+        """Returns whether this fresh node can't step down or invite yet.
 
-        If two nodes that are alone send each other a MEET, only the one with the greater id steps down.
+        While its own MEET is open, it keeps those of others. Otherwise it could agree to two clusters. **(stricter)**
         """
-        context = self._context
-        has_asked = any(asked.sent for asked in self.asked.values())
-        is_kept = has_asked and isinstance(message, Meet) and (info.node_id or "") > context.node_id
-        return self._may_have_begun or (context.phase is Phase.ALONE and is_kept)
+        if self._may_have_begun:
+            return True
+        ours = self.asked.values()
+        if self._context.phase is not Phase.ALONE or not isinstance(message, Meet) or not ours:
+            return False
+        if message.status == "cluster" and not any(asked.sent for asked in ours):
+            return False  # nothing is promised yet, so the others can join that cluster too
+        # If two fresh nodes meet each other, the one with the greater id steps down.
+        is_mutual = any(asked.info is not None and asked.info.node_id == info.node_id for asked in ours)
+        is_greater = self._context.node_id > (info.node_id or "")
+        return not (is_mutual and is_greater and all(asked.is_to_fresh_node for asked in ours))
 
     @property
     def _may_have_begun(self) -> bool:
