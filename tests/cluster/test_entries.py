@@ -114,7 +114,7 @@ def test_alternative_form_is_parsed_but_never_written(text: bytes, entry: Entry)
         (b"NODE_JOIN %s h:65536@2,,shard-id=%s learner" % (a, sa), "address"),
         (b"NODE_JOIN %s  learner" % a, "address"),
         (b"NODE_INFO %s %s noflags" % (a, ADDRESS), "must not name a shard-id"),
-        (b"NODE_INFO %s h:1@2, fail" % a, "neither nofailover nor noflags"),
+        (b"NODE_INFO %s" % a, "1 fields, not 2 or more"),
         (b"SLOT_CHANGE - 0 %s 0" % a, "4 fields, not 5 or more"),
         (b"SLOT_CHANGE - 0 %s 0 16384" % a, "within 0 to 16383"),
         (b"SLOT_CHANGE - 0 %s 0 5-4" % a, "ascending"),
@@ -194,3 +194,11 @@ def test_random_bytes_give_an_entry_or_entry_error(text: bytes) -> None:
 def _mutated(text: bytes) -> st.SearchStrategy[bytes]:
     at = st.integers(0, len(text))
     return st.tuples(at, at, st.binary(max_size=3)).map(lambda cut: text[: cut[0]] + cut[2] + text[cut[1] :])
+
+
+@pytest.mark.parametrize(
+    ("flags", "nofailover"),
+    [(b"", False), (b" newflag", False), (b" newflag,nofailover", True), (b" nofailover newfield", True)],
+)
+def test_node_info_may_have_flags_and_fields_of_a_newer_valkey(flags: bytes, nofailover: bool) -> None:
+    assert parse_entry(b"NODE_INFO %s h:1@2,%s" % (a, flags)) == NodeInfo(a.decode(), "h:1@2,", nofailover)

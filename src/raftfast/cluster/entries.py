@@ -264,7 +264,8 @@ def _node_join(tokens: list[bytes]) -> Entry:
 def _node_info(tokens: list[bytes]) -> Entry:
     node_id = _id(tokens[0], "node id")
     address = _address(tokens[1], with_shard=False)
-    return NodeInfo(node_id, address, _word(tokens[2], b"nofailover", b"noflags"))
+    # Like Valkey, ignore flags and fields that are not known, so that newer servers can add some.
+    return NodeInfo(node_id, address, len(tokens) > 2 and b"nofailover" in tokens[2])
 
 
 def _node_forget(tokens: list[bytes]) -> Entry:
@@ -319,7 +320,7 @@ _READERS: dict[bytes, tuple[int, Callable[[list[bytes]], Entry]]] = {
     SlotChange.TYPE: (-5, _slot_change),
     SetReplicaOf.TYPE: (6, _set_replica_of),
     Failover.TYPE: (4, _failover),
-    NodeInfo.TYPE: (3, _node_info),
+    NodeInfo.TYPE: (-2, _node_info),
     Level.TYPE: (1, _level),
 }
 
