@@ -282,7 +282,7 @@ def test_repeated_join_of_a_founder_during_a_voter_change_is_refused() -> None:
     world = Wiring("abc")
     world.form("abc")
     a, b = world["a"], world["b"]
-    world.held = lambda sender, to, message: isinstance(message, AppendEntriesAck)
+    b.disk_held = True
     a.entry(DelVoter(world["c"].id))
     world.settle()
     assert a.member.raft.voter_change_pending

@@ -106,13 +106,13 @@ def test_voter_is_removed_once_and_forgotten_only_after_that() -> None:
     world.form("abc")
     a, c = world["a"], world["c"]
     removal, forgetting = b" DEL_VOTER " + c.id.encode(), b" NODE_FORGET " + c.id.encode()
-    world.held = lambda sender, to, message: isinstance(message, AppendEntriesAck)
+    world["b"].disk_held = True
     forgotten = a.entry(NodeForget(c.id, 0))
     for _ in range(5):
         world.settle()
         a.turn()
     assert (in_log(a, removal), in_log(a, forgetting)) == (1, 0)
-    world.release()
+    world["b"].disk_held = False
     world.done(forgotten)
     world.run(0.5)
     assert (in_log(a, removal), in_log(a, forgetting)) == (1, 1)

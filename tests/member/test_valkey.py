@@ -14,7 +14,7 @@ from wiring import Commands
 
 from raftfast.cluster.entries import DelVoter, Entry, Failover, NodeForget, SetReplicaOf, SlotChange
 from raftfast.consensus import Standing
-from raftfast.errors import MeetError, NotLinearizable
+from raftfast.errors import Conflict, MeetError, NotLinearizable, Rejected
 from raftfast.messages import AppendEntries, InstallSnapshot, Propose, Unchanged
 
 
@@ -395,4 +395,24 @@ def test_five_members_survive_kills_restarts_and_moving_replicas(seed: int) -> N
             host.start()
     assert len(world.agree(seconds=60.0)) == 5
     world.run(5.0)
+    world.agree()
+
+
+@pytest.mark.parametrize("newest", [False, True])
+def test_leader_appends_no_entry_after_which_valkey_would_have_other_epochs(newest: bool) -> None:
+    world = Mixed("abcV", newest=newest)
+    world.form("abcV")
+    a, b = world["a"], world["b"]
+    moved = replica_of(world, "b", "a")
+    world.done(a.entry(moved))
+    world.done(a.entry(replica_of(world, "c", "a")))
+    world.done(a.entry(Failover(b.id, a.id, a.shard, 2)))
+    world.done(a.entry(Failover(a.id, b.id, a.shard, 3)))
+    repeated = [moved, Failover(a.id, b.id, a.shard, 3), Failover(a.id, b.id, a.shard, 4)]
+    ahead = SetReplicaOf(world["V"].id, world["V"].shard, 7, a.id, a.shard, 4)
+    last = a.member.raft.log.last_index
+    tokens = [a.entry(entry) for entry in (*repeated, ahead)]
+    world.run(0.5)
+    assert [type(token.error) for token in tokens] == [Conflict, Conflict, Rejected, Conflict]
+    assert a.member.raft.log.last_index == last
     world.agree()

@@ -139,6 +139,23 @@ class ClusterState(Metadata):
         objection = _objection(self, entry)
         return _rejected(objection) if objection else VALID
 
+    def check_epochs(self, entry: Entry) -> Verdict:
+        """Returns whether all members would have the same epochs after the entry. A leader asks this before `check`.
+
+        Valkey obeys each FAILOVER and SET_REPLICA_OF in the log, and sets the epochs to those of the entry plus one.
+        `apply` skips such an entry if it holds already, and counts from its own epochs.
+        """
+        if isinstance(entry, Failover):
+            named = [(entry.shard_id, entry.shard_epoch)]
+        elif isinstance(entry, SetReplicaOf):
+            named = [(entry.source_shard, entry.source_epoch), (entry.target_shard, entry.target_epoch)]
+        else:
+            return VALID
+        for shard_id, epoch in named:
+            if self.shard_epoch(shard_id) != epoch:
+                return _conflict(self, shard_id, epoch)
+        return _rejected(f"node {entry.replica_id} is a primary already") if self.check(entry) is HOLDS else VALID
+
     def old_refusal(self, entry: Entry) -> str:
         """Returns why members with raftfast 0.1 refuse an entry that `check` allows; empty if they accept it."""
         if not isinstance(entry, SetReplicaOf) or entry.primary_id is None or self.check(entry).kind is not Kind.VALID:

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Set
 from contextlib import suppress
+from dataclasses import dataclass, replace
 from itertools import groupby
-from typing import NamedTuple
 
 from ..cluster.entries import (
     MAX_TERMLESS_BYTES,
@@ -24,6 +24,7 @@ from ..cluster.entries import (
     parse_entry,
 )
 from ..cluster.state import ClusterState
+from ..consensus.voters import is_majority
 from ..errors import Conflict, EntryError, Rejected
 from ..hot import batch as hot_batch
 from ..messages import Reject
@@ -36,11 +37,14 @@ from .policy import View, failovers, failure_entries, nodes_to_forget, refusal_o
 __all__ = ["LeaderWork"]
 
 
-class _Request(NamedTuple):
+@dataclass(slots=True)
+class _Request:
     """A proposal: its entry as bytes, and the link that gets a REJECT; None if the proposal is our own."""
 
     raw: bytes
     link: int | None
+    round: int | None = None
+    """For a voter change: the round that a majority of the new voters must answer, once it was asked for."""
 
 
 class LeaderWork:
@@ -56,6 +60,8 @@ class LeaderWork:
         self._waiting: list[_Request] = []
         """Proposals that must wait, because this leader is handing over or another voter change is under way."""
         self._waiting_bytes = 0
+        self._wanted: tuple[AddVoter | DelVoter, _Request] | None = None
+        """The voter change that the policy chose at the last heartbeat, while it waits for its round."""
         self._beat_at = 0.0
         self.leadership = context.raft.leadership
         self._common_level = (1, 0.0)
@@ -65,8 +71,8 @@ class LeaderWork:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no proposal is waiting."""
-        return not self._waiting
+        """Whether no proposal and no voter change of the policy is waiting."""
+        return not self._waiting and self._wanted is None
 
     # ------------------------------------------------------------------ proposals
 
@@ -119,9 +125,9 @@ class LeaderWork:
         context = self._context
         if not (context.sessions.took_commands or context.phase is Phase.ALONE) and context.raft.accepts_proposals:
             self._raise_level(now)  # at once, so that the first command already has the new level
-        if not self._waiting:
-            return
-        if context.raft.accepts_proposals:
+        if self._wanted is not None and context.raft.accepts_proposals:
+            self._try_wanted(now)
+        if self._waiting and context.raft.accepts_proposals:
             waiting = self._waiting
             self._waiting = []
             self._waiting_bytes = 0
@@ -171,7 +177,7 @@ class LeaderWork:
         state = self._whole_log_state().copy()
         state.apply(0, change)
         self._check(state, entry)
-        is_done = entry.node_id in raft.voters and self._change_voters(change, _Request(change.encode(), None), now)
+        is_done = entry.node_id in raft.voters and self._change_voters(change, request, now)
         # a leader that forgets itself hands over, and the next leader does the rest
         return is_done and entry.node_id == context.node_id
 
@@ -181,7 +187,7 @@ class LeaderWork:
         At level 1, a node with raftfast 0.1 may join later and apply this log. It must get the same state. A Valkey
         server appends such entries itself when it leads, and expects them from others.
         """
-        error = state.check(entry).error
+        error = state.check_epochs(entry).error or state.check(entry).error
         if error is not None:
             raise error
         refusal = state.old_refusal(entry)
@@ -286,13 +292,31 @@ class LeaderWork:
         # what they have applied (PROTOCOL 8).
         lagging = self._links.valkey_ids & raft.voters
         if raft.voter_change_pending or self._awaits_first_answer(lagging, self._context.config.replace_timeout, now):
+            request.round = None
             return False
         refusal = raft.voter_change_refusal(added, change.node_id, now)
         if refusal is None:
-            return self._append(request, now)
+            voters = raft.voters | {change.node_id} if added else raft.voters - {change.node_id}
+            return self._is_confirmed(voters, request, now) and self._append(replace(request, raw=change.encode()), now)
+        request.round = None
         if self.may_still_hear(change.node_id, now):
             return False
         raise Rejected(refusal)
+
+    def _is_confirmed(self, voters: Set[str], request: _Request, now: float) -> bool:
+        """Returns whether a majority of the new voters has answered a round that began after the request.
+
+        An answer within T is not enough: that voter may have lost its folder since. Then the change could never be
+        committed, and no other node could be elected. **(stricter, PROTOCOL 8)**
+        """
+        raft = self._context.raft
+        leadership = raft.leadership
+        if leadership is None:
+            return False
+        if request.round is None:
+            request.round = leadership.round + 1
+            raft.barrier(0, now)  # starts a round; number 0 belongs to no read
+        return is_majority(voters, leadership.with_round(request.round) | {raft.node_id})
 
     def may_still_hear(self, node_id: str | None, now: float) -> bool:
         """Returns whether this leader is too new to judge: it may still hear from the node in question or from a
@@ -369,12 +393,21 @@ class LeaderWork:
         for replica, primary in failovers(view, live, heard, context.repl_offsets):
             epoch = state.shard_epoch(primary.shard_id)
             self._proposals.add_as_leader(Failover(replica.id, primary.id, primary.shard_id, epoch).encode(), now)
-        if self.is_idle and not context.raft.voter_change_pending:
-            change = voter_entry(view, config.max_voters, config.replace_timeout)
-            if change is not None:
-                with suppress(Rejected):  # it is tried again at the next heartbeat
-                    self._change_voters(change, _Request(change.encode(), None), now)
+        is_free = not (self._waiting or context.raft.voter_change_pending)
+        change = voter_entry(view, config.max_voters, config.replace_timeout) if is_free else None
+        if self._wanted is None or self._wanted[0] != change:
+            self._wanted = None if change is None else (change, _Request(change.encode(), None))
+        self._try_wanted(now)
         for gone in nodes_to_forget(view, config.max_voters, config.replace_timeout):
             forget = NodeForget(gone, state.shard_epoch(state.nodes[gone].shard_id))
             if state.check(forget).success:
                 self._proposals.add_as_leader(forget.encode(), now)
+
+    def _try_wanted(self, now: float) -> None:
+        """Appends the voter change of the policy if it is due. A refused one is tried again at the next heartbeat."""
+        if self._wanted is None:
+            return
+        with suppress(Rejected):
+            if not self._change_voters(*self._wanted, now):
+                return
+        self._wanted = None
