@@ -401,72 +401,69 @@ def test_unknown_scripts_of_libraries_get_the_same_replies(both: tuple[Talk, Tal
     compare(both, lines)
 
 
-LUA = r"""
-return {1, 2.9, -2.9, 'a', true, false, 5}
-return {1, nil, 3}
-return 1, 2
-
-return {{}, {{}, {ok = 'fine'}}, 'x'}
-return {err = 'MINE text'}
-return redis.error_reply('MINE text')
-return redis.status_reply('fine')
-return {KEYS[1], ARGV[1], #KEYS, #ARGV, KEYS[3]}
-return redis.call('set', KEYS[1], ARGV[1])
-return redis.call('get', KEYS[1])
-return redis.call('get', 'none')
-return type(redis.call('get', 'none'))
-return redis.call('set', KEYS[1], 1.5, 'px', 2 ^ 40)
-return redis.call('incrbyfloat', KEYS[1], '0.25')
-return redis.call('rpush', 'list', 1, 2, 3, 'x')
-return redis.call('lrange', 'list', 0, -1)
-return redis.call('zadd', 'z', 1.5, 'a', 2, 'b')
-return redis.call('zrange', 'z', 0, -1, 'withscores')
-return redis.call('zscore', 'z', 'a') + 1
-return redis.call('hset', 'h', 'a', 1, 'b', 2)
-return redis.call('hgetall', 'h')
-return redis.call('get', 'list')
-return redis.pcall('get', 'list')
-return redis.pcall('get', 'list').err
-local ok, fault = pcall(redis.call, 'get', 'list') return fault.err
-redis.call('set', 'kept', 1) error('no')
-return redis.call('get', 'kept')
-return redis.call('ttl', KEYS[1])
-return redis.call('del', 'list', 'z', 'h', 'kept', 'none')
-return redis.call('exists', 'list', 'z')
-return redis.call('nope')
-return redis.call('get')
-return redis.call('get', {})
-return redis.call()
-return nope
-nope = 1
-return return
-return redis.sha1hex('abc')
-return cjson.encode({1, 'a', {b = 2.5}, cjson.null, true})
-return cjson.decode('[1, "a", [null], 2.5, true, false]')
-return cjson.decode('{"a": {"b": [5]}}').a.b[1]
-return string.format('%d %s %.3f', 3, 'a', 2) .. table.concat({1, 2}, '-')
-return tostring(2 ^ 53) .. tostring(1e15) .. tostring(0.1)
-return loadstring('return 5')()
-return math.floor(3.7) + math.max(1, 9)
-return select('#', unpack({1, 2, 3}))
-return redis.call('eval', 'return 1', 0)
-return redis.call('subscribe', 'a')
-return redis.call('keys', 'ke*')
-return redis.call('blpop', 'none', 0)
-return redis.call('spop', 'none')
-return redis.call('publish', 'a', 'b')
-"""
+def compare_scripts(both: tuple[Talk, Talk], lines: list[list[bytes]]) -> None:
+    """Only the first word of an error must be the same: a valkey-server adds the script's digest and line."""
+    pytest.importorskip("lupa")
+    theirs, ours = ([talk.ask([line])[0] for line in lines] for talk in both)
+    theirs, ours = ([each.split()[0] if each[:1] == b"-" else each for each in replies] for replies in (theirs, ours))
+    assert [each for each in zip(lines, theirs, ours, strict=True) if each[1] != each[2]] == []
 
 
 def test_lua_scripts_get_the_same_replies(both: tuple[Talk, Talk]) -> None:
-    """Only the first word of an error must be the same: a valkey-server adds the script's digest and line."""
-    pytest.importorskip("lupa")
-    for script in LUA.strip("\n").encode().split(b"\n"):
-        line = [b"eval", script, b"2", b"key", b"other", b"17"]
-        (theirs,), (ours,) = (talk.ask([line]) for talk in both)
-        if theirs[:1] == b"-":
-            theirs, ours = (each.split()[0] for each in (theirs, ours))
-        assert ours == theirs, script
+    lines = Path(__file__).with_name("lua_cases.txt").read_bytes().splitlines()
+    scripts = [b"", *(line for line in lines if line and not line.startswith(b"#"))]
+    compare_scripts(both, [[b"eval", script, b"2", b"key", b"other", b"17"] for script in scripts])
+
+
+JSON = [
+    b'{"id":7,"err":null,"ok":true,"list":[1,-2.5e3,false,{}],"text":"a/b\\n\\"\\u00e9\\u20ac\\ud83d\\ude00\\u0000"}',
+    b' [ 18446744073709551615 , 0.1, 1E+2, -0, "raw\nbreak \xff", [ ] ] ',
+    b"[0x1F, +1, 007, 1., -.5, 0x.8p1]",
+    b'"\\ud800"',
+    b"-Infinity",
+    b"nan",
+    b"12",
+]
+
+
+def test_valid_and_damaged_json_is_decoded_to_the_same_values(both: tuple[Talk, Talk]) -> None:
+    rng = random.Random(1)
+    texts = list(JSON)
+    for text in rng.choices(JSON, k=300):
+        at = rng.randrange(len(text))
+        inserted = bytes(rng.choices(b'{}[]",:\\ \0\tuedx.-+019', k=rng.randrange(2)))
+        texts.append(text[:at] + inserted + text[at + rng.randrange(2) :])
+    script = b"""
+        local function shown(value)  -- sorts the keys, because their order is not defined
+            if type(value) == 'number' then return string.format('%.17g', value) end
+            if type(value) ~= 'table' then return cjson.encode(value) end
+            local parts = {}
+            for key, each in pairs(value) do parts[#parts + 1] = shown(key) .. '=' .. shown(each) end
+            table.sort(parts)
+            return '{' .. table.concat(parts, ',') .. '}'
+        end
+        return shown(cjson.decode(ARGV[1]))
+    """
+    compare_scripts(both, [[b"eval", script, b"0", text] for text in texts])
+
+
+def test_fractions_of_scripts_get_the_same_digits(both: tuple[Talk, Talk]) -> None:
+    rng = random.Random(1)
+    numbers = [b"%de%d" % (rng.randrange(-99999, 99999), rng.randrange(-12, 12)) for _ in range(300)]
+    script = (
+        b"local t = {} for i, v in ipairs(ARGV) do t[i] = {redis.call('echo', v + 0), {double = v + 0}} end return t"
+    )
+    compare_scripts(both, [[b"eval", script, b"0", *numbers]])
+
+
+def test_only_scripts_that_compile_are_remembered(both: tuple[Talk, Talk]) -> None:
+    scripts = [b"return (((", b"return ((", b"error('at run time')", b"return 'in a transaction'"]
+    verbatim = b"return {verbatim_string = {format = 'txt', string = 'a\\r\\nb'}}"
+    lines = [[b"script", b"flush"], [b"script", b"load", scripts[0]], [b"eval", scripts[1], b"0"]]
+    lines += [[b"eval", scripts[2], b"0"], [b"multi"], [b"eval", scripts[3], b"0"], [b"eval", verbatim, b"0"]]
+    lines += [[b"ping"], [b"exec"], [b"script", b"flush", b"nope"]]
+    lines += [[b"script", b"exists", *(sha1(script).hexdigest().encode() for script in scripts)]]
+    compare_scripts(both, lines)
 
 
 def test_documented_program_copies_all_keys_from_valkey(both: tuple[Talk, Talk]) -> None:

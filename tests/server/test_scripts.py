@@ -135,7 +135,9 @@ def test_loaded_script_is_replicated_from_level_2_on():
         ("while true do pcall(redis.call, 'get', 'x') end", "ran for too long"),
         ("return ('x'):rep(1e9)", "not enough memory"),
         ("local s = 'x' while true do s = s .. s end", "not enough memory"),
-        ("return cjson.null.__class__", "a script can't use attributes"),
+        ("return cjson.null.__class__", "attempt to index"),
+        ("error(setmetatable({}, {__index = error}))", "ERR unknown error"),
+        ("#!lua flags=no-writes\nreturn 1", "a first line with #! is not supported"),
     ],
 )
 def test_script_that_exceeds_a_limit_fails_and_other_clients_go_on(script, fault):

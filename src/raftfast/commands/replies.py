@@ -156,7 +156,7 @@ def _end_of(reply: bytes, start: int) -> int:
     end = reply.index(b"\n", start) + 1
     kind = reply[start : start + 1]
     number = reply[start + 1 : end - 2]
-    if kind == b"$" and number != b"-1":
+    if kind in b"$=" and number != b"-1":
         return end + int(number) + 2
     for _ in range(int(number) * (2 if kind == b"%" else 1) if kind in b"*%~" else 0):
         end = _end_of(reply, end)
@@ -216,7 +216,7 @@ def double(value: float) -> bytes:
         return b"-0" if value == 0 and str(value)[0] == "-" else b"%d" % value
     sign, digits, power = Decimal(repr(value)).as_tuple()
     if not isinstance(power, int):
-        return b"-inf" if sign else b"inf"
+        return b"nan" if value != value else b"-inf" if sign else b"inf"
     text = "".join(map(str, digits))
     exponent = power + len(digits) - 1
     if power >= 0 and exponent < len(digits) + 7:

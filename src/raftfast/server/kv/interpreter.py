@@ -10,13 +10,19 @@ from collections.abc import Callable
 from io import BytesIO
 from pathlib import Path
 from signal import SIGALRM
+from typing import cast
 
-from ...commands import ReplyError, Value, encode_reply, read_reply
+from ...commands import Encoded, ReplyError, StatusReply, Value, double, encode_reply, read_reply, text
 
-__all__ = ["Interpreter"]
+__all__ = ["CompileError", "Interpreter"]
 
 _PROGRAM = Path(__file__).with_name("lua_process.py")
-_DEEPEST = 40
+
+_Call = Callable[[list[bytes]], Value]
+
+
+class CompileError(ReplyError):
+    """A script is not valid Lua."""
 
 
 class Interpreter:
@@ -27,21 +33,27 @@ class Interpreter:
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._lock = asyncio.Lock()
 
-    async def run(
-        self, script: bytes, keys: list[bytes], arguments: list[bytes], call: Callable[[list[bytes]], Value]
-    ) -> Value:
-        """Runs a script and returns its reply, which may be a ReplyError. `call` runs a command of the script.
+    async def compile(self, script: bytes) -> None:
+        """Raises CompileError if the script is not valid Lua."""
+        await self._request([script], lambda line: None)
 
-        Raises ReplyError if the script was ended before it had finished. The caller must then drop its changes.
+    async def run(self, script: bytes, keys: list[bytes], arguments: list[bytes], resp3: bool, call: _Call) -> Encoded:
+        """Runs a script and returns its reply, which may be an error. `call` runs a command of the script.
+
+        Raises CompileError if the script is not valid Lua. Raises another ReplyError if the script was ended before it
+        had finished. The caller must then drop its changes.
         """
+        pieces = await self._request([script, keys, arguments, int(resp3)], call)
+        return Encoded(b"".join(each if isinstance(each, bytes) else encode_reply(each, resp3) for each in pieces))
+
+    async def _request(self, request: Value, call: _Call) -> list[bytes | float]:
         async with self._lock:
             reader, writer = self._streams or await self._start()
             try:
-                await _send(writer, [script, keys, arguments])
-                while (frame := await _receive(reader))[:1] != b"!":
-                    line = read_reply(BytesIO(frame))
-                    await _send(writer, call(line if isinstance(line, list) else []))
-                return read_reply(BytesIO(frame[1:]), _DEEPEST)
+                await _send(writer, request)
+                while (frame := await _receive(reader))[:1] == b"?":
+                    line = [each if isinstance(each, bytes) else double(each) for each in _list_of(frame)]
+                    await _send(writer, call(line))
             except (asyncio.IncompleteReadError, ConnectionError):
                 is_late = self._process is not None and self._process.wait() == -SIGALRM
                 self.close()
@@ -50,6 +62,9 @@ class Interpreter:
             except BaseException:  # the process waits in the middle of a script
                 self.close()
                 raise
+        if frame[:1] == b"-":
+            raise CompileError(f"ERR Error compiling script (new function): {text(frame[1:])}")
+        return _list_of(frame)
 
     async def _start(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         ours, theirs = socket.socketpair()
@@ -72,6 +87,12 @@ class Interpreter:
             self._process.kill()
             self._process.wait()
             self._process = None
+
+
+def _list_of(frame: bytes) -> list[bytes | float]:
+    """Returns the strings and numbers in a frame of the process."""
+    found = cast("list[bytes]", read_reply(BytesIO(frame[1:])))
+    return [float(each) if isinstance(each, StatusReply) else each for each in found]
 
 
 async def _send(writer: asyncio.StreamWriter, value: Value) -> None:

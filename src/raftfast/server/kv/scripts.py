@@ -25,7 +25,7 @@ from ...pubsub import CHANNELS, new_message
 from ...store import SCRIPTS, KeyValueStore, View, check_pattern, digest_of
 from ..command import Client, ClientCommand, Port, commands, refusal_of, refuse_if_not_allowed
 from ..resp import Reply
-from .interpreter import Interpreter
+from .interpreter import CompileError, Interpreter
 from .key_commands import as_one, propose_and_wait
 
 __all__ = ["COMMANDS", "ScriptRunner", "is_store_command", "needs_lua"]
@@ -91,6 +91,11 @@ class ScriptRunner:
     def text_of(self, digest: bytes) -> bytes | None:
         """Returns the text of a known script, or None."""
         return self.texts.get(digest.lower()) or self._store.scripts.get(digest.lower())
+
+    async def check(self, script: bytes) -> None:
+        """Raises ReplyError if a script is not valid Lua, or if Lua is not installed."""
+        _check_lua()
+        await self._interpreter.compile(script)
 
     async def run(self, client: Client, lines: list[list[bytes]], watched: dict[bytes, int]) -> list[Value] | None:
         """Runs commands as one transaction. Returns their replies, or None if a watched key has changed."""
@@ -198,7 +203,15 @@ class ScriptRunner:
             script, keys, arguments = self._parsed(line)
         except ReplyError as refusal:
             return refusal
-        return await self._interpreter.run(script, keys, arguments, partial(self._call, job, view))
+        try:
+            reply = await self._interpreter.run(
+                script, keys, arguments, job.client.resp3, partial(self._call, job, view)
+            )
+        except CompileError as refusal:
+            return refusal
+        if line[0].upper() == b"EVAL":
+            self.keep(script)
+        return reply
 
     def _call(self, job: _Job, view: View, line: list[bytes]) -> Value:
         """Runs a command that a script calls."""
@@ -211,7 +224,7 @@ class ScriptRunner:
             if row.name == "keys":
                 check_pattern(line[1])
                 return view.matching(line[1])
-            if row.name == "time":
+            if row.name in ("echo", "ping", "select", "time"):
                 return cast(Value, row.call(job.client, line))
             if row.name == "publish":
                 job.messages.append(new_message(False, line[1], line[2]))
@@ -270,8 +283,6 @@ async def _run(client: Client, line: list[bytes]) -> Reply:
     if not needs_lua(line):
         return await propose_and_wait(client, line)
     runner: ScriptRunner = client.port.scripts
-    if line[0] == b"EVAL":
-        runner.keep(line[1])
     replies = await runner.run(client, [line], {})
     return replies[0] if replies else None
 
@@ -299,6 +310,8 @@ async def script_exists(client: Client, sha1: bytes, *more: bytes) -> Value:
 @command("connection")
 async def script_flush(client: Client, *mode: bytes) -> Reply:
     """Forgets all scripts except those that are built in: [ASYNC|SYNC]."""
+    if mode and b" ".join(mode).upper() not in (b"ASYNC", b"SYNC"):
+        raise ReplyError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
     client.port.scripts.texts.clear()
     return await propose_and_wait(client, [b"SCRIPTFLUSH"]) if client.store.scripts else OK
 
@@ -309,7 +322,7 @@ async def script_load(client: Client, script: bytes) -> Reply:
     digest = digest_of(script)
     if digest in SCRIPTS:
         return digest
-    _check_lua()
+    await client.port.scripts.check(script)
     reply = await propose_and_wait(client, [b"SCRIPTLOAD", script])
     if client.store.cluster_level() >= 2:  # asked afterwards, because the first command of a node alone raises it
         return reply
