@@ -39,6 +39,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to store log entries"
+      - alert: RaftfastClocksDiffer
+        expr: abs(raftfast_peer_clock_offset_seconds) > 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "the clocks of {{ $labels.instance }} and {{ $labels.peer }} differ by {{ $value | humanizeDuration }}"
       - alert: RaftfastStatesDiffer
         expr: raftfast_states_different_total > 0
         labels: {severity: critical}

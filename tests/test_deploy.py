@@ -29,8 +29,9 @@ def exported(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
         async with Cluster(3, directory=tmp_path_factory.mktemp("cluster")) as cluster:
             registry = CollectorRegistry()
             registry.register(NodeCollector(await cluster.leader()))
-            families = text_string_to_metric_families(generate_latest(registry).decode())
-            return {sample.name for family in families for sample in family.samples}
+            families = list(text_string_to_metric_families(generate_latest(registry).decode()))
+            gauges = {family.name for family in families if family.type == "gauge"}  # some have no value at first
+            return gauges | {sample.name for family in families for sample in family.samples}
 
     return asyncio.run(main())
 

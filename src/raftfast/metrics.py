@@ -48,7 +48,9 @@ _OF_PEERS = {
     "silent_seconds": "seconds since the member was last heard; on followers, known for the leader only",
     "silent_for": "the same as raftfast_peer_silent_seconds, under its name of raftfast 0.1",
     "match_index": "index of the last log entry stored on the member's disk; known on the leader only",
+    "clock_offset_seconds": "seconds by which the member's wall clock is at least ahead; negative if it is behind",
 }
+_PEER_FIELDS = {"silent_seconds": "silent_for", "clock_offset_seconds": "clock_offset"}
 _TIMES = {
     "commit": "time until a batch of this node's commands was committed",
     "apply": "time for which the event loop was busy with applying entries",
@@ -120,7 +122,7 @@ class NodeCollector(Collector):
         for name, text in _OF_PEERS.items():
             gauge = GaugeMetricFamily(f"raftfast_peer_{name}", text, labels=["peer"])
             for peer in status.peers:
-                value = getattr(peer, "silent_for" if name == "silent_seconds" else name)
+                value = getattr(peer, _PEER_FIELDS.get(name, name))
                 if value is not None:
                     gauge.add_metric([peer.name], float(value))
             figures.append(gauge)

@@ -30,6 +30,8 @@ class PeerStatus:
     - `silent_for`: seconds since the member was last heard, or None if never.
     - `match_index`, `next_index`, `progress`: how far replication to the member has come. `progress` is `probe`,
       `replicate` or `snapshot`. All three are None unless this node leads.
+    - `clock_offset`: seconds by which the member's wall clock is at least ahead of this node's, negative if it is
+      behind. It is measured every 10 seconds between the leader and each other member, and None if it is not known.
     """
 
     node_id: str
@@ -40,6 +42,7 @@ class PeerStatus:
     next_index: int | None = None
     progress: str | None = None
     name: str = ""
+    clock_offset: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

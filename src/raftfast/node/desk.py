@@ -135,7 +135,7 @@ class Desk:
 def report_of(engine: Engine) -> dict[str, Any]:
     """Returns what a node tells tools about itself and the members. Changes nothing."""
     member = engine.member
-    status = status_of(engine)
+    status = status_of(engine, {})
     nodes = member.state.nodes
     peers = {peer.node_id: peer for peer in status.peers}
 

@@ -30,8 +30,10 @@ from ..net import Listener, Trust, check_free, listen
 from ..pubsub import Messages, PubSub, encoded, new_message
 from ..records import NodeRecord, OpenSlots
 from ..runtime import procedures
+from ..runtime.clocks import ClockWatch
 from ..runtime.comparison import Comparison
 from ..runtime.engine import Engine
+from ..runtime.modules import Modules
 from ..runtime.opening import Opened, give_up, new_id, open_member
 from ..runtime.ready import is_ready, leads
 from ..runtime.wait_uncancelled import wait_uncancelled
@@ -335,9 +337,11 @@ class Node(Changes, Shared[S]):
         member = opened.member
         member.roles.data_plane = self._data_plane
         engine = self._engine = Engine(opened, self._rng, disk_worker, self._subscribers.tell, trust)
+        modules = Modules(engine)
+        self._clocks = ClockWatch(engine, modules)
         forked.watch(self)
         self._machine.begin(engine)
-        Comparison(engine)
+        Comparison(engine, modules)
         self._desk = Desk(self, engine)
         engine.failed.add_done_callback(lambda _: self._subscribers.end())
         new_future = hot_batch.future_factory(loop)
@@ -777,7 +781,7 @@ class Node(Changes, Shared[S]):
 
     def status(self) -> Status:
         """Returns the node's current status."""
-        return status_of(self._running())
+        return status_of(self._running(), self._clocks.offsets)
 
     def events(self) -> AsyncIterator[Event]:
         """Yields events of this node, from the first iteration step until the node ends.

@@ -17,7 +17,7 @@ from ..status import LinkStatus, PeerStatus, Status
 __all__ = ["digest_steps", "holding_back", "members_of", "status_of", "unjoined_at"]
 
 
-def status_of(engine: Engine) -> Status:
+def status_of(engine: Engine, clock_offsets: dict[str, float]) -> Status:
     """Returns the node's current status."""
     member = engine.member
     raft = member.raft
@@ -44,7 +44,7 @@ def status_of(engine: Engine) -> Status:
         pending=member.proposals.intake.count,
         caught_up_by=member.caught_up_by,
         waits_for=waits_for(member),
-        peers=tuple(_peers(engine)),
+        peers=tuple(_peers(engine, clock_offsets)),
         links=tuple(_links(engine)),
         links_by_old_secret=0 if engine.trust is None else engine.trust.links_by_old_secret,
         counters={**member.counters, **engine.dialer.stats.counters(), "publish_undelivered": engine.pubsub.lost},
@@ -62,7 +62,7 @@ def holding_back(member: Member) -> Iterator[str]:
             yield node.place or node_id
 
 
-def _peers(engine: Engine) -> Iterator[PeerStatus]:
+def _peers(engine: Engine, clock_offsets: dict[str, float]) -> Iterator[PeerStatus]:
     member = engine.member
     now = engine.loop.time()
     leadership = member.raft.leadership
@@ -84,6 +84,7 @@ def _peers(engine: Engine) -> Iterator[PeerStatus]:
             progress.next_index if progress is not None else None,
             progress.state.value if progress is not None else None,
             member.state.nodes[node_id].place,
+            clock_offsets.get(node_id),
         )
 
 

@@ -14,6 +14,7 @@ from functools import partial
 from ..messages import Module
 from ..statemachine import StateMachine
 from .engine import Engine
+from .modules import Modules
 from .ready import is_ready, leads
 
 __all__ = ["Comparison"]
@@ -40,8 +41,9 @@ _MOST_DIGITS = 20
 class Comparison:
     """Answers the questions of the leader, and asks them if this node leads."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, modules: Modules) -> None:
         self._engine = engine
+        self._modules = modules
         self._member = engine.member
         machine = engine.member.state_machine
         size = machine.snapshot_bytes() if isinstance(machine, StateMachine) else None
@@ -55,7 +57,7 @@ class Comparison:
         """This node's digest at that index. Empty until it is known."""
         self._others: dict[str, bytes] = {}
         """Digests of other members that are not compared yet."""
-        self._member.module_came = self._receive
+        modules.handlers[_MODULE] = self._receive
         asking = engine.loop.create_task(self._keep_asking())
         engine.closing.add_done_callback(lambda _: asking.cancel())
 
@@ -79,12 +81,7 @@ class Comparison:
         """
         for info in self._member.links.outbound.values():
             if info.node_id in self._member.state.nodes and not info.is_valkey:
-                self._send(info.link, _QUESTION, b"%d" % self._index)
-
-    def _send(self, number: int, kind: int, data: bytes) -> None:
-        link = self._engine.links.get(number)
-        if link is not None:
-            link.send_module(Module(_MODULE, kind, data))
+                self._modules.send(info.link, Module(_MODULE, _QUESTION, b"%d" % self._index))
 
     # ------------------------------------------------------------------ digests
 
@@ -137,9 +134,6 @@ class Comparison:
     # ------------------------------------------------------------------ messages
 
     def _receive(self, link: int, node_id: str, message: Module) -> None:
-        if message.module_id != _MODULE:
-            self._member.count("messages_ignored_module")
-            return
         number, _, digest = message.data.partition(b" ")
         if not (number.isdigit() and len(number) < _MOST_DIGITS):
             return
@@ -151,7 +145,7 @@ class Comparison:
             self._compare()
 
     def _answer(self, link: int, index: int, digest: bytes) -> None:
-        self._send(link, _ANSWER, b"%d %s" % (index, digest))
+        self._modules.send(link, Module(_MODULE, _ANSWER, b"%d %s" % (index, digest)))
 
     def _took_own(self, digest: bytes) -> None:
         self._own = digest

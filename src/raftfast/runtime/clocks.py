@@ -1,0 +1,104 @@
+"""Notices if the wall clocks of members differ, because keys of the store expire by them (PROTOCOL 16).
+
+A leader asks all members for their time, and the others ask their leader. So the cost grows as that of heartbeats does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+import time
+
+from ..messages import Module
+from .engine import Engine
+from .modules import Modules
+
+__all__ = ["ClockWatch"]
+
+_MODULE = int.from_bytes(b"raftclck")
+_QUESTION = 0
+_ANSWER = 1
+_NUMBER = re.compile(rb"\d{1,19}")
+
+_LEVEL = 3
+"""Members that know this level answer."""
+
+_INTERVAL = 10.0
+"""Seconds between two questions to a member."""
+
+_MAX_OFFSET = 1.0
+"""Seconds by which two clocks may differ without a warning."""
+
+_MAX_REPORTED = 5
+"""How many members are reported at one time. If the leader's own clock is wrong, it differs from all the others."""
+
+
+class ClockWatch:
+    """Asks other members for their time and answers them. Logs large offsets."""
+
+    def __init__(self, engine: Engine, modules: Modules) -> None:
+        self._engine = engine
+        self._member = engine.member
+        self.modules = modules
+        self.wall_clock = time.time
+        self.offsets: dict[str, float] = {}
+        """Seconds by which the clock of each member that is asked is at least ahead; negative if it is behind."""
+        self._reported: dict[str, float] = {}
+        """The last large offset of each member that the log has warned about."""
+        modules.handlers[_MODULE] = self._on_message
+        asking = engine.loop.create_task(self._keep_asking())
+        engine.closing.add_done_callback(lambda _: asking.cancel())
+
+    async def _keep_asking(self) -> None:
+        while True:
+            await asyncio.sleep(_INTERVAL)
+            self._ask()
+
+    def _ask(self) -> None:
+        member = self._member
+        self._reported = {each: offset for each, offset in self._reported.items() if each in member.state.nodes}
+        leader_id = member.raft.leader_id
+        # A reported member is asked under any leader, so that the warning gets its end.
+        links = {
+            node_id: info.link
+            for node_id, info in member.links.outbound.items()
+            if info.level >= _LEVEL and (leader_id in (member.node_id, node_id) or node_id in self._reported)
+        }
+        self.offsets = {each: offset for each, offset in self.offsets.items() if each in links}
+        question = Module(_MODULE, _QUESTION, b"%d" % (self._engine.lease_clock() * 1e6))
+        for link in links.values():
+            self.modules.send(link, question)
+
+    def _on_message(self, link: int, node_id: str, message: Module) -> None:
+        words = message.data.split(b" ", 2)[:2]
+        if message.type == _QUESTION and _NUMBER.fullmatch(words[0]):
+            self.modules.send(link, Module(_MODULE, _ANSWER, b"%b %d" % (words[0], self.wall_clock() * 1e6)))
+        elif message.type == _ANSWER and len(words) == 2 and all(map(_NUMBER.fullmatch, words)):
+            asked_at, their_time = (int(word) / 1e6 for word in words)
+            round_trip = self._engine.lease_clock() - asked_at
+            if round_trip >= 0 and node_id in self._member.state.nodes:
+                # The member read its clock at an unknown moment between the question and now.
+                lowest = their_time - self.wall_clock()
+                self._judge(node_id, lowest, lowest + round_trip)
+
+    def _judge(self, node_id: str, lowest: float, highest: float) -> None:
+        """Takes the bounds of how far a member's clock is ahead. Only the part that no delay explains counts."""
+        offset = min(max(0.0, lowest), highest)
+        self.offsets[node_id] = offset
+        name = self._member.state.nodes[node_id].place or node_id
+        reported = self._reported.get(node_id)
+        if abs(offset) > _MAX_OFFSET:
+            if reported is None and len(self._reported) >= _MAX_REPORTED:
+                return
+            self._reported[node_id] = offset
+            if reported is None:
+                self._engine.log(
+                    logging.WARNING,
+                    f"the clock of {name} is {abs(offset):.1f} s {'ahead of' if offset > 0 else 'behind'} this node's: "
+                    "keys and locks of the built-in store may expire too early or too late; run NTP on all members",
+                )
+        elif reported is not None and abs(offset) < _MAX_OFFSET / 2 and not lowest <= reported <= highest:
+            # An answer that was slow enough to hide the reported offset does not get here.
+            del self._reported[node_id]
+            self._engine.log(logging.INFO, f"the clock of {name} agrees with this node's again")
