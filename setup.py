@@ -15,6 +15,7 @@ from setuptools.errors import CompileError
 
 LEAVES = (
     "batch_c",
+    "codec_c",
     "disk_c",
     "lead_c",
     "log_c",

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import math
+from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from http import HTTPStatus
+from pathlib import Path
 from random import Random
 from typing import Any, Literal, NewType, Optional
 from uuid import UUID
@@ -45,6 +48,7 @@ UserId = NewType("UserId", int)
 HINTS: list[Any] = [None, bool, int, float, str, bytes, datetime, date, Decimal, UUID, UserId, Colour, User]
 HINTS += [Literal["a", 5], int | None, list[int], set[str], frozenset[int], dict[int, list[bytes]], tuple[int, str]]
 HINTS += [tuple[str, ...], dict[str, User | None], dict[tuple[int, str], set[Colour]]]
+HINTS += [Any, list, dict[str, Any], int | str, Tree, Counted, time, timedelta, Path, deque[int]]
 
 
 @pytest.mark.parametrize("hint", HINTS, ids=str)
@@ -104,8 +108,8 @@ def test_value_that_was_read_shares_nothing_with_its_source() -> None:
         (tuple[int, int], (1, 2, 3), "must be a tuple of 2, not tuple"),
         (date, datetime(2001, 2, 3, tzinfo=UTC), "must be date, not datetime"),
         (User, "x", "must be User, not str"),
-        (Colour, "RED", "'RED' is not one of Colour"),
-        (Literal["a"], "b", "'b' is not one of "),
+        (Colour, "RED", "must be one of Colour, not 'RED'"),
+        (Literal["a"], "b", "must be one of .*, not 'b'"),
         (None, 0, "must be None, not int"),
     ],
 )
@@ -114,9 +118,7 @@ def test_a_value_of_another_type_is_refused(hint: Any, value: Any, reason: str) 
         form_of(hint).write(value)
 
 
-@pytest.mark.parametrize(
-    "hint", [object, Any, list, int | str, complex, Tree, Counted, list[object], dict[str, Any]], ids=str
-)
+@pytest.mark.parametrize("hint", [object, complex, list[object], int | complex, Sequence[int]], ids=str)
 def test_unsupported_type_is_refused_before_any_value_is_written(hint: Any) -> None:
     with pytest.raises(TypeError, match=r"not (a )?supported"):
         form_of(hint)

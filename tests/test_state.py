@@ -111,7 +111,7 @@ def test_command_must_call_another_one_through_the_class() -> None:
         ((), {}, "missing a required argument: 'user'"),
         ((User("ann"), "x", "y"), {}, "too many positional arguments"),
         ((User("ann"),), {"nose": ""}, "unexpected keyword argument 'nose'"),
-        ((User(5),), {}, r"join\(\): user must be str, not int"),  # type: ignore[arg-type]
+        ((User(5),), {}, r"join\(\): user: User.name must be str, not int"),  # type: ignore[arg-type]
     ],
 )
 def test_wrong_arguments_are_refused_before_anything_is_proposed(args: Any, kwargs: Any, reason: str) -> None:
@@ -194,7 +194,7 @@ def test_restore_accepts_missing_fields_and_refuses_unknown_ones() -> None:
     assert (club.visits, club.doors) == (2, ["front"])
     with pytest.raises(SnapshotError, match=r"Club\.rooms is a field that this version of the program lacks"):
         club.restore([b'{"visits":9,"rooms":2}'])
-    with pytest.raises(ValueError, match="Expecting"):
+    with pytest.raises(ValueError, match="not a single JSON value"):
         club.restore([b'{"visits":9'])
     assert club.visits == 2
 

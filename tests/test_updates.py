@@ -310,9 +310,10 @@ SHAPES = {
 @pytest.mark.parametrize("number", SHAPES)
 def test_program_of_a_member_with_raftfast_0_1_is_found_by_its_checksums(number: int) -> None:
     old, new = program_of_class(release(number).Flags), program_of_class(release(4).Flags)
-    assert [shape_of(verb, arguments) for verb, arguments in sorted(old.commands.items())] == SHAPES[number]
-    assert program_of(new, SHAPES[number]).commands == common(new, old).commands
-    assert program_of(new, ["put:123", "gone:456"]).commands == {}
+    old_specs, specs = (release(each).Flags()._inner.plan.commands for each in (number, 4))
+    assert [shape_of(spec, spec.tree()) for spec in old_specs.values()] == SHAPES[number]
+    assert program_of(new, specs, SHAPES[number]).commands == common(new, old).commands
+    assert program_of(new, specs, ["put:123", "gone:456"]).commands == {}
 
 
 def test_types_of_data_from_raftfast_0_1_are_checked_when_it_is_read() -> None:

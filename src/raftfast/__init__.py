@@ -49,6 +49,7 @@ from .pubsub import Message
 from .statemachine import StateMachine
 from .status import LinkStatus, PeerStatus, Status
 from .typed.containers import Change, SharedCounter, SharedDict, SharedSet, Transaction, TransactionDict
+from .typed.encoding import store_as
 from .typed.locks import Lease
 from .typed.queues import FailedJob, Job, SharedQueue
 from .typed.state import State, command
@@ -127,5 +128,6 @@ __all__ = [
     "__version__",
     "command",
     "nodesconf",
+    "store_as",
     "wire",
 ]

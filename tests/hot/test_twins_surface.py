@@ -10,6 +10,7 @@ from twins import IMPLEMENTATIONS, leaf
 
 LEAVES = (
     "batch",
+    "codec",
     "disk",
     "lead",
     "log",

@@ -176,7 +176,7 @@ def test_node_goes_on_if_no_snapshot_can_hold_its_state(run, tmp_path: Path, cap
             await node.barrier()
             assert node.state.names == ["a", None, "b"]
             assert await node.state.tidy() == 2
-        assert "Untidy.names can't be written: it must be str, not NoneType" in caplog.text
+        assert "can't be written: Untidy.names[1] must be str, not NoneType" in caplog.text
         async with Node(tmp_path / "n", bus_port=0, state=Untidy(), config=config) as node:
             await node.barrier()
             assert node.state.names == ["a", "b"]

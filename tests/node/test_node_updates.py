@@ -115,12 +115,12 @@ class OldVersions:
     def __init__(self, tables: Tables, engine: Engine, state: Any) -> None:
         self._tables = tables
         self._engine = engine
-        self._shapes = [shape_of(spec.verb, spec.tree) for spec in state._inner.forms.commands.values()]
+        self._shapes = [shape_of(spec, spec.tree()) for spec in state._inner.forms.commands.values()]
         state._inner.adapt = self.encode
         engine.loop.create_task(self._keep_publishing())
 
     async def encode(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
-        own = shape_of(spec.verb, spec.tree)
+        own = shape_of(spec, spec.tree())
         for node_id, item in self._tables.table("versions").items():
             if node_id != self._engine.member.node_id and own not in item.text.split(" "):
                 raise Rejected("another member runs another version of the program")

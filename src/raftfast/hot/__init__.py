@@ -13,10 +13,23 @@ from typing import TYPE_CHECKING
 
 from ..spelling import FALSE_WORDS
 
-__all__ = ["COMPILED", "Lane", "PythonWriter", "RaftLog", "Writer", "batch", "lead", "log", "nodesconf", "wire"]
+__all__ = [
+    "COMPILED",
+    "Lane",
+    "PythonWriter",
+    "RaftLog",
+    "Writer",
+    "batch",
+    "codec",
+    "lead",
+    "log",
+    "nodesconf",
+    "wire",
+]
 
 _LEAVES = (
     "batch_c",
+    "codec_c",
     "disk_c",
     "lead_c",
     "log_c",
@@ -42,6 +55,7 @@ COMPILED: bool = _choose()
 
 if TYPE_CHECKING or not COMPILED:
     import raftfast.hot.batch_py as batch
+    import raftfast.hot.codec_py as codec
     import raftfast.hot.disk_py as disk
     import raftfast.hot.lead_py as lead
     import raftfast.hot.log_py as log
@@ -50,6 +64,7 @@ if TYPE_CHECKING or not COMPILED:
 else:
     try:
         import raftfast.hot.batch_c as batch
+        import raftfast.hot.codec_c as codec
         import raftfast.hot.disk_c as disk
         import raftfast.hot.lead_c as lead
         import raftfast.hot.log_c as log

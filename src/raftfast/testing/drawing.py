@@ -5,34 +5,66 @@ The values are few and small, so that commands often affect the same keys. Now a
 
 from __future__ import annotations
 
-import dataclasses
+from collections import deque
 from collections.abc import Callable
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from enum import Enum
+from functools import cache
+from pathlib import PosixPath, PurePosixPath, PureWindowsPath
 from random import Random
-from typing import Any, Literal, get_args, get_origin, get_type_hints
+from typing import Any
 from uuid import UUID
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
+from ..hot.codec_record import Record
+from ..hot.codec_shapes import Choice, Converted, Fixed, Json, Many, Mapping, Optional, Refused, Room, Shape, Union
+from ..typed.builtin_types import Flags
+from ..typed.encoding import MAX_DEPTH, Form, form_of
+from ..typed.hints import HOOKS
 from ..typed.state import State
 
 __all__ = ["commands_of", "value_of"]
 
 _TEXTS = ("a", "b", "c", "d", "", "a longer one", "\n\\n\\", "é\0\"'")
+_PATHS = ("a", "b/c", "/", ".")
 _EPOCH = datetime(2001, 2, 3, tzinfo=UTC)
 
-_PLAIN: dict[Any, Callable[[Random], Any]] = {
-    None: lambda rng: None,
+_DEEPEST = 6
+"""The depth from which containers are empty, so that recursive values end."""
+
+_MAX_TRIES = 30
+"""Number of attempts to draw a value that the user's constructor or hook accepts."""
+
+
+@cache
+def _zone() -> Any:
+    try:
+        return ZoneInfo("Europe/Berlin")
+    except ZoneInfoNotFoundError:
+        return UTC
+
+
+def _datetime(rng: Random) -> datetime:
+    seconds = rng.randrange(10)
+    return (_EPOCH + timedelta(seconds=seconds)).astimezone(UTC if seconds < 8 else _zone())
+
+
+_SINGLE: dict[type, Callable[[Random], Any]] = {
     type(None): lambda rng: None,
     bool: lambda rng: rng.random() < 0.5,
     int: lambda rng: rng.randrange(-3, 10) if rng.random() < 0.9 else rng.randrange(-(1 << 70), 1 << 70),
     float: lambda rng: rng.choice((0.0, 0.5, -1.25, 1e300, rng.random())),
     str: lambda rng: rng.choice(_TEXTS),
     bytes: lambda rng: rng.choice(_TEXTS).encode(),
-    datetime: lambda rng: _EPOCH + timedelta(seconds=rng.randrange(10)),
+    datetime: _datetime,
     date: lambda rng: _EPOCH.date() + timedelta(days=rng.randrange(10)),
+    time: lambda rng: time(rng.randrange(3), 30),
+    timedelta: lambda rng: timedelta(seconds=rng.randrange(-3, 10) / 2),
     Decimal: lambda rng: Decimal(rng.randrange(-100, 100)) / 4,
     UUID: lambda rng: UUID(int=rng.randrange(5)),
+    PosixPath: lambda rng: PosixPath(rng.choice(_PATHS)),
+    PurePosixPath: lambda rng: PurePosixPath(rng.choice(_PATHS)),
+    PureWindowsPath: lambda rng: PureWindowsPath(rng.choice(_PATHS)),
 }
 
 
@@ -49,30 +81,97 @@ def commands_of(new: Callable[[], State]) -> Callable[[Random], bytes]:
 
     def command(rng: Random) -> bytes:
         one = rng.choice(known)
-        return one.encode(tuple(value_of(hint, rng) for hint in one.hints), {})
+        return one.encode(tuple(_Drawing(form, rng).value(form.shape, 0) for form in one.forms.values()), {})
 
     return command
 
 
 def value_of(hint: Any, rng: Random) -> Any:
-    """Returns a random value for a type hint that commands may use."""
-    hint = getattr(hint, "__supertype__", hint)
-    origin = get_origin(hint)
-    arguments = get_args(hint)
-    if hint in _PLAIN:
-        return _PLAIN[hint](rng)
-    if origin is Literal:
-        return rng.choice(arguments)
-    if isinstance(hint, type) and issubclass(hint, Enum):
-        return rng.choice(list(hint))
-    if dataclasses.is_dataclass(hint) and isinstance(hint, type):
-        hints = get_type_hints(hint)
-        return hint(**{field.name: value_of(hints[field.name], rng) for field in dataclasses.fields(hint)})
-    count = rng.randrange(4)
-    if origin is dict:
-        return {value_of(arguments[0], rng): value_of(arguments[1], rng) for _ in range(count)}
-    if origin is tuple and arguments[-1] is not ...:
-        return tuple(value_of(each, rng) for each in arguments)
-    if origin in (list, tuple, set, frozenset):
-        return origin(value_of(arguments[0], rng) for _ in range(count))
-    return value_of(rng.choice(arguments), rng)  # a union
+    """Returns a random value for a type hint that commands may use.
+
+    Raises ValueError for a type of `store_as` without examples, if its hook accepts none of the values that are tried.
+    """
+    form = form_of(hint)
+    return _Drawing(form, rng).value(form.shape, 0)
+
+
+class _Drawing:
+    def __init__(self, form: Form, rng: Random) -> None:
+        self._records = form.builder.records
+        self._rng = rng
+
+    def value(self, shape: Shape, depth: int) -> Any:
+        rng = self._rng
+        if depth > MAX_DEPTH // 2:
+            raise ValueError(f"can't draw a {shape.name}: each one contains another")
+        match shape:
+            case Choice():
+                return rng.choice(shape.choices)[0]
+            case Flags():
+                return rng.choice(shape.members.choices)[0] | rng.choice(shape.members.choices)[0]
+            case Record():
+                return self._record(shape, depth + 1)
+            case Converted() if shape.head == "hook":
+                return self._hooked(shape, depth)
+            case Converted() if shape.kind is deque:
+                return deque(self.value(shape.inner, depth)[1], rng.choice((None, 3)))
+            case Many() | Fixed() | Mapping() | Optional():
+                return self._container(shape, depth + 1)
+            case Union():
+                alternatives = list(shape.alternatives.values())
+                ending = [each for each in alternatives if not _needs(each, shape)] if depth >= _DEEPEST else []
+                return self.value(rng.choice(ending or alternatives), depth + 1)
+            case Json():
+                return self.value(rng.choice(list(shape.by_kind.values())), depth + 1)
+        return _SINGLE[shape.kinds[0]](rng)
+
+    def _container(self, shape: Many | Fixed | Mapping | Optional, depth: int) -> Any:
+        count = self._rng.randrange(4) if depth <= _DEEPEST else 0
+        match shape:
+            case Many():
+                return shape.kind(self.value(shape.item, depth) for _ in range(count))
+            case Fixed():
+                return tuple(self.value(item, depth) for item in shape.items)
+            case Mapping():
+                return {self.value(shape.key, depth): self.value(shape.item, depth) for _ in range(count)}
+        return self.value(shape.inner, depth) if self._rng.choice((depth <= _DEEPEST, False)) else None
+
+    def _record(self, shape: Record, depth: int) -> Any:
+        """Returns a record that its class accepts. If none is found, returns one that skips the checks."""
+        for _ in range(_MAX_TRIES if depth <= 2 else 3):  # the attempts of nested records multiply
+            values = {
+                name: self.value(field.shape, depth)
+                for name, field in shape.fields.items()
+                if not field.is_optional or (depth <= _DEEPEST and self._rng.random() < 0.5)
+            }
+            try:
+                record = self._records[shape].construct(values)
+                shape.write(record, MAX_DEPTH, Room())  # a converter may have given a field another type
+            except Exception:
+                continue
+            return record
+        return shape.make(values, MAX_DEPTH)
+
+    def _hooked(self, shape: Converted, depth: int) -> Any:
+        examples = HOOKS[shape.kind].examples
+        if examples:
+            return self._rng.choice(examples)
+        for _ in range(_MAX_TRIES):
+            try:
+                value = shape.up(self.value(shape.inner, depth + 1))
+                shape.write(value, MAX_DEPTH, Room())
+            except (TypeError, Refused):
+                continue
+            return value
+        raise ValueError(f"can't draw a {shape.name}: pass examples= to store_as")
+
+
+def _needs(shape: Shape, outer: Shape, seen: tuple[Shape, ...] = ()) -> bool:
+    """Returns whether each value of a shape contains a value of `outer`, or of a record that contains itself."""
+    if shape is outer or shape in seen:
+        return True
+    if isinstance(shape, Record):
+        return any(_needs(each.shape, outer, (*seen, shape)) for each in shape.fields.values() if not each.is_optional)
+    if isinstance(shape, Fixed):
+        return any(_needs(item, outer, seen) for item in shape.items)
+    return isinstance(shape, Union) and all(_needs(each, outer, seen) for each in shape.alternatives.values())

@@ -5,11 +5,26 @@ from __future__ import annotations
 import inspect
 import json
 from collections.abc import Callable
-from operator import call
 from typing import Any, NamedTuple, get_type_hints
 
 from ..errors import InvariantViolation
-from .encoding import Form, Lacking, Tree, Unreadable, Unwritten, checked, completed, form_of, packed, parsed
+from ..hot import codec
+from ..hot.codec_shapes import Fixed, Refused
+from .encoding import (
+    EXACT_LEVEL,
+    MAX_DEPTH,
+    MAX_STORED_DEPTH,
+    Dialect,
+    Form,
+    Lacking,
+    Malformed,
+    Tree,
+    Unreadable,
+    Unwritten,
+    form_of,
+    packed,
+    parsed,
+)
 from .program import Program, by_position
 
 __all__ = ["OTHER_VERSION", "CommandSpec", "Method", "form_in"]
@@ -32,21 +47,6 @@ class Method(NamedTuple):
 class CommandSpec:
     """A command's method, with the forms of its arguments and its return value."""
 
-    __slots__ = (
-        "_known",
-        "called",
-        "count",
-        "function",
-        "hints",
-        "read_answer",
-        "readers",
-        "signature",
-        "tree",
-        "verb",
-        "write_answer",
-        "writers",
-    )
-
     def __init__(
         self,
         owner: str,
@@ -66,31 +66,47 @@ class CommandSpec:
         hints = get_type_hints(function)
         names = list(self.signature.parameters)[1:]
         self._known = {} if agreed is None else by_position(verb, dict.fromkeys(names), agreed.commands.get(verb, {}))
-        arguments = []
-        self.tree: dict[str, list[Any]] = {}
-        """The types and defaults of the arguments, as in a `Program`."""
+        self._checks_types = agreed is not None and agreed.is_first
+        """Whether the log may have commands of a program with other types, because nobody has compared them."""
+        self.forms: dict[str, Form] = {}
         for name in names:
-            parameter = self.signature.parameters[name]
-            if parameter.kind is not parameter.POSITIONAL_OR_KEYWORD:
+            if self.signature.parameters[name].kind is not inspect.Parameter.POSITIONAL_OR_KEYWORD:
                 raise TypeError(f"{self.called}: {name} must be a plain argument")
             known = self._known.get(name, [None])[0]
-            form = form_in(hints, name, f"{self.called}: {name}", known, unwritten)
-            arguments.append(checked(form) if agreed is not None and agreed.is_first else form)
-            self.tree[name] = [form.tree, *_default_of(parameter, form)]
-        self.write_answer, self.read_answer, _ = form_in(hints, "return", f"{self.called}: its return value")
+            self.forms[name] = form_in(hints, name, f"{self.called}: {name}", known, unwritten)
+        self.result = form_in(hints, "return", f"{self.called}: its return value")
         self.hints = [hints[name] for name in names]
-        self.count = len(arguments)
-        self.writers = [form.write for form in arguments]
-        self.readers = [(at, form.read) for at, form in enumerate(arguments) if not form.is_plain]
+        self.count = len(names)
+        self.uses_level = any(form.uses_level for form in (*self.forms.values(), self.result))
+        """Whether the methods need to be told the cluster's level."""
+        self._prefix = packed(f"{verb} ")
+        self._arguments = codec.Codec(Fixed([form.shape for form in self.forms.values()]))
+        """Converts the tuple of all arguments, at `EXACT_LEVEL` and above."""
 
-    def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+    def tree(self, level: int = EXACT_LEVEL) -> dict[str, list[Any]]:
+        """Returns the types and defaults of the arguments, as in a `Program`."""
+        return {
+            name: [form.at(level).tree, *_default_of(self.signature.parameters[name], form.at(level))]
+            for name, form in self.forms.items()
+        }
+
+    def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any], level: int = EXACT_LEVEL) -> bytes:
         """Returns the command with these arguments. Raises TypeError or ValueError for a wrong argument."""
         if kwargs or len(args) != self.count:
             args = self.bound(args, kwargs)
-        try:
-            return packed(f"{self.verb} [{','.join(map(call, self.writers, args))}]")
-        except (TypeError, ValueError) as error:
-            raise self._blame(args, error) from None
+        if level >= EXACT_LEVEL or not self.uses_level:
+            try:
+                return self._prefix + self._arguments.encode(args, MAX_DEPTH + 1)
+            except Refused:
+                pass  # the error needs the name of the argument
+        return self._joined(self._texts(args, level))
+
+    def _texts(self, values: tuple[Any, ...], level: int) -> list[str]:
+        named = zip(self.forms.items(), values, strict=True)
+        return [form.at(level).write(value, f"{self.verb}(): {name}") for (name, form), value in named]
+
+    def _joined(self, texts: list[str]) -> bytes:
+        return self._prefix + packed(f"[{','.join(texts)}]")
 
     def bound(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
         """Returns the values of all arguments. Raises TypeError if one is missing or unknown."""
@@ -98,52 +114,59 @@ class CommandSpec:
         bound.apply_defaults()  # now: the version that applies it may have other defaults
         return tuple(bound.arguments.values())[1:]
 
-    def encode_for_others(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+    def encode_for_others(self, args: tuple[Any, ...], kwargs: dict[str, Any], level: int) -> bytes:
         """Returns the command without the arguments that the agreed program lacks.
 
         Raises Lacking if one of them is not at its default.
         """
-        values = self.bound(args, kwargs)
-        texts = list(map(call, self.writers, values))
-        for name, (_, *default) in list(self.tree.items())[len(self._known) :][::-1]:
-            text = texts.pop()
-            if not default or json.loads(text) != default[0]:
+        texts = self._texts(self.bound(args, kwargs), level)
+        for name in list(self.forms)[len(self._known) :][::-1]:
+            if [json.loads(texts.pop())] != _default_of(self.signature.parameters[name], self.forms[name].at(level)):
                 raise Lacking(f"the argument {name} of {self.verb}")
-        return packed(f"{self.verb} [{','.join(texts)}]")
+        return self._joined(texts)
 
-    def _blame(self, args: tuple[Any, ...], error: Exception) -> Exception:
-        """Returns the error of the first invalid argument, with the argument's name."""
-        for name, write, value in zip(self.tree, self.writers, args, strict=True):
-            try:
-                write(value)
-            except (TypeError, ValueError) as found:
-                kind = TypeError if isinstance(found, TypeError) else ValueError
-                return kind(f"{self.verb}(): {name} {found}")
-        return error
-
-    def run(self, state: object, text: bytes) -> bytes | None:
+    def run(self, state: object, text: bytes, level: int = EXACT_LEVEL) -> bytes | None:
         """Applies the command. Returns its result as JSON, or None if the result is None."""
-        values = parsed(text)
-        try:
-            if len(values) != self.count:
-                values = self._completed(values)
-            for at, read in self.readers:
-                values[at] = read(values[at])
-        except Unreadable as error:
-            raise InvariantViolation(f"{self.verb}: {error}: {OTHER_VERSION}") from None
+        values = None
+        if level >= EXACT_LEVEL or not self.uses_level:
+            try:  # noqa: SIM105  # `suppress` takes as long as the decoding
+                values = self._arguments.decode(text, MAX_STORED_DEPTH)
+            except Unreadable:
+                pass  # another version may have written more or fewer arguments
+        if values is None:
+            values = self._read_each(text, level)
         result = self.function(state, *values)
-        try:
-            answer = self.write_answer(result)
-        except (TypeError, ValueError) as error:
-            wrong = TypeError if isinstance(error, TypeError) else ValueError
-            raise wrong(f"the result of {self.verb}() {error}") from None
+        answer = self.result.at(level).write(result, f"the result of {self.verb}()")
         return None if answer == "null" else packed(answer)
 
-    def _completed(self, values: list[Any]) -> list[Any]:
-        """Returns the values of all arguments of this version, for a command that another version wrote."""
-        names = [*self.tree, *list(self._known)[self.count :]]
-        names += [f"argument {number}" for number in range(len(names) + 1, len(values) + 1)]
-        return list(completed(dict(zip(names, values, strict=False)), self.tree, self._known, self.verb).values())
+    def _read_each(self, text: bytes, level: int) -> list[Any]:
+        stored = parsed(text)
+        try:
+            if len(stored) != self.count:
+                stored = self._completed(stored)
+            return [form.at(level).read(each) for form, each in zip(self.forms.values(), stored, strict=True)]
+        except Unreadable as error:
+            if isinstance(error, Malformed) and not self._checks_types:
+                raise  # no program has written this, so it fails alike on all members
+            raise InvariantViolation(f"{self.verb}: {error}: {OTHER_VERSION}") from None
+
+    def _completed(self, stored: list[Any]) -> list[Any]:
+        """Returns all arguments of this version as parsed JSON, for a command that another version wrote.
+
+        One that was left out gets the agreed default. One that this version lacks must be at that default.
+        """
+        names = list(self._known)
+        for at in range(self.count, len(stored)):
+            name = names[at] if at < len(names) else f"argument {at + 1}"
+            if self._known.get(name, [])[1:] != [stored[at]]:
+                raise Unreadable(f"has {self.verb}.{name}, which this version of the program lacks")
+        values = stored[: self.count]
+        for name in list(self.forms)[len(stored) :]:
+            default = self._known.get(name, [])[1:] or _default_of(self.signature.parameters[name], self.forms[name])
+            if not default:
+                raise Unreadable(f"lacks {self.verb}.{name}")
+            values += default
+        return values
 
 
 def _default_of(parameter: inspect.Parameter, form: Form) -> list[Any]:
@@ -163,6 +186,6 @@ def form_in(
     if name not in hints:
         raise TypeError(f"{what} needs a type hint")
     try:
-        return form_of(hints[name], known, unwritten)
+        return form_of(hints[name], known, Dialect(unwritten))
     except TypeError as error:
         raise TypeError(f"{what}: {error}") from None

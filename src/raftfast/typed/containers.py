@@ -12,12 +12,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mutabl
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, Self, TypeVar, overload
+from weakref import WeakKeyDictionary
 
 from ..errors import Conflict
 from ..runtime.engine import Engine
-from .encoding import form_of, packed, parsed
+from .encoding import EXACT_LEVEL
 from .job_tables import JobTables
 from .tables import Item, Write
+from .values import SetIndex, values_of
 from .watchers import Watcher
 
 __all__ = [
@@ -40,6 +42,9 @@ _NOTHING = Item(0, "")
 
 _MAX_KINDS = 10_000
 """Number of tables whose types are compared. A process may use a table per user, and must not remember them all."""
+
+_SET_INDEXES = WeakKeyDictionary[JobTables, dict[str, SetIndex]]()
+"""The indexes of each node's sets of records, by name."""
 
 _WATCH_STEP = 500
 """Number of keys that a watch compares or reports before it lets other tasks run."""
@@ -88,15 +93,22 @@ class Typed(_Shared, Generic[T]):
     def __init__(self, access: TableAccess, name: str, kind: type[T]) -> None:
         """Raises TypeError if `kind` is not a supported type, or not the one with which this process uses the name."""
         super().__init__(access, name)
-        self._write, self._parse, tree = form_of(kind)
+        self._values = values_of(kind)
+        tree = self._values.form.layout
         known = self._tables.kinds.get(name, tree)
         if known != tree:
             raise TypeError(f"{name.replace(':', ' ', 1)} has values of the type {known} elsewhere, not {tree}")
         if len(self._tables.kinds) < _MAX_KINDS:
             self._tables.kinds[name] = tree
 
+    def _write(self, value: T) -> str:
+        level = self._tables.level() if self._values.uses_level else EXACT_LEVEL
+        if level < EXACT_LEVEL:
+            level = self._access.running().member.next_level
+        return self._values.write(value, level)
+
     def _read(self, text: str) -> T:
-        value: T = self._parse(parsed(packed(text)))
+        value: T = self._values.read(text)
         return value
 
 
@@ -396,22 +408,45 @@ class SharedSet(Typed[T]):
     async def add(self, value: T) -> bool:
         """Adds a value. Returns True if it is new."""
         text = self._write(value)
-        return (await self._tables.write(self._name, {text: 0}, {text: ""}, 0.0))[0] is None
+        key = self._values.key(value)
+        absent = dict.fromkeys([key, *await self._current_others(key)], 0)
+        return (await self._tables.write(self._name, absent, {key: "" if text == key else text}, 0.0))[0] is None
 
     async def discard(self, value: T) -> bool:
         """Removes a value. Returns True if it was in the set."""
-        return (await self._tables.write(self._name, {}, {self._write(value): None}, 0.0))[1] > 0
+        key = self._values.key(value)
+        keys = [key, *await self._current_others(key)]
+        return (await self._tables.write(self._name, {}, dict.fromkeys(keys), 0.0))[1] > 0
 
     async def has(self, value: T) -> bool:
         """Returns whether the set contains the value now. `value in tags` checks this member's copy."""
+        key = self._values.key(value)
+        if not self._values.has_records:
+            await self._access.barrier()
+        return bool(await self._current_others(key)) or key in self._table
+
+    async def _current_others(self, key: str) -> list[str]:
+        """Returns the keys under which other versions of the program have stored the same record."""
+        if not self._values.has_records:
+            return []
         await self._access.barrier()
-        return value in self
+        for _ in self._index.catch_up(self._table):
+            await asyncio.sleep(0)
+        return self._index.others(key, self._table)
+
+    @property
+    def _index(self) -> SetIndex:
+        indexes = _SET_INDEXES.setdefault(self._tables, {})
+        if len(indexes) >= _MAX_KINDS:
+            indexes.clear()
+        return indexes.get(self._name) or indexes.setdefault(self._name, SetIndex(self._values))
 
     def __contains__(self, value: Any) -> bool:
-        return self._write(value) in self._table
+        key = self._values.key(value)
+        return key in self._table or (self._values.has_records and bool(self._index.others(key, self._table)))
 
     def __iter__(self) -> Iterator[T]:
-        return iter([self._read(text) for text in list(self._table)])
+        return iter([self._read(item.text or key) for key, item in self._table.copy().items()])
 
     def __len__(self) -> int:
         return len(self._table)

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
 from ..errors import InvariantViolation, SnapshotError
+from ..hot import codec
+from ..hot.codec_shapes import Refused, TooLarge
 from .commands import CommandSpec, Method, form_in
-from .encoding import Form, Unreadable, Unwritten, checked, form_of, object_of, packed, parsed
+from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH, Dialect, Form, Unreadable, Unwritten, form_of, packed
+from .pieces import PIECE_BYTES, Reader, Writer
 from .program import Changed, Program, check_changes, check_methods
 
 __all__ = ["Forms", "Plan"]
 
-_IMMUTABLE = frozenset((bool, float, int, str, type(None)))
-"""Types whose values are immutable and survive a snapshot unchanged, so they need no copy."""
+_SMALL_BYTES = 50_000
+"""Size of a state that the pure codec writes in about two milliseconds."""
 
 
 class Plan:
@@ -42,7 +45,7 @@ class Plan:
         self.values: dict[str, Any] = {}
         for field in hints:
             self.fields[field] = form_in(hints, field, f"{name}.{field}")
-            self.values[field] = self.restored(field, initial(field))
+            self.values[field] = self.fields[field].copy(initial(field), f"{name}.{field}")
 
     def specs(
         self, agreed: Program | None = None, unwritten: Unwritten = Unwritten.UNKNOWN
@@ -54,24 +57,20 @@ class Plan:
             for verb, method in self.methods.items()
         }
 
-    def restored(self, name: str, value: Any) -> Any:
-        """Returns the value as a snapshot would restore it.
-
-        Raises TypeError or ValueError if a snapshot can't hold it.
-        """
-        form = self.fields[name]
-        try:
-            text = form.write(value)
-        except (TypeError, ValueError) as error:
-            raise type(error)(f"{self.name}.{name} {error}") from None
-        return value if type(value) in _IMMUTABLE else form.read(parsed(packed(text)))
-
-    def program(self, initial: dict[str, Any]) -> Program:
-        """Describes the class for other members. `initial` has the fields of a new state."""
-        fields = {name: [form.tree, json.loads(form.write(initial[name]))] for name, form in self.fields.items()}
-        commands = {verb.decode(): spec.tree for verb, spec in self.commands.items()}
+    def program(self, initial: dict[str, Any], level: int = EXACT_LEVEL) -> Program:
+        """Describes the class for the members of a cluster at this level. `initial` has the fields of a new state."""
+        fields = {
+            name: [form.at(level).tree, _stored(form.at(level), initial[name], f"{self.name}.{name}")]
+            for name, form in self.fields.items()
+        }
+        commands = {verb.decode(): spec.tree(level) for verb, spec in self.commands.items()}
         earlier = {verb: sorted(method.earlier) for verb, method in self.methods.items() if method.earlier}
         return Program(self.version, fields, commands, earlier)
+
+
+def _stored(form: Form, value: Any, name: str) -> Any:
+    """Returns a value as parsed JSON."""
+    return json.loads(form.write(value, name))
 
 
 class Forms:
@@ -92,13 +91,36 @@ class Forms:
         """The fields of the last snapshot that was read."""
         self._plan = plan
         self._fields = plan.fields
-        self._left_out: dict[str, str] = {}
-        """Texts of fields that a snapshot leaves out."""
+        self._left_out: dict[str, Any] = {}
+        """The fields that a snapshot leaves out if they have these values."""
 
     def join(self, values: dict[str, Any]) -> None:
         """Prepares a new state with these fields for a cluster."""
         self.program = self._plan.program(values)
         self.use(None)
+
+    def program_at(self, level: int) -> Program:
+        """Returns `program` with its defaults as a cluster at this level can read them."""
+        if level >= EXACT_LEVEL:
+            return self.program
+        fields = self._plan.fields
+        return self._plan.program({name: fields[name].read(self.program.fields[name][1]) for name in fields}, level)
+
+    def check_additions(self, agreed: Program) -> None:
+        """Raises InvariantViolation if this class adds a field to stored records, and has no one value for them.
+
+        Ask it only about the program that is agreed now. An earlier one in the log may lack fields that exist since.
+        """
+        forms = [
+            form_of(hint, agreed.fields[name][0]) for name, hint in self._plan.hints.items() if name in agreed.fields
+        ]
+        forms += (form for spec in self._plan.specs(agreed).values() for form in spec.forms.values())
+        for form in forms:
+            for field in form.builder.varying_additions():
+                raise InvariantViolation(
+                    f"{self._plan.name}: the new field {field} needs one default for all stored records, but its "
+                    "default_factory gives varying values; see docs/updating.md"
+                )
 
     def use(self, agreed: Program | None) -> None:
         """Reads and writes for a cluster that has agreed on this program.
@@ -119,12 +141,12 @@ class Forms:
         for name, hint in self._plan.hints.items():
             tree, default = known.fields.get(name) or (None, self.program.fields[name][1])
             if known.is_first:
-                form = self._fields[name] = checked(form_of(hint, tree, Unwritten.ALL_DEFAULTS))
-                self._left_out[name] = form.write(form.read(default))
+                form = self._fields[name] = form_of(hint, tree, Dialect(Unwritten.ALL_DEFAULTS))
+                self._left_out[name] = form.read(default)
             else:
                 self._fields[name] = form_of(hint, tree)
 
-    def agree(self, agreed: Program, values: dict[str, Any], *, is_new: bool) -> None:
+    def agree(self, agreed: Program, values: dict[str, Any], level: int, *, is_new: bool) -> None:
         """Makes a program the agreed one. Every member calls this at the same command.
 
         Changes `values`, the fields of the state: what is new in the program gets its default, also in dataclasses,
@@ -133,17 +155,23 @@ class Forms:
         before = Program(1, {}, {}, {}) if self.agreed is None else self.agreed
         if not is_new:
             self._check(check_methods, before.version, agreed)
-        stored = {}
+        stored: dict[str, list[bytes]] = {}
         if self.agreed is not None or is_new:
             for name, (tree, default) in agreed.fields.items():
                 if name not in before.fields:
-                    stored[name] = default
+                    stored[name] = [packed(json.dumps(default, ensure_ascii=False, separators=(",", ":")))]
                 elif before.fields[name][0] != tree and name in self._fields:
                     with suppress(TypeError, ValueError):  # a wrong value stays until a command replaces it
-                        stored[name] = json.loads(self._fields[name].write(values[name]))
+                        stored[name] = list(self._fields[name].at(level).pieces(values[name]))
         self.use(agreed)
         for name in stored.keys() & self._fields.keys():
-            values[name] = self._fields[name].read(stored[name])
+            form = self._fields[name]
+            try:
+                values[name] = form.at(level).decode_pieces(stored[name])
+            except (MemoryError, RecursionError):
+                raise
+            except Exception:  # below `EXACT_LEVEL` constructors run, but they can't refuse what is stored
+                values[name] = form.decode_pieces(stored[name])
 
     def _check(self, check: Callable[..., None], *args: object) -> None:
         try:
@@ -151,31 +179,70 @@ class Forms:
         except Changed as error:
             raise InvariantViolation(f"{self._plan.name}: {error}; see docs/updating.md") from None
 
-    def write(self, values: dict[str, Any]) -> bytes:
-        """Returns the fields as JSON. Raises SnapshotError if one has a value of the wrong type."""
-        texts = []
-        for name, form in sorted(self._fields.items()):
-            if self.agreed is None or name in self.agreed.fields:
-                try:
-                    text = form.write(values[name])
-                except (TypeError, ValueError) as error:
-                    raise SnapshotError(f"{self._plan.name}.{name} can't be written: it {error}") from None
-                if text != self._left_out.get(name):
-                    texts.append((name, text))
-        return packed(object_of(texts))
+    def is_small(self, values: dict[str, Any]) -> bool:
+        """Returns whether the fields can be written at once on the event loop. Takes no longer than that."""
+        room = _SMALL_BYTES
+        for name, form in self._fields.items():
+            try:
+                room -= len(form.codec.encode(values[name], MAX_STORED_DEPTH, room))
+            except (TooLarge, Refused):
+                return False
+            if room <= 0:
+                return False
+        return True
 
-    def read(self, data: bytes) -> dict[str, Any]:
-        """Returns the fields that `write` has written, and those that it has left out. No data gives no fields."""
-        stored = parsed(data) if data else {}
+    def write(self, values: dict[str, Any], level: int) -> Iterator[bytes]:
+        """Yields the fields as JSON, and does the work for one piece in each step. They must not change meanwhile.
+
+        Raises SnapshotError if one has a value of the wrong type.
+        """
+        names = sorted(name for name in self._fields if self.agreed is None or name in self.agreed.fields)
+        return Writer(codec, PIECE_BYTES).joined(self._texts(names, values, level))
+
+    def _texts(self, names: list[str], values: dict[str, Any], level: int) -> Iterator[bytes]:
+        yield b"{"
+        comma = ""
+        for name in names:
+            form = self._fields[name].at(level)
+            try:
+                if name in self._left_out and _is_same(form, values[name], self._left_out[name]):
+                    continue
+                yield packed(f'{comma}"{name}":')
+                yield from form.pieces(values[name], f"{self._plan.name}.{name}")
+            except (TypeError, ValueError) as error:
+                raise SnapshotError(f"a field can't be written: {error}") from None
+            comma = ","
+        yield b"}"
+
+    def read(self, pieces: Iterable[bytes]) -> dict[str, Any]:
+        """Returns the fields that `write` has written, and those that it has left out. No pieces give no fields.
+
+        It reads in short steps, and does not hold the whole text.
+        """
+        reader = Reader(codec, PIECE_BYTES, pieces)
         defaults = {} if self.agreed is None else {name: default for name, (_, default) in self.agreed.fields.items()}
         values = {}
-        for name, value in (defaults | stored).items():
-            try:
+        stored = set()
+        try:
+            for name in () if reader.is_at_end else reader.keys():
+                stored.add(name)
                 if name in self._fields:
-                    values[name] = self._fields[name].read(value)
-                elif name not in defaults or value != defaults[name]:
+                    values[name] = reader.value(self._fields[name].shape, MAX_STORED_DEPTH)
+                elif name not in defaults or reader.stored(MAX_STORED_DEPTH) != defaults[name]:
                     raise Unreadable("is a field that this version of the program lacks")
-            except Unreadable as error:
-                raise SnapshotError(f"{self._plan.name}.{name} {error}: start the program that wrote it") from None
+            reader.end()
+            for name in defaults.keys() & self._fields.keys() - stored:
+                values[name] = self._fields[name].read(defaults[name])
+        except Unreadable as error:
+            raise SnapshotError(f"{self._plan.name}.{name} {error}: start the program that wrote it") from None
         self.stored = frozenset(stored)
         return values
+
+
+def _is_same(form: Form, value: Any, default: Any) -> bool:
+    """Returns whether a value has the text of a default. Takes no longer if the value is large."""
+    try:
+        text: bytes = form.codec.encode(default, MAX_STORED_DEPTH)
+        return text == form.codec.encode(value, MAX_STORED_DEPTH, len(text) + PIECE_BYTES)  # type: ignore[no-any-return]
+    except (TooLarge, Refused):
+        return False

@@ -1,6 +1,6 @@
 """Compares the programs of members, to find what all of them can read.
 
-A `Program` describes the commands and fields of a `State`, with the trees of their types (see `encoding`).
+A `Program` describes the commands and fields of a `State`, with the trees of their types (see `hints.Tree`).
 """
 
 from __future__ import annotations
@@ -124,7 +124,10 @@ def _common(own: Tree, other: Tree, name: str) -> Tree:
             if field in other
         }
     if _head(own) == _head(other) in ("enum", "literal"):
-        return [own[0], *(value for value in own[1:] if value in other)]
+        return [own[0], *(value for value in own[1:] if value in other[1:])]
+    if _head(own) == _head(other) == "union":
+        others = dict(other[1:])
+        return [own[0], *([tag, _common(tree, others[tag], name)] for tag, tree in own[1:] if tag in others)]
     if isinstance(own, list) and _head(own) == _head(other) and len(own) == len(other):
         return [own[0], *(_common(mine, its, name) for mine, its in zip(own[1:], other[1:], strict=True))]
     if own == other:
@@ -138,7 +141,7 @@ def _head(tree: Tree) -> str:
 
 def _called(tree: Tree) -> str:
     """Returns the name of a type for an error message."""
-    return "dataclass" if isinstance(tree, dict) else tree[0] if isinstance(tree, list) else tree
+    return "record" if isinstance(tree, dict) else tree[0] if isinstance(tree, list) else str(tree)
 
 
 def with_recorded_defaults(own: Program, recorded: Program) -> Program:
@@ -160,6 +163,9 @@ def _recorded(own: Tree, recorded: Tree) -> Tree:
             else [tree, *default]
             for field, (tree, *default) in own.items()
         }
+    if _head(own) == _head(recorded) == "union":
+        others = dict(recorded[1:])
+        return [own[0], *([tag, _recorded(tree, others.get(tag, tree))] for tag, tree in own[1:])]
     if isinstance(own, list) and _head(own) == _head(recorded) not in ("enum", "literal"):
         return [own[0], *map(_recorded, own[1:], recorded[1:])]
     return own

@@ -6,11 +6,14 @@ Such a member publishes no `Program`, only a checksum of the argument types of e
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import is_dataclass
 from functools import cache
 from itertools import combinations, islice
+from typing import Any, get_args, get_type_hints
 from zlib import crc32
 
-from .encoding import Tree
+from .commands import CommandSpec
+from .encoding import Tree, packed
 from .program import Program
 
 __all__ = ["program_of", "shape_of"]
@@ -18,45 +21,68 @@ __all__ = ["program_of", "shape_of"]
 _MAX_TRIES = 3000
 """Maximum number of older versions of a command to compare. Each takes about 10 µs on the event loop."""
 
+_CLOSED = ("literal", "union", "outer")
+"""The trees to which an update from raftfast 0.1 can't have added anything."""
 
-def shape_of(verb: str, arguments: Tree) -> str:
-    """Returns a command's name and checksum, as raftfast 0.1 publishes them."""
-    return f"{verb}:{crc32(','.join(_described(tree) for tree, *_ in arguments.values()).encode()):x}"
+_UNKNOWN = "?"
+"""Stands for a type that raftfast 0.1 does not support."""
 
 
-def _described(tree: Tree) -> str:
-    if isinstance(tree, dict):
-        return repr([(name, _described(inner)) for name, (inner, *_) in tree.items()])
+def shape_of(spec: CommandSpec, arguments: Tree) -> str:
+    """Returns a command's name and checksum, as raftfast 0.1 publishes them. `arguments` may lack what `spec` has."""
+    texts = [_described(tree, hint) for (tree, *_), hint in zip(arguments.values(), spec.hints, strict=False)]
+    return f"{spec.verb}:{crc32(packed(','.join(texts))):x}"
+
+
+_hints_of = cache(get_type_hints)
+
+
+def _described(tree: Tree, hint: Any) -> str:
+    """Returns the text that raftfast 0.1 has for a type. It depends on how the hint is spelled, which no tree says."""
+    hint = getattr(hint, "__supertype__", hint)
+    hints = get_args(hint)
     if isinstance(tree, str):
-        return f"{tree}[]"
+        return "...[]" if hint is None else f"{tree}[]"
+    if isinstance(tree, dict):
+        if not (isinstance(hint, type) and is_dataclass(hint)):
+            return _UNKNOWN
+        return repr([(name, _described(inner, _field_hint(hint, name))) for name, (inner, *_) in tree.items()])
     head, *inner = tree
     if head in ("enum", "literal"):
-        return repr(inner if head == "enum" else tuple(inner))
-    texts = [_described(each) for each in inner]
+        return repr(inner if head == "enum" else hints)
     if head == "optional":
-        return f"[{texts[0]},NoneType[]]"
+        return f"[{','.join('NoneType[]' if each is type(None) else _described(inner[0], each) for each in hints)}]"
+    if head not in ("list", "tuple", "set", "frozenset", "dict", "fixed"):
+        return _UNKNOWN
+    texts = [_described(each, its_hint) for each, its_hint in zip(inner, hints, strict=False)]
     if head == "tuple":
         texts.append("...[]")
     return f"{'tuple' if head == 'fixed' else head}[{','.join(texts)}]"
 
 
-def program_of(own: Program, shapes: list[str]) -> Program:
+def _field_hint(kind: type, name: str) -> Any:
+    try:
+        return _hints_of(kind)[name]
+    except NameError:  # raftfast 0.1 has refused such a class
+        return Any
+
+
+def program_of(own: Program, specs: dict[bytes, CommandSpec], shapes: list[str]) -> Program:
     """Returns the part of `own` that a member with these commands has. Its fields are unknown, so all are included."""
     known = dict(shape.split(":", 1) for shape in shapes if ":" in shape)
     commands = {}
     for verb in own.commands.keys() & known.keys():
-        arguments = _older(own.text(), verb, f"{verb}:{known[verb]}")
+        arguments = _older(specs[verb.encode()], f"{verb}:{known[verb]}")
         if arguments is not None:
             commands[verb] = arguments
     return own._replace(version=1, commands=commands, is_first=True)
 
 
 @cache
-def _older(program: str, verb: str, shape: str) -> Tree:
+def _older(spec: CommandSpec, shape: str) -> Tree:
     """Returns the arguments of a command without what the version with this shape lacked, or None if none fits."""
-    arguments = Program.parsed(program).commands[verb]
-    for older in islice(_versions(arguments), _MAX_TRIES):
-        if shape_of(verb, older) == shape:
+    for older in islice(_versions(spec.tree()), _MAX_TRIES):
+        if shape_of(spec, older) == shape:
             return older
     return None
 
@@ -82,7 +108,7 @@ def _addable(arguments: Tree) -> Iterator[tuple[str, str]]:
             yield from ((" ".join(tree), name) for name, each in tree.items() if len(each) == 2)
         elif isinstance(tree, list) and tree[0] == "enum":
             yield from ((" ".join(tree), name) for name in tree[1:])
-        elif isinstance(tree, list) and tree[0] != "literal":
+        elif isinstance(tree, list) and tree[0] not in _CLOSED:
             trees += tree[1:]
 
 
@@ -94,7 +120,7 @@ def _without(tree: Tree, removed: tuple[tuple[str, str], ...]) -> Tree:
             for name, (inner, *default) in tree.items()
             if (names, name) not in removed
         }
-    if isinstance(tree, str) or tree[0] == "literal":
+    if isinstance(tree, str) or tree[0] in _CLOSED:
         return tree
     if tree[0] == "enum":
         names = " ".join(tree)

@@ -16,7 +16,6 @@ from ..statemachine import LeveledMachine
 from ..version import VERSION
 from .job_tables import JobTables
 from .program import Program, is_same
-from .sizes import is_small
 from .state import State
 from .tables import Item, read_tables
 
@@ -47,6 +46,7 @@ class Router(LeveledMachine):
         self.tables = JobTables()
         self.tables.level = lambda: self.cluster_level()
         if own is not None:
+            own._inner.level = self.tables.level
             own._inner.forms.join(vars(own))
             self.tables.listen(PROGRAM, self._agree)
         self._longest = longest
@@ -91,7 +91,7 @@ class Router(LeveledMachine):
         if self.own is not None and agreed is not None:
             inner = self.own._inner
             if agreed != inner.forms.agreed:
-                inner.forms.agree(agreed, vars(self.own), is_new=not (inner.index or inner.forms.stored))
+                inner.forms.agree(agreed, vars(self.own), inner.level(), is_new=not (inner.index or inner.forms.stored))
 
     def makes_room(self, command: bytes) -> bool:
         """Returns whether the command frees space, according to the state it belongs to."""
@@ -121,7 +121,7 @@ class Router(LeveledMachine):
             if forms.agreed is None or not is_same(forms.program, forms.agreed):
                 return None
             if type(self.own).snapshot is State.snapshot:
-                if not is_small([vars(self.own)]):
+                if not forms.is_small(vars(self.own)):
                     return None
                 pieces = self.own.snapshot()
             else:

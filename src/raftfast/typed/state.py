@@ -6,7 +6,6 @@ sets the `link` through which a state proposes its commands.
 
 from __future__ import annotations
 
-import copy
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable
@@ -29,7 +28,7 @@ from typing import (
 from ..errors import ConfigError, InvariantViolation, NodeClosed
 from ..statemachine import StateMachine
 from .commands import OTHER_VERSION, CommandSpec, Method
-from .encoding import parsed
+from .encoding import EXACT_LEVEL
 from .plan import Forms, Plan
 
 __all__ = ["BlockingState", "Command", "State", "command"]
@@ -100,7 +99,7 @@ class Command(Generic[_S, _P, _R]):
 def command(function: Callable[Concatenate[_S, _P], _R], /) -> Command[_S, _P, _R]:
     """Makes a method of a `State` a command, which is replicated when it is called.
 
-    All arguments and the return value need type hints of supported types; docs/embedding.md lists them. During a
+    All arguments and the return value need type hints of supported types; docs/values.md lists them. During a
     rolling update, a call raises Rejected if it uses something that a member does not have yet; see docs/updating.md.
     """
     return Command(function)
@@ -115,6 +114,7 @@ class _Inner:
         "calls",
         "forms",
         "index",
+        "level",
         "link",
         "made_with",
         "plan",
@@ -131,6 +131,8 @@ class _Inner:
         """Proposes a command. None until the state belongs to a node."""
         self.adapt: Callable[[CommandSpec, tuple[Any, ...], dict[str, Any]], Awaitable[bytes]] | None = None
         """Encodes a command while other members may have another program. None if all have the same."""
+        self.level: Callable[[], int] = lambda: EXACT_LEVEL
+        """Returns the level that the cluster has agreed on. See `LeveledMachine`."""
         self.index = 0
         """Log index of the last command."""
         self.applying = 0
@@ -146,8 +148,11 @@ class _Inner:
         if self.applying and self.applying == get_ident():
             plain = f"{type(self.state).__name__}.{spec.verb}(self, ...)"
             raise TypeError(f"a command can't await another command: call {plain}")
-        command = spec.encode(args, kwargs)
-        answer = self._answer(spec, command) if self.adapt is None else self._adapted_answer(spec, args, kwargs)
+        if self.adapt is None:
+            answer = self._answer(spec, spec.encode(args, kwargs, self.level() if spec.uses_level else EXACT_LEVEL))
+        else:
+            spec.encode(args, kwargs)  # a wrong argument raises at the call
+            answer = self._adapted_answer(spec, args, kwargs)
         answer.__qualname__ = spec.called  # type: ignore[attr-defined]  # used in Python's "was never awaited" warning
         return answer
 
@@ -155,10 +160,12 @@ class _Inner:
         if self.link is None:
             raise NodeClosed(f"this {type(self.state).__name__} belongs to no node: give it to one as state=")
         answer = await self.link(command)
-        return None if answer is None else spec.read_answer(parsed(answer))
+        return None if answer is None else spec.result.decode(answer)
 
     async def _adapted_answer(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        command = spec.encode(args, kwargs) if self.adapt is None else await self.adapt(spec, args, kwargs)
+        command = (
+            spec.encode(args, kwargs, self.level()) if self.adapt is None else await self.adapt(spec, args, kwargs)
+        )
         return await self._answer(spec, command)
 
 
@@ -206,7 +213,7 @@ class State(StateMachine):
         plan = _plan_of(cls)
         self = super().__new__(cls)
         _set(self, "_inner", _Inner(self, plan, (args, kwargs)))
-        vars(self).update(copy.deepcopy(plan.values))
+        vars(self).update({name: plan.fields[name].copy(value) for name, value in plan.values.items()})
         return self
 
     def __setattr__(self, name: str, value: Any) -> None:
@@ -215,7 +222,8 @@ class State(StateMachine):
             why = "can only be changed by a command" if name in inner.plan.fields else "needs a type hint in the class"
             raise AttributeError(f"{type(self).__name__}.{name} {why}")
         if name in inner.plan.fields and value is not vars(self).get(name):
-            value = inner.plan.restored(name, value)
+            form = inner.plan.fields[name]
+            value = (form.at(inner.level()) if form.uses_level else form).copy(value, f"{inner.plan.name}.{name}")
         _set(self, name, value)
 
     def belong(self, link: Callable[[bytes], Awaitable[bytes | None]]) -> None:
@@ -250,7 +258,7 @@ class State(StateMachine):
         inner.applying = get_ident()
         inner.writable = inner.plan.fields
         try:
-            return spec.run(self, text)
+            return spec.run(self, text, inner.level() if spec.uses_level else EXACT_LEVEL)
         finally:
             inner.applying = 0
             inner.writable = inner.writable_at_rest
@@ -260,12 +268,12 @@ class State(StateMachine):
 
         Raises SnapshotError if a command left a value of the wrong type in a field.
         """
-        return [self._inner.forms.write(vars(self))]
+        return list(self._inner.forms.write(vars(self), self._inner.level()))
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Replaces the fields by those of a snapshot. Fields that the snapshot lacks get their initial values."""
         inner = self._inner
-        stored = inner.forms.read(b"".join(pieces))
+        stored = inner.forms.read(pieces)
         args, kwargs = inner.made_with
         vars(self).update(vars(type(self)(*args, **kwargs)) | stored)
         inner.index = 0
@@ -310,9 +318,9 @@ def _plan_of(kind: type[State]) -> Plan:
 
 def _empty(kind: type[State], name: str, hint: Any) -> Any:
     """Returns the initial value of a field that has none in the class: `{}`, `[]`, `0`, or None for `X | None`."""
-    if type(None) in get_args(hint):
+    if hint is Any or type(None) in get_args(hint):
         return None
     try:
         return (get_origin(hint) or hint)()
-    except TypeError:
+    except (TypeError, ValueError):
         raise TypeError(f"{kind.__name__}.{name} needs an initial value") from None

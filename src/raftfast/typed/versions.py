@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Iterator
 from typing import Any
 
-from ..errors import Dropped, RaftError, Rejected
+from ..errors import Dropped, InvariantViolation, RaftError, Rejected
 from ..runtime.engine import Engine
 from ..runtime.ready import is_ready
 from .commands import CommandSpec
@@ -44,6 +44,7 @@ class Versions:
         self._forms = state._inner.forms
         self._own = self._forms.program
         self._text = self._own.text()
+        self._commands = state._inner.plan.commands
         self._specs: dict[bytes, CommandSpec] | None = None
         """The commands as all members can read them. None if a published program has changed since."""
         self._has_tried = False
@@ -92,9 +93,16 @@ class Versions:
             known = self._known_by_all()
             if known == self._own.commands:
                 self._state.adapt = None
-                return spec.encode(args, kwargs)
+                return spec.encode(args, kwargs, self._state.level())
             self._specs = self._specs_for(known)
-        return _encoded(self._specs, spec, args, kwargs)
+        return self._encoded(self._specs, spec, args, kwargs)
+
+    def _encoded(
+        self, specs: dict[bytes, CommandSpec], spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> bytes:
+        if spec.verb.encode() not in specs:
+            raise Lacking(spec.verb)
+        return specs[spec.verb.encode()].encode_for_others(args, kwargs, self._state.level())
 
     def _known_by_all(self) -> dict[str, Tree]:
         """Returns the part of this program's commands that every member can read."""
@@ -119,7 +127,7 @@ class Versions:
         """Returns the error for a call that uses something new. Names the member that lacks it."""
         for place, other in self._others():
             try:
-                _encoded(self._specs_for(common(self._own, other).commands), spec, args, kwargs)
+                self._encoded(self._specs_for(common(self._own, other).commands), spec, args, kwargs)
             except Lacking as error:
                 return Rejected(f"{place} runs another version of the program that lacks {error}: update it first")
         return Rejected(f"{lacking} can't be used until all members run the same version of the program: update them")
@@ -132,7 +140,7 @@ class Versions:
         if item is None:
             return None
         *shapes, last = item.text.split(" ")
-        return Program.parsed(last) if last.startswith("{") else program_of(self._own, [*shapes, last])
+        return Program.parsed(last) if last.startswith("{") else program_of(self._own, self._commands, [*shapes, last])
 
     def _others(self) -> Iterator[tuple[str, Program]]:
         """Yields the address and the program of each other member that has published one."""
@@ -147,14 +155,21 @@ class Versions:
     async def _keep_publishing(self) -> None:
         while True:
             if not self._is_done() and is_ready(self._engine.member):
-                await self.publish()
+                try:
+                    await self.publish()
+                except InvariantViolation as error:
+                    self._engine.driver.fail(error)
+                    return
             await asyncio.sleep(_RETRY_SECONDS)
 
     async def publish(self) -> None:
         """Publishes this program, and records it as the agreed one if all members have it.
 
         A node that is alone waits: once it has committed a command, no other cluster can meet it (PROTOCOL 8).
+        Raises InvariantViolation if the program adds a field that stored records can't get.
         """
+        if self._forms.agreed is not None and not self._is_done():
+            self._forms.check_additions(self._forms.agreed)
         try:
             if not (self._is_alone or self._is_written):
                 await self._write_own()
@@ -172,11 +187,11 @@ class Versions:
         """Publishes this program, and removes the entries of former members."""
         member = self._engine.member
         table = self._tables.table(_TABLE)
-        shapes = {shape_of(verb, arguments) for verb, arguments in self._own.commands.items()}
+        shapes = {shape_of(spec, self._own.commands[spec.verb]) for spec in self._commands.values()}
         for item in table.values():  # members with raftfast 0.1 call only what is listed here
             *older, last = item.text.split(" ")
             if not last.startswith("{"):
-                readable = program_of(self._own, [*older, last]).commands
+                readable = program_of(self._own, self._commands, [*older, last]).commands
                 shapes.update(shape for shape in (*older, last) if shape.partition(":")[0] in readable)
         gone = dict.fromkeys(table.keys() - member.state.nodes.keys())
         text = " ".join([*sorted(shapes), self._text])
@@ -211,12 +226,16 @@ class Versions:
             return None
         if not all(is_same(self._own, other) for _, other in others):
             return None
-        program = with_recorded_defaults(self._own, agreed)
+        program = with_recorded_defaults(self._recordable(), agreed)
         return None if program == agreed else program
+
+    def _recordable(self) -> Program:
+        """Returns this program with defaults that all members can read."""
+        return self._forms.program_at(self._engine.member.next_level)
 
     def _first(self, others: list[Program]) -> Program:
         """Returns the first program that a cluster agrees on: what all members have."""
-        program = self._own
+        program = self._recordable()
         for other in others:
             program = common(program, other)
         if any(other.is_first for other in others):
@@ -224,11 +243,3 @@ class Versions:
             fields = {name: each for name, each in program.fields.items() if name in stored}
             program = program._replace(fields=fields, is_first=True)
         return program
-
-
-def _encoded(
-    specs: dict[bytes, CommandSpec], spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]
-) -> bytes:
-    if spec.verb.encode() not in specs:
-        raise Lacking(spec.verb)
-    return specs[spec.verb.encode()].encode_for_others(args, kwargs)

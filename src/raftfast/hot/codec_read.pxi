@@ -1,0 +1,275 @@
+# The reading half of codec_c.pyx. It reads JSON without white space, with the fields of records in their order.
+#
+# Bounds. The text is that of a bytes or str object, which the caller holds. Every access is checked against `size`.
+
+
+cdef struct Input:
+    const char* data
+    Py_ssize_t size
+    Py_ssize_t at
+
+
+cdef object read_all(_Node node, object data, int depth):
+    """Returns the value of a whole text."""
+    cdef Input source
+    if type(data) is str and not PyUnicode_IS_ASCII(data):
+        data = packed(<str>data)
+    if type(data) is bytes:
+        source.data = PyBytes_AS_STRING(data)
+        source.size = PyBytes_GET_SIZE(data)
+    elif type(data) is str:
+        source.data = <const char*>PyUnicode_DATA(data)
+        source.size = PyUnicode_GET_LENGTH(data)
+    else:
+        raise _Unusual
+    source.at = 0
+    value = read_value(&source, node, depth)
+    if source.at != source.size:
+        raise _Unusual
+    return value
+
+
+cdef Py_ssize_t find_cut(const char* data, Py_ssize_t at, Py_ssize_t stop, Py_ssize_t step) noexcept:
+    """See `cut`."""
+    cdef Py_ssize_t found = -1, depth = 0, count = 0
+    cdef char byte
+    while at < stop:
+        byte = data[at]
+        if byte == b'"':
+            at += 1
+            while at < stop and data[at] != b'"':
+                at += 2 if data[at] == b"\\" else 1
+        elif byte == b"[" or byte == b"{":
+            depth += 1
+        elif byte == b"]" or byte == b"}":
+            if depth == 0:
+                return at
+            depth -= 1
+        elif depth == 0 and (byte == b"," or byte == b":"):
+            if step <= 0:
+                return at
+            if byte == b",":
+                count += 1
+                if count % step == 0:
+                    found = at
+        at += 1
+    return found
+
+
+cdef inline char peek(Input* source) noexcept:
+    """Returns the next byte, or 0 at the end."""
+    return source.data[source.at] if source.at < source.size else 0
+
+
+cdef inline bint skip(Input* source, const char* text, Py_ssize_t size) noexcept:
+    """Goes past a text if it comes next."""
+    if size > source.size - source.at or memcmp(source.data + source.at, text, size) != 0:
+        return False
+    source.at += size
+    return True
+
+
+cdef inline bint skip_bytes(Input* source, bytes text) noexcept:
+    return skip(source, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
+
+
+cdef inline bint skip_char(Input* source, char byte) noexcept:
+    if peek(source) != byte:
+        return False
+    source.at += 1
+    return True
+
+
+cdef inline int expect(Input* source, char byte) except -1:
+    if not skip_char(source, byte):
+        raise _Unusual
+    return 0
+
+
+cdef inline int has_more(Input* source, char bracket) except -1:
+    """Goes past the comma or the closing bracket behind an item. Returns whether it was a comma."""
+    if skip_char(source, b","):
+        return True
+    expect(source, bracket)
+    return False
+
+
+cdef object read_parsed(Input* source):
+    """Leaves the next value to the parser of the standard library."""
+    cdef Py_ssize_t start = source.at
+    cdef Py_ssize_t end = find_cut(source.data, start, source.size, 0)
+    source.at = source.size if end < 0 else end
+    return _shapes.parsed(PyBytes_FromStringAndSize(source.data + start, source.at - start))
+
+
+cdef object read_str(Input* source):
+    """Reads a string. The next byte is its opening quote."""
+    cdef const char* data = source.data
+    cdef Py_ssize_t start = source.at + 1
+    cdef Py_ssize_t end = start
+    cdef Py_ssize_t at, size = 0
+    cdef bint has_escapes = False
+    cdef char* plain
+    while end < source.size and data[end] != b'"':
+        if <unsigned char>data[end] < 0x20:
+            raise _Unusual
+        if data[end] == b"\\":
+            end += 1
+            if end >= source.size or not (data[end] == b'"' or data[end] == b"\\" or data[end] == b"n"):
+                return read_parsed(source)
+            has_escapes = True
+        end += 1
+    if end >= source.size:
+        raise _Unusual
+    source.at = end + 1
+    if not has_escapes:
+        return PyUnicode_DecodeUTF8(data + start, end - start, "surrogatepass")
+    plain = <char*>PyMem_Malloc(end - start)
+    if plain == NULL:
+        raise MemoryError
+    at = start
+    while at < end:
+        if data[at] == b"\\":
+            at += 1
+            plain[size] = 10 if data[at] == b"n" else data[at]
+        else:
+            plain[size] = data[at]
+        size += 1
+        at += 1
+    try:
+        return PyUnicode_DecodeUTF8(plain, size, "surrogatepass")
+    finally:
+        PyMem_Free(plain)
+
+
+cdef object read_number(Input* source, bint takes_float):
+    """Reads an int or a float of the usual length, without an exponent. Otherwise stays, and returns None."""
+    cdef Input rest = source[0]
+    cdef bint is_negative = skip_char(&rest, b"-")
+    cdef bint begins_with_zero = peek(&rest) == b"0"
+    cdef unsigned long long number = 0  # wraps around if there are too many digits, and is not used then
+    cdef int digits = 0, decimals = 0
+    cdef double divisor = 1
+    cdef char text[32]
+    while b"0" <= peek(&rest) <= b"9" and digits < 19:
+        number = 10 * number + (rest.data[rest.at] - 48)
+        rest.at += 1
+        digits += 1
+    if digits == 0 or digits == 19 or (begins_with_zero and digits > 1):
+        return None
+    if skip_char(&rest, b"."):
+        while b"0" <= peek(&rest) <= b"9" and digits + decimals < 28:
+            number = 10 * number + (rest.data[rest.at] - 48)
+            rest.at += 1
+            decimals += 1
+            divisor *= 10
+        if decimals == 0 or digits + decimals == 28 or not takes_float:
+            return None
+    if peek(&rest) == b"e" or peek(&rest) == b"E":
+        return None
+    cdef Py_ssize_t start = source.at
+    source.at = rest.at
+    if decimals == 0:
+        return -<long long>number if is_negative else <long long>number
+    if digits + decimals <= 15:  # both are exact as floats, so their quotient is rounded correctly
+        return -(<double>number / divisor) if is_negative else <double>number / divisor
+    memcpy(text, rest.data + start, rest.at - start)
+    text[rest.at - start] = 0
+    return PyOS_string_to_double(text, NULL, NULL)
+
+
+cdef object read_value(Input* source, _Node node, int depth):
+    cdef Kind kind = node.kind
+    cdef char byte = peek(source)
+    if kind == OPTIONAL and byte != b"n":
+        return read_value(source, node.item, depth)
+    if byte == b'"':
+        if kind == STR or kind == JSON:
+            return read_str(source)
+        if kind == TEXT:
+            return node.up(read_str(source))
+        if kind == CHOICE:
+            text = read_str(source)
+            value = node.choices.get(text, ABSENT)
+            return node.shape.read(text, depth) if value is ABSENT else value
+    elif byte == b"{" and depth > 0:
+        if kind == RECORD:
+            return read_record(source, node, depth)
+        if kind == OBJECT or kind == JSON:
+            return read_dict(source, <_Node>node.parts[1] if kind == JSON else node, depth - 1)
+    elif byte == b"[" and depth > 0:
+        if kind == LIST or kind == JSON:
+            return read_items(source, <_Node>node.parts[0] if kind == JSON else node, depth - 1)
+        if kind == TUPLE or kind == SET:
+            return node.cls(read_items(source, node, depth - 1))
+        if kind == FIXED:
+            return read_fixed(source, node, depth - 1)
+        if kind == PAIRS:
+            return read_dict(source, node, depth - 1)
+    elif byte == b"n":
+        if (kind == NONE or kind == JSON or (kind == OPTIONAL and node.is_plain)) and skip(source, "null", 4):
+            return None
+    elif byte == b"t" or byte == b"f":
+        if (kind == BOOL or kind == JSON) and (skip(source, "true", 4) or skip(source, "false", 5)):
+            return byte == b"t"
+    elif kind == INT or kind == FLOAT or kind == JSON:
+        value = read_number(source, kind != INT)
+        if value is not None:
+            return value
+    return node.shape.read(read_parsed(source), depth)
+
+
+cdef list read_items(Input* source, _Node node, int depth):
+    cdef list items = []
+    source.at += 1
+    if skip_char(source, b"]"):
+        return items
+    while True:
+        items.append(read_value(source, node.item, depth))
+        if not has_more(source, b"]"):
+            return items
+
+
+cdef tuple read_fixed(Input* source, _Node node, int depth):
+    cdef list items = [None] * len(node.parts)
+    cdef Py_ssize_t at
+    source.at += 1
+    for at in range(len(node.parts)):
+        if at:
+            expect(source, b",")
+        items[at] = read_value(source, <_Node>node.parts[at], depth)
+    expect(source, b"]")
+    return tuple(items)
+
+
+cdef dict read_dict(Input* source, _Node node, int depth):
+    cdef dict items = {}
+    cdef bint is_object = node.kind == OBJECT
+    cdef char bracket = b"}" if is_object else b"]"
+    source.at += 1
+    if skip_char(source, bracket):
+        return items
+    while True:
+        if is_object and peek(source) != b'"':
+            raise _Unusual
+        key = read_str(source) if is_object else read_value(source, node.key, depth)
+        expect(source, b":" if is_object else b",")
+        items[key] = read_value(source, node.item, depth)
+        if not has_more(source, bracket):
+            return items
+
+
+cdef object read_record(Input* source, _Node node, int depth):
+    cdef list values = [ABSENT] * len(node.parts)
+    cdef _Field field
+    cdef Py_ssize_t at
+    source.at += 1
+    cdef bint is_open = not skip_char(source, b"}")
+    for at in range(len(node.parts)):
+        field = <_Field>node.parts[at]
+        if is_open and (skip_bytes(source, field.key) or skip_bytes(source, field.marked_key)):
+            values[at] = read_value(source, field.node, depth - 1)
+            is_open = has_more(source, b"}")
+    if is_open:
+        raise _Unusual
+    return make_record(node, values, depth)

@@ -1,0 +1,275 @@
+# The writing half of codec_c.pyx.
+
+cdef enum:
+    FIRST_BYTES = 512
+
+
+cdef struct Output:
+    char* data  # `first`, or memory of PyMem_Malloc
+    Py_ssize_t size
+    Py_ssize_t capacity
+    Py_ssize_t limit  # 0 if there is none
+    char first[FIRST_BYTES]
+
+
+cdef object written(_Node node, object value, int depth, Py_ssize_t limit, bint as_text):
+    """Returns a value as JSON, in a str or in bytes."""
+    cdef Output out
+    out.data = out.first
+    out.size = 0
+    out.capacity = FIRST_BYTES
+    out.limit = limit
+    try:
+        write_value(&out, node, value, depth)
+        if as_text:
+            return PyUnicode_DecodeUTF8(out.data, out.size, "surrogatepass")
+        return PyBytes_FromStringAndSize(out.data, out.size)
+    finally:
+        if out.data != out.first:
+            PyMem_Free(out.data)
+
+
+cdef int grow(Output* out, Py_ssize_t more) except -1:
+    cdef Py_ssize_t capacity = 2 * out.size + more  # both are sizes of memory that exists, so this can't overflow
+    cdef bint is_first = out.data == out.first
+    cdef char* data = <char*>(PyMem_Malloc(capacity) if is_first else PyMem_Realloc(out.data, capacity))
+    if data == NULL:
+        raise MemoryError
+    if is_first:
+        memcpy(data, out.first, out.size)
+    out.data = data
+    out.capacity = capacity
+    return 0
+
+
+cdef inline int put(Output* out, const char* data, Py_ssize_t size) except -1:
+    if size > out.capacity - out.size:
+        grow(out, size)
+    memcpy(out.data + out.size, data, size)
+    out.size += size
+    return 0
+
+
+cdef inline int put_char(Output* out, char char_) except -1:
+    return put(out, &char_, 1)
+
+
+cdef inline int put_bytes(Output* out, bytes data) except -1:
+    return put(out, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+
+
+cdef inline int check_limit(Output* out, Py_ssize_t more) except -1:
+    if out.limit and out.size + more > out.limit:
+        raise _shapes.TooLarge
+    return 0
+
+
+cdef inline int end_item(Output* out) except -1:
+    check_limit(out, 0)
+    return put_char(out, b",")
+
+
+cdef inline int close_items(Output* out, char bracket) except -1:
+    """Puts a closing bracket in the place of the last comma, or behind the opening bracket."""
+    if out.data[out.size - 1] == b",":
+        out.size -= 1
+    return put_char(out, bracket)
+
+
+cdef int put_str(Output* out, str text) except -1:
+    cdef const char* data
+    cdef Py_ssize_t size, at, plain = 0
+    cdef unsigned char byte
+    cdef char escape[6]
+    cdef const char* digits = "0123456789abcdef"
+    cdef bytes encoded
+    if PyUnicode_IS_ASCII(text):
+        data = <const char*>PyUnicode_DATA(text)
+        size = PyUnicode_GET_LENGTH(text)
+    else:
+        encoded = packed(text)
+        data = PyBytes_AS_STRING(encoded)
+        size = PyBytes_GET_SIZE(encoded)
+    put_char(out, b'"')
+    for at in range(size):
+        byte = data[at]
+        if byte >= 0x20 and byte != b'"' and byte != b"\\":
+            continue
+        put(out, data + plain, at - plain)
+        plain = at + 1
+        memcpy(escape, b"\\u00", 4)
+        if byte >= 0x20:
+            escape[1] = byte
+        elif 8 <= byte <= 13:
+            escape[1] = (<const char*>"btnufr")[byte - 8]
+        escape[4] = digits[byte >> 4]
+        escape[5] = digits[byte & 15]
+        put(out, escape, 6 if escape[1] == b"u" else 2)
+    put(out, data + plain, size - plain)
+    return put_char(out, b'"')
+
+
+cdef int put_digits(Output* out, long long number, int decimals) except -1:
+    """Writes `number` divided by ten to the power of `decimals`, which is at most 3."""
+    cdef char text[24]
+    cdef int at = 24
+    cdef unsigned long long rest = 0 - <unsigned long long>number if number < 0 else <unsigned long long>number
+    while rest or decimals >= 0:
+        at -= 1
+        text[at] = 48 + rest % 10
+        rest //= 10
+        decimals -= 1
+        if decimals == 0:
+            at -= 1
+            text[at] = b"."
+    if number < 0:
+        at -= 1
+        text[at] = b"-"
+    return put(out, text + at, 24 - at)
+
+
+cdef int put_float(Output* out, double number) except -1:
+    cdef long long scaled
+    cdef int decimals = 3
+    cdef char* text
+    if 0 < fabs(number) < 1e11:
+        # Two decimals of at most 15 digits never give the same float, so one that gives this float is its `repr`.
+        scaled = llround(number * 1000)
+        if <double>scaled / 1000 == number:
+            while decimals > 1 and scaled % 10 == 0:
+                scaled //= 10
+                decimals -= 1
+            return put_digits(out, scaled, decimals)
+    text = PyOS_double_to_string(number, b"r", 0, Py_DTSF_ADD_DOT_0, NULL)
+    try:
+        return put(out, text, strlen(text))
+    finally:
+        PyMem_Free(text)
+
+
+cdef int write_value(Output* out, _Node node, object value, int depth) except -1:
+    cdef Kind kind = node.kind
+    cdef long long number
+    cdef int overflow = 0
+    cls = type(value)
+    if cls is str:
+        if kind == STR or kind == JSON:
+            return put_str(out, <str>value)
+    elif cls is int:
+        if kind == INT or kind == FLOAT or kind == JSON:
+            number = PyLong_AsLongLongAndOverflow(value, &overflow)
+            if not overflow:
+                return put_digits(out, number, 0)
+    elif cls is float:
+        if (kind == FLOAT or kind == JSON) and isfinite(PyFloat_AS_DOUBLE(value)):
+            return put_float(out, PyFloat_AS_DOUBLE(value))
+    elif cls is bool:
+        if kind == BOOL or kind == JSON:
+            return put(out, "true", 4) if value is True else put(out, "false", 5)
+    elif value is None:
+        if kind == NONE or kind == JSON or (kind == OPTIONAL and node.is_plain):
+            return put(out, "null", 4)
+    if kind == OPTIONAL:
+        if value is not None:
+            return write_value(out, node.item, value, depth)
+    elif kind == TEXT:
+        if cls is node.cls:
+            return put_str(out, <str?>node.down(value))
+    elif kind == CHOICE:
+        text = node.texts.get(<size_t><void*>value)
+        if text is not None:
+            return put_bytes(out, <bytes>text)
+    elif kind == JSON:
+        if cls is list or cls is dict:
+            return write_value(out, <_Node>node.parts[cls is dict], value, depth)
+    elif depth <= 0:
+        pass
+    elif kind == RECORD:
+        if cls is node.cls:
+            return write_record(out, node, value, depth - 1)
+    elif kind == OBJECT or kind == PAIRS:
+        if cls is dict:
+            return write_dict(out, node, <dict>value, depth - 1)
+    elif kind == FIXED:
+        if cls is tuple and len(<tuple>value) == len(node.parts):
+            return write_fixed(out, node, <tuple>value, depth - 1)
+    elif cls is node.cls:
+        return write_set(out, node, value, depth - 1) if kind == SET else write_items(out, node, value, depth - 1)
+    room = _shapes.Room(out.limit - out.size) if out.limit else _shapes.Room()
+    return put_bytes(out, packed(node.shape.write(value, depth, room)))
+
+
+cdef int write_items(Output* out, _Node node, object items, int depth) except -1:
+    check_limit(out, 2 * len(items))
+    put_char(out, b"[")
+    for item in items:
+        write_value(out, node.item, item, depth)
+        end_item(out)
+    return close_items(out, b"]")
+
+
+cdef int write_set(Output* out, _Node node, object items, int depth) except -1:
+    cdef list texts = []
+    cdef Py_ssize_t start = out.size
+    cdef Py_ssize_t before
+    check_limit(out, 2 * len(items))
+    for item in items:
+        before = out.size
+        write_value(out, node.item, item, depth)
+        check_limit(out, 0)
+        texts.append(PyBytes_FromStringAndSize(out.data + before, out.size - before))
+    texts.sort()  # UTF-8 has the order of the code points, and so of `str`
+    out.size = start
+    put_char(out, b"[")
+    put_bytes(out, b",".join(texts))
+    return put_char(out, b"]")
+
+
+cdef int write_fixed(Output* out, _Node node, tuple items, int depth) except -1:
+    cdef Py_ssize_t at
+    put_char(out, b"[")
+    for at in range(len(items)):
+        write_value(out, <_Node>node.parts[at], items[at], depth)
+        end_item(out)
+    return close_items(out, b"]")
+
+
+cdef int write_dict(Output* out, _Node node, dict items, int depth) except -1:
+    cdef bint is_object = node.kind == OBJECT
+    check_limit(out, 2 * len(items))
+    put_char(out, b"{" if is_object else b"[")
+    for key, item in items.items():
+        write_value(out, node.key, key, depth)
+        put_char(out, b":" if is_object else b",")
+        write_value(out, node.item, item, depth)
+        end_item(out)
+    return close_items(out, b"}" if is_object else b"]")
+
+
+cdef int write_record(Output* out, _Node node, object record, int depth) except -1:
+    cdef dict values = None if node.down is None else node.down(record)
+    cdef _Field field
+    cdef Py_ssize_t at, start, size
+    cdef bint is_default
+    put_char(out, b"{")
+    for at in range(len(node.parts)):
+        field = <_Field>node.parts[at]
+        start = out.size
+        put_bytes(out, field.key)
+        write_value(out, field.node, field_value(field, record, values), depth)
+        if field.rule:
+            size = PyBytes_GET_SIZE(field.default)
+            is_default = (
+                out.size - start - PyBytes_GET_SIZE(field.key) == size
+                and memcmp(out.data + out.size - size, PyBytes_AS_STRING(field.default), size) == 0
+            )
+            if is_default or field.rule == OMIT:
+                out.size = start
+                if field.rule != MARK_DEFAULT:
+                    continue
+                put_bytes(out, field.marked_key)
+                put_bytes(out, field.default)
+            elif field.rule == REQUIRE_DEFAULT:
+                raise _Unusual
+        end_item(out)
+    return close_items(out, b"}")
