@@ -193,7 +193,9 @@ cdef class _Awaiting:
             self.has_waited = True
             reply._asyncio_future_blocking = True
             return reply
-        if reply.state == ANSWERED and (reply.outcome is None or PyBytes_Check(reply.outcome)):
+        if reply.state == ANSWERED and (
+            reply.outcome is None or PyBytes_Check(reply.outcome) or type(reply.outcome) is int  # the index of a read
+        ):
             # The plain statement only returns NULL from `tp_iternext`, so no traceback is built.
             if reply.outcome is not None:
                 PyErr_SetObject(StopIteration, reply.outcome)

@@ -585,7 +585,12 @@ class Node(Changes, Shared[S]):
 
         Raises NotLinearizable if no leader confirms it in time, and ClusterReset if the node is reset meanwhile.
         """
-        await self._read_index()
+        # This does not await `_read_index`, because a second coroutine makes each read about a third slower.
+        member = self._running().member
+        node_id = member.node_id
+        await member.barriers.intake.submit(b"")
+        if member.node_id != node_id:
+            raise ClusterReset("cluster reset")
 
     async def _read_index(self) -> int:
         """Does the same as `barrier`. Returns the log index up to which the reads had to wait."""
