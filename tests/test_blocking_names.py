@@ -178,6 +178,32 @@ def test_job_returns_to_the_queue_if_its_thread_fails(node: blocking.Node[Counte
         raise AssertionError("the queue is empty")
 
 
+def test_threads_can_limit_attempts_and_manage_failed_jobs(node: blocking.Node[Counter]) -> None:
+    jobs = node.queue("limited", str)
+    jobs.put("a", delay=0.01)
+    for attempt in (1, 2, 1, 2):
+        with pytest.raises(KeyError), jobs.take(max_attempts=2, pause=0) as job:
+            raise KeyError
+        assert job.attempt == attempt
+        if attempt == 2:
+            assert [(each.item, each.error) for each in jobs.failed()] == [("a", "KeyError")]
+            assert jobs.retry(job.id)
+    assert not jobs.delete(job.id)
+
+
+def test_job_of_a_thread_is_given_back_when_the_node_closes(tmp_path: Path) -> None:
+    with blocking.Node(tmp_path, bus_port=0) as node:
+        node.queue("jobs", str).put("a")
+        taking = node.queue("jobs", str).take(ttl=1000)
+        job = taking.__enter__()
+    with pytest.raises(NodeClosed):
+        job.check()
+    assert not taking.__exit__(KeyError, KeyError(), None), "the thread's own error is raised"
+    with blocking.Node(tmp_path, bus_port=0) as node:
+        held = node._inner._machine.access().tables.table("held:jobs")
+        assert all(item.ttl <= 2 for item in held.values())
+
+
 def test_blocking_cluster_for_tests_can_have_typed_state(tmp_path: Path) -> None:
     with BlockingCluster(1, state=Counter, directory=tmp_path) as cluster:
         assert cluster.nodes[0].state.add(5) == 5

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
+import time
+from contextlib import suppress
 from pathlib import Path
 
 from prometheus_client import CollectorRegistry, generate_latest
@@ -80,3 +82,21 @@ def test_the_times_of_commands_are_histograms(tmp_path: Path) -> None:
 def test_metrics_can_be_used_after_importing_only_the_package() -> None:
     program = "import raftfast; raftfast.metrics.NodeCollector; assert not hasattr(raftfast, 'metric')"
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_metrics_show_the_jobs_of_each_queue(tmp_path: Path) -> None:
+    registry = CollectorRegistry()
+    with blocking.Node(tmp_path / "n", bus_port=0) as node:
+        registry.register(NodeCollector(node))
+        jobs = node.queue('a "queue"\n', int)
+        for number in range(10):
+            jobs.put(number, delay=0 if number < 7 else 1000)
+        for _ in range(2):
+            with suppress(KeyError), jobs.take(max_attempts=1):
+                raise KeyError
+        with jobs.take(ttl=1000):
+            while not (found := figures(registry))["raftfast_queue_oldest_job_seconds"]:
+                time.sleep(0.05)
+        counts = [found[f"raftfast_queue_{kind}_jobs"] for kind in ("waiting", "delayed", "taken", "failed")]
+        assert counts == [4, 3, 1, 2]
+        assert registry.get_sample_value("raftfast_queue_taken_jobs", {"queue": 'a "queue"\n'}) == 0

@@ -246,7 +246,7 @@ class Job(Held, Generic[T]):
             return LAST
         return FIRST if self.attempt == 1 else "0"
 
-    async def hand_back(self) -> None:
+    async def _hand_back(self) -> None:
         """Cancels the body and lets the lease end soon, because the node closes."""
         self._end_lease()
         with suppress(RaftError):

@@ -19,8 +19,6 @@ from .watchers import Watcher
 
 __all__ = ["Offer", "Workers", "hand_back"]
 
-_log = logging.getLogger("raftfast.node")
-
 _MAX_BATCH = 256
 """Maximum number of jobs that one command fetches."""
 
@@ -39,7 +37,7 @@ class Offer(NamedTuple):
 
 
 class _Holder(Protocol):
-    def hand_back(self) -> Coroutine[Any, Any, None]: ...
+    def _hand_back(self) -> Coroutine[Any, Any, None]: ...
 
 
 _Waiter: TypeAlias = asyncio.Future[Offer]
@@ -95,11 +93,13 @@ class Workers(Watcher):
         """Returns a job that this program can't read. It stays in the queue for a program that can."""
         if len(self._unreadable) > 2 * sum(len(self._tables.table(name)) for name in self.names):
             self._unreadable.clear()  # most of them are gone
-        if not self._unreadable:
-            kind = type(error).__name__  # not its text, which may quote the item
-            _log.warning("job %s of the queue %r can't be read (%s): it is kept", offer.key, self.queue, kind)
+        is_first = not self._unreadable
         self._unreadable.add(offer.key)
         self._start(self._postpone(offer))
+        if is_first:
+            kind = type(error).__name__  # not its text, which may quote the item
+            text = f"this program can't read job {offer.key} of the queue {self.queue!r} ({kind}): the job is kept"
+            self.access.running().log(logging.WARNING, text)
 
     # ------------------------------------------------------------------ when to fetch
 
@@ -236,7 +236,7 @@ async def hand_back(tables: JobTables, timeout: float) -> None:
     tasks: list[asyncio.Task[None]] = []
     for workers in list(tables.workers.values()):
         for job in list(workers.jobs.values()):
-            workers._start(job.hand_back())
+            workers._start(job._hand_back())
         tasks += workers._tasks
     if tasks:
         await asyncio.wait(tasks, timeout=timeout)

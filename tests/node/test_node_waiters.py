@@ -1,0 +1,80 @@
+"""A change wakes only the tasks that it concerns, and a watch lets other tasks run."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from raftfast import Node
+from raftfast.typed.watchers import Watcher
+
+
+@pytest.fixture
+def notified(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The key of each notification that a watcher gets."""
+    keys = []
+    changed = Watcher.changed
+
+    def record(watcher: Watcher, key: str) -> None:
+        keys.append(key)
+        changed(watcher, key)
+
+    monkeypatch.setattr(Watcher, "changed", record)
+    return keys
+
+
+def test_write_reaches_only_the_watches_of_its_prefixes(run, tmp_path: Path, notified: list[str]) -> None:
+    async def main() -> None:
+        async with Node(tmp_path, bus_port=0) as node:
+            inbox = node.dict("inbox", int)
+            prefixes = ["", "user-1", "user-1/a", "user-1/ab", *(f"user-{number}/" for number in range(100))]
+            waits = {prefix: asyncio.ensure_future(anext(inbox.watch(prefix), None)) for prefix in prefixes}
+            await node.barrier()
+            await inbox.set("user-1/a", 1)
+            await node.barrier()
+            assert [prefix for prefix, wait in waits.items() if wait.done()] == ["", "user-1", "user-1/a", "user-1/"]
+            assert len(notified) == 4
+        await asyncio.wait(waits.values())
+
+    run(main())
+
+
+def test_release_of_a_lock_wakes_only_the_next_waiter(run, tmp_path: Path, notified: list[str]) -> None:
+    async def main() -> None:
+        async with Node(tmp_path, bus_port=0) as node:
+            order = []
+
+            async def hold(number: int) -> None:
+                async with node.lock("x", ttl=1000):
+                    order.append(number)
+
+            await asyncio.gather(*map(hold, range(50)))
+            assert order == list(range(50))
+            assert len(notified) == 49
+
+    run(main())
+
+
+@pytest.mark.parametrize("prefix", ["", "4999"])
+def test_watch_lets_other_tasks_run_while_it_reads_existing_keys(run, tmp_path: Path, prefix: str) -> None:
+    async def main() -> None:
+        async with Node(tmp_path, bus_port=0) as node:
+            numbers = node.dict("numbers", int)
+            async with numbers.transaction() as t:
+                t.update({str(number): number for number in range(5000)})
+
+            async def watch() -> None:
+                async for change in numbers.watch(prefix):
+                    if change.value == 4999:
+                        return
+
+            watching = asyncio.create_task(watch())
+            turns = 0
+            while not watching.done():
+                await asyncio.sleep(0)
+                turns += 1
+            assert turns >= 10
+
+    run(main())

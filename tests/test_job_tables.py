@@ -1,0 +1,153 @@
+"""The tables of queues without a node: their order, reads from other threads, and the ages of revisions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from raftfast.typed import fifo
+from raftfast.typed.fifo import Fifo, in_order
+from raftfast.typed.job_tables import JobTables, names_of
+
+
+def test_fifo_keeps_the_order_of_an_ordered_dict(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fifo, "_FRONT_KEYS", 3)
+    rng = Random(1)
+    table = Fifo[int]()
+    model = OrderedDict[str, int]()
+    for step in range(3000):
+        copy = in_order(table)
+        before = list(model.items())
+        key = str(rng.randrange(12))
+        if key not in model or rng.random() < 0.1:
+            table[key] = model[key] = step
+        elif rng.random() < 0.3:
+            table.move_to_front(key)
+            model.move_to_end(key, last=False)
+        else:
+            assert table.first() == next(iter(model))
+            key = rng.choice((key, table.first()))
+            assert table.remove(key) == model.pop(key)
+        assert list(copy) == before
+        assert list(table.ordered_keys()) == list(model)
+
+
+class Site:
+    """The tables of one member. `log` has the commands of its cluster, and `time[0]` is the real time."""
+
+    def __init__(self, log: list[bytes], time: list[float], clock_offset: float = 0.0) -> None:
+        self.log = log
+        self.applied = 0
+        self.tables = JobTables()
+        self.tables.clock = lambda: time[0] + clock_offset
+        self.tables.belong(self.propose)
+
+    def catch_up(self) -> bytes | None:
+        answer = None
+        for command in self.log[self.applied :]:
+            self.applied += 1
+            answer = self.tables.apply(self.applied, command)
+        self.tables.ages._now()
+        return answer
+
+    async def propose(self, command: bytes) -> bytes | None:
+        self.log.append(command)
+        return self.catch_up()
+
+    def run(self, call: Any) -> Any:
+        """Returns the result of a coroutine that does not wait."""
+        with pytest.raises(StopIteration) as end:
+            call.send(None)
+        return end.value.value
+
+    def mark(self) -> bool:
+        return self.run(self.tables.ages._mark(self.tables.ages._now()))
+
+
+def test_read_is_repeated_if_a_command_moves_a_job_meanwhile() -> None:
+    site = Site([], [0.0])
+    tables = site.tables
+    names = names_of("q")
+    site.run(tables.push("queue:q", "1"))
+
+    def count() -> int:
+        waiting = len(tables.table(names.queue))
+        if waiting:  # as if the event loop's thread ran now
+            site.run(tables.take_jobs("q", 1, 10.0, 0, 1.0, 1.0))
+        return waiting + len(tables.table(names.taken))
+
+    assert tables.between_commands(count) == 1
+
+
+@pytest.mark.parametrize("from_snapshot", [False, True])
+def test_new_leader_counts_the_time_before_its_own_start(from_snapshot: bool) -> None:
+    log, time = list[bytes](), [0.0]
+    old = Site(log, time, 5000.0)
+    _, rev = old.run(old.tables.write("t", {}, {"x": ""}, 100.0))
+    for time[0] in (1.0, 61.0):
+        assert old.mark()
+    new = Site(log, time)
+    if from_snapshot:
+        new.tables.restore(old.tables.snapshot())
+        new.applied = len(log)
+    new.catch_up()
+    time[0] = 70.0
+    assert new.mark()
+    assert all(new.tables.shorten_lifetimes(new.tables.ages.reader()))
+    time[0] = 100.9
+    assert new.tables.over() == [], "the first mark came a second after the write"
+    time[0] = 101.2
+    assert new.tables.over() == [("t", "x", rev)]
+
+
+def test_delayed_mark_of_a_former_leader_does_not_move_the_clock() -> None:
+    log, time = list[bytes](), [0.0]
+    old = Site(log, time)
+    old.run(old.tables.push("queue:q", "1"))
+    assert old.mark()
+    time[0] = 50.0
+    new = Site(log, time)  # its clock of the cluster is 50 seconds behind
+    new.catch_up()
+    rev = new.run(new.tables.push("queue:q", "2"))
+    assert new.mark()
+    assert not old.mark()
+    for site in (old, new):
+        site.catch_up()
+        assert site.tables.ages.reader()(rev) == 0
+
+
+def test_marks_are_thinned_out_and_ages_are_never_too_high(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftfast.typed.ages._PRECISION", 0.02)
+    time = [0.0]
+    site = Site([], time)
+    written = {}
+    for time[0] in map(float, range(3000)):
+        written[site.run(site.tables.push("queue:q", "1"))] = time[0]
+        site.mark()
+    assert len(site.tables.table("ages")) < 700
+    age = site.tables.ages.reader()
+    assert all(0.98 * (time[0] - at) <= age(rev) <= time[0] - at for rev, at in written.items())
+
+
+@pytest.mark.parametrize(("level", "ttl", "marks"), [(3, 1e6, range(100, 200)), (2, 1e6, [0]), (3, 0.0, [0])])
+def test_leader_writes_few_marks_while_nothing_changes(monkeypatch, level: int, ttl: float, marks: Any) -> None:
+    time = [0.0]
+    site = Site([], time)
+    site.tables.level = lambda: level
+    site.run(site.tables.write("t", {}, {"x": ""}, ttl))
+
+    async def sleep(seconds: float) -> None:
+        time[0] += seconds
+        if time[0] > 3600:
+            raise asyncio.CancelledError
+
+    monkeypatch.setattr(asyncio, "sleep", sleep)
+    leader = SimpleNamespace(closed=False, raft=SimpleNamespace(is_leader=True, current_term=1))
+    with pytest.raises(asyncio.CancelledError):
+        site.tables.ages.keep(leader).send(None)
+    assert len(site.log) - 1 in marks
