@@ -1,4 +1,4 @@
-"""Locks and watches in the simulator: a lock never has two holders, and broken rules of leases are detected."""
+"""Locks, jobs and watches in the simulator: they hold under faults, and broken rules are detected."""
 
 from __future__ import annotations
 
@@ -7,6 +7,10 @@ import pytest
 from raftfast.testing import SimulationFailure
 from raftfast.testing.callers import Callers
 from raftfast.typed import locks
+from raftfast.typed.ages import Ages
+from raftfast.typed.fifo import Fifo
+from raftfast.typed.job_tables import LAST, Policy
+from raftfast.typed.workers import Workers
 
 
 @pytest.mark.raft_seeds(1)
@@ -19,7 +23,7 @@ def test_lock_never_has_two_holders_under_faults(raft_seed: int) -> None:
 @pytest.mark.parametrize(
     ("where", "name", "value", "first", "reason"),
     [
-        (locks, "_SAFE_PART", 1.5, 1, "holds lock:. with token .*, and node"),
+        (locks, "_SAFE_PART", 1.5, 4, "holds lock:. with token .*, and node"),
         (locks.Lease, "_is_valid", lambda _: True, 9, "but the lease has expired"),
     ],
 )
@@ -28,6 +32,37 @@ def test_simulator_detects_a_broken_rule_of_leases(
 ) -> None:
     def run_some() -> None:
         for seed in range(first, 40):  # the runs before `first` have no such case
+            Callers(seed).run()
+
+    monkeypatch.setattr(where, name, value)
+    with pytest.raises(SimulationFailure, match=reason):
+        run_some()
+
+
+def _youngest_first(self: Fifo[object]) -> str:
+    return next(reversed(self))
+
+
+def _same_pause(self: Policy, attempt: int) -> str:
+    return LAST if 0 < self.max_attempts <= attempt else repr(self.pause)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("where", "name", "value", "reason"),
+    [
+        (Fifo, "first", _youngest_first, "but the model (gives|has)"),
+        (Policy, "pause_after", _same_pause, "but the model has"),
+        (Ages, "reader", lambda _: lambda rev: 100.0, "expires after .* but has a ttl"),
+        (Ages, "reader", lambda _: lambda rev: 0.0, "is still there after . single restarts"),
+        (Workers, "changed", lambda *_: None, "no worker takes"),
+    ],
+)
+def test_simulator_detects_a_broken_rule_of_jobs_or_expiry(
+    monkeypatch: pytest.MonkeyPatch, where: object, name: str, value: object, reason: str
+) -> None:
+    def run_some() -> None:
+        for seed in range(1, 10):
             Callers(seed).run()
 
     monkeypatch.setattr(where, name, value)

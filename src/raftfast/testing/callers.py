@@ -1,33 +1,28 @@
 """Services on simulated nodes, which use the real locks, queues and watches while faults happen.
 
 The run fails if two services hold the same lock at once, each by its own clock, or if a later holder gets a smaller
-token. It also fails if a job is lost with its worker, or begins again after it was confirmed.
+token. It also fails if a key expires early, or late during a rolling update. `job_callers` has the jobs.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from random import Random
-from typing import TYPE_CHECKING, cast
 
-from ..errors import NodeClosed, RaftError
-from ..member import Member
-from ..runtime.engine import Engine
-from ..typed.containers import SharedDict, TableAccess
+from ..errors import RaftError
+from ..typed.containers import SharedDict
 from ..typed.locks import Lease, Lock, singleton
-from ..typed.queues import SharedQueue
-from ..typed.router import TABLES, Router
+from ..typed.router import TABLES
 from ..typed.tables import Tables
+from ..typed.workers import hand_back
 from .faults import draw_config, draw_faults
 from .invariants import BrokenInvariant
-from .loop import NodeLoop
+from .job_callers import QUEUES, JobCallers
+from .queue_model import Model, ModelledRouters
+from .service import Service
 from .simulation import Simulation
-
-if TYPE_CHECKING:
-    from .process import SimulatedNode
 
 __all__ = ["Callers"]
 
@@ -38,47 +33,9 @@ _DRIFT = 0.05
 """Highest clock drift of these runs. The safety margin of a lease covers two clocks that drift apart by this much each.
 """
 
-
-class Service:
-    """The service on one node, during one life of that node: an event loop and access to the shared tables.
-
-    It stands in for an `Engine`.
-    """
-
-    def __init__(self, node: SimulatedNode, take_number: Callable[[], int]) -> None:
-        tables = cast(Router, node.state_machine).tables
-        self.node = node
-        self.loop = NodeLoop(node)
-        self.closing = self.loop.create_future()
-        self.lease_clock = self.loop.time
-        self.member = cast(Member, node.member)
-        self._take_number = take_number
-        tables.belong(self._propose)
-        tables.begin(cast(Engine, self))
-        self.access = TableAccess(tables, self._running, self._barrier)
-
-    @property
-    def is_alive(self) -> bool:
-        """Whether the node is up and still in the cluster. After a reset it is not: it would form another cluster."""
-        return self.loop.is_alive and self.node.log_cluster_id == self.node.simulation.cluster_id
-
-    def _running(self) -> Engine:
-        if not self.is_alive:
-            raise NodeClosed("the node is closed")
-        return cast(Engine, self)
-
-    async def _propose(self, command: bytes) -> bytes | None:
-        proposals = self._running().member.proposals
-        future = self.loop.create_future()
-        for part, size in proposals.intake.cut([b"%d %s%s" % (self._take_number(), TABLES, command)]):
-            proposals.take_in(future, part, size, self.node.clock(), as_list=False)
-        _, said_something, answer = (await future).partition(b" ")
-        return answer if said_something else None
-
-    async def _barrier(self) -> None:
-        future = self.loop.create_future()
-        self._running().member.barriers.intake.submit(b"", future)
-        await future
+_LONG_TTL = 12.0
+_RESTART_PAUSE = 3.0
+"""The time to live of a key during the rolling update at the end of a run, and the seconds between two restarts."""
 
 
 class Callers:
@@ -88,29 +45,29 @@ class Callers:
         """Takes the seed and the number of nodes. `keep` is the number of trace lines to keep."""
         rng = Random(seed)
         faults = draw_faults(rng)
-        self.simulation = simulation = Simulation(
+        config = replace(draw_config(rng), max_sessions=10_000)  # no session expires, so no command is applied twice
+        self._is_updated = seed % 4 == 0
+        """Whether the cluster begins at level 2, and is updated while its services run."""
+        self.model = model = Model(QUEUES, lambda: self.simulation.timeline.now, 1 + _DRIFT)
+        self.simulation: Simulation = Simulation(
             seed,
             nodes,
-            state_machine=lambda: Router(None),
+            state_machine=ModelledRouters(model),
             command=lambda rng: TABLES + Tables.write.encode("other", {}, {"": ""}, 0.0),
-            config=replace(draw_config(rng), max_sessions=10_000),  # no session expires, so no command is applied twice
+            config=replace(config, max_level=2) if self._is_updated else config,
             faults=replace(faults, clock_drift=min(faults.clock_drift, _DRIFT)),
             keep=keep,
             again=f"python -m raftfast.testing --locks --seed {seed} --nodes {nodes} runs it again",
         )
         self.entered = 0
         """How many times a service has entered a lock."""
-        self._rng = simulation.rng
+        self._rng = self.simulation.rng
         self._number = _FIRST_NUMBER
         self._services: dict[int, Service] = {}
         self._inside: dict[str, list[tuple[Service, Lease]]] = {}
         self._tokens: dict[str, int] = {}
         self._watched: dict[Service, dict[str, int]] = {}
-        self._taken_jobs = set[int]()
-        self._accepted_jobs = set[int]()
-        self._done_jobs = set[int]()
-        self._confirmed_jobs = set[int]()
-        self._tasks = self._watch, self._write, self._put, self._take, self._put_safely, self._do_jobs, self._do_jobs
+        self._jobs = JobCallers(self.simulation, model, self._take_number)
         self._is_over = False
 
     def run(self) -> None:
@@ -124,15 +81,21 @@ class Callers:
             simulation.form()
             self._start_services()
             simulation.storm.begin()
+            if self._is_updated:
+                simulation.run_for(self._rng.uniform(1, 10) * timeout)
+                self._update()
             simulation.run_for(self._rng.uniform(10, 40) * timeout)
             simulation.storm.end()
+            self._jobs.is_calm = True
             simulation.heal()
             before = self.entered
             if not simulation.run_until(lambda: self.entered > before + 5, 100 * timeout):
                 simulation.fail("after healing, no service can acquire a lock")
-            self._is_over = True
+            self._is_over = self._jobs.is_over = True
             simulation.converge()
-            self._check_end()
+            self._check_watchers()
+            self._check_expiry()
+            self._jobs.check_end(self._alive()[0])
         finally:
             for service in self._services.values():
                 service.loop.end()
@@ -146,10 +109,21 @@ class Callers:
                 service = None
             if service is None and node.is_member and node.log_cluster_id == self.simulation.cluster_id:
                 service = self._services[node.number] = Service(node, self._take_number)
-                for task in (*self._tasks, *(self._lock for _ in range(self._rng.choice((1, 2, 4))))):
-                    service.loop.create_task(task(service)).add_done_callback(_raise_error)
+                locks = [self._lock(service) for _ in range(self._rng.choice((1, 2, 4)))]
+                for task in (self._watch(service), self._write(service), *self._jobs.tasks(service), *locks):
+                    service.loop.create_task(task).add_done_callback(_raise_error)
         timeline = self.simulation.timeline
         timeline.at(timeline.now + 0.1 * self._rng.random(), self._start_services)
+
+    def _update(self) -> None:
+        """Restarts the nodes one by one, with a release that knows level 3."""
+        simulation = self.simulation
+        simulation.config = replace(simulation.config, max_level=None)
+        for node in simulation.nodes:
+            node.config = replace(node.config, max_level=None)
+        for node in list(simulation.nodes):
+            simulation.stop_gracefully(node, 0.2)
+            simulation.run_for(self._rng.random())
 
     def _take_number(self) -> int:
         self._number += 1
@@ -212,7 +186,7 @@ class Callers:
             raise BrokenInvariant(f"{where}, but an earlier holder had token {self._tokens[lease._name]}")
         self._tokens[lease._name] = lease.token
 
-    # ------------------------------------------------------------------ a dict and a queue
+    # ------------------------------------------------------------------ a dict
 
     async def _write(self, service: Service) -> None:
         rng = self._rng
@@ -226,50 +200,6 @@ class Callers:
                 else:
                     await values.set(key, rng.randrange(100), ttl=rng.choice((None, 0.5, 5.0)))
 
-    async def _put(self, service: Service) -> None:
-        jobs = SharedQueue(service.access, "queue:jobs", int)
-        while not self._is_over:
-            await asyncio.sleep(self._rng.expovariate(1.0))
-            with suppress(RaftError):
-                await jobs.put(self._take_number())
-
-    async def _take(self, service: Service) -> None:
-        """Takes jobs until the simulation ends, so that the queue is empty at the end."""
-        jobs = SharedQueue(service.access, "queue:jobs", int)
-        while True:
-            with suppress(RaftError, TimeoutError):
-                job = await asyncio.wait_for(jobs.get(), self._rng.choice((0.01, 1.0, 60.0)))
-                if job in self._taken_jobs:
-                    raise BrokenInvariant(f"job {job} was taken from the queue twice")
-                self._taken_jobs.add(job)
-            await asyncio.sleep(self._rng.expovariate(2.0))
-
-    async def _put_safely(self, service: Service) -> None:
-        jobs = SharedQueue(service.access, "queue:safe", int)
-        while not self._is_over:
-            await asyncio.sleep(self._rng.expovariate(1.0))
-            number = self._take_number()
-            with suppress(RaftError):
-                await jobs.put(number)
-                self._accepted_jobs.add(number)
-
-    async def _do_jobs(self, service: Service) -> None:
-        """Does jobs until the simulation ends. Some fail, and some workers give up."""
-        jobs = SharedQueue(service.access, "queue:safe", int)
-        rng = self._rng
-        while True:
-            with suppress(RaftError, TimeoutError, ZeroDivisionError):
-                async with asyncio.timeout(rng.choice((0.01, 1.0, 60.0))):
-                    async with jobs.take(ttl=rng.choice((0.3, 3.0))) as job:
-                        if job.item in self._confirmed_jobs:
-                            raise BrokenInvariant(f"job {job.item} begins again after it was confirmed")
-                        await asyncio.sleep(rng.expovariate(2.0))
-                        if rng.random() < 0.1:
-                            raise ZeroDivisionError
-                        self._done_jobs.add(job.item)
-                    self._confirmed_jobs.add(job.item)
-            await asyncio.sleep(rng.expovariate(5.0))
-
     async def _watch(self, service: Service) -> None:
         known = self._watched[service] = dict[str, int]()
         async for change in SharedDict(service.access, "dict:values", int).watch():
@@ -281,18 +211,41 @@ class Callers:
                 known[change.key] = change.value
             await asyncio.sleep(self._rng.choice((0.0, 0.0, 1.0)))
 
-    def _check_end(self) -> None:
-        """Checks that each watcher knows the current values, and that services take all jobs from the queue."""
-        for service in self._services.values():
+    def _check_watchers(self) -> None:
+        """Checks that each watcher knows the current values."""
+        for service in list(self._services.values()):
             known = self._watched[service]
             values = SharedDict(service.access, "dict:values", int)
             if not self.simulation.run_until(lambda: known == dict(values.items()), 20.0):  # noqa: B023
                 self.simulation.fail(f"the watcher on node {service.node.number} knows {known}, not {values.items()}")
-            jobs = SharedQueue(service.access, "queue:jobs", int)
-            if not self.simulation.run_until(lambda: not jobs, 60.0):  # noqa: B023
-                self.simulation.fail(f"no service takes these jobs from the queue: {list(jobs)}")
-        if not self.simulation.run_until(lambda: self._accepted_jobs <= self._done_jobs, 200.0):
-            self.simulation.fail(f"these jobs were lost: {self._accepted_jobs - self._done_jobs}")
+
+    def _check_expiry(self) -> None:
+        """Checks that a key expires in time, although each member restarts more often than its time to live."""
+        simulation = self.simulation
+        if not simulation.run_until(lambda: all(each.member.state.level >= 3 for each in self._alive()), 100.0):
+            simulation.fail("the cluster does not reach level 3")
+        service = self._alive()[0]
+        setting = service.loop.create_task(SharedDict(service.access, "dict:long", int).set("", 0, ttl=_LONG_TTL))
+        simulation.run_until(setting.done, 100.0)
+        setting.result()
+        began = simulation.timeline.now
+        restarts = 0
+        while any(each.access.tables.table("dict:long") for each in self._alive()) or not restarts:
+            if simulation.timeline.now > began + 2 * _LONG_TTL:
+                simulation.fail(f"a key with a ttl of {_LONG_TTL} s is still there after {restarts} single restarts")
+            services = sorted(self._alive(), key=lambda each: each.node.number)
+            self._restart(services[restarts % len(services)])
+            restarts += 1
+            simulation.run_for(_RESTART_PAUSE)
+
+    def _alive(self) -> list[Service]:
+        return [service for service in self._services.values() if service.is_alive]
+
+    def _restart(self, service: Service) -> None:
+        """Closes a node as a service does, and starts it again."""
+        closing = service.loop.create_task(hand_back(service.access.tables, self.simulation.config.node_timeout))
+        self.simulation.run_until(closing.done, 10.0)
+        self.simulation.stop_gracefully(service.node, 0.2)
 
 
 def _raise_error(task: asyncio.Task[None]) -> None:

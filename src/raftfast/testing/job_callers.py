@@ -1,0 +1,173 @@
+"""The tasks of simulated services that put and do jobs. Some jobs raise, hang, kill their worker or can't be read.
+
+`queue_model` checks each command. This module checks what workers see, and that each job comes to an end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any
+
+from ..errors import RaftError
+from ..typed.queues import Job, SharedQueue
+from .invariants import BrokenInvariant
+from .queue_model import Model
+from .service import Service
+from .simulation import Simulation
+
+__all__ = ["QUEUES", "JobCallers"]
+
+QUEUES = ("plain", "endless", "limited")
+"""The queues for `get`, for `take`, and for `take` with `max_attempts`."""
+
+_MAX_ATTEMPTS = 3
+_BAD_ATTEMPTS = 2
+"""How often a bad job in the queue "endless" fails before it succeeds. In "limited" it always fails."""
+
+_KINDS = ("good",) * 12 + ("raises",) * 4 + ("hangs", "freezes", "kills", "unreadable")
+
+_Item = tuple[int, str]
+"""A unique number and the kind of a job."""
+
+
+class JobCallers:
+    """The producers and workers of one run."""
+
+    def __init__(self, simulation: Simulation, model: Model, take_number: Callable[[], int]) -> None:
+        self.is_calm = False
+        """Whether jobs no longer harm their worker's process."""
+        self.is_over = False
+        """Whether no more jobs are put."""
+        self._simulation = simulation
+        self._rng = simulation.rng
+        self._model = model
+        self._take_number = take_number
+        self._accepted = set[int]()
+        self._unreadable = set[int]()
+        self._ended = set[int]()
+        """Jobs that were done, or were found among the failed ones."""
+        self._confirmed = set[int]()
+        self._got = set[int]()
+
+    def tasks(self, service: Service) -> list[Coroutine[Any, Any, None]]:
+        """Returns the tasks of one service."""
+        workers = [self._work(service, name) for name in ("endless", "endless", "limited")]
+        return [self._put(service), self._get(service), self._clean_up(service), *workers]
+
+    async def _put(self, service: Service) -> None:
+        rng = self._rng
+        while not self.is_over:
+            await asyncio.sleep(rng.expovariate(1.5))
+            name = rng.choice(QUEUES)
+            number = self._take_number()
+            kind = rng.choice(_KINDS)
+            jobs = _queue(service, name)
+            with suppress(RaftError):
+                if kind == "unreadable" and name == "endless":
+                    await service.access.tables.push(f"queue:{name}", f'[{number},"with a third",0]')
+                    self._unreadable.add(number)
+                else:
+                    await jobs.put((number, kind), delay=rng.choice((0.0, 0.0, 0.0, 0.3, 4.0)))
+                    if name != "plain":
+                        self._accepted.add(number)
+
+    async def _get(self, service: Service) -> None:
+        jobs = _queue(service, "plain")
+        while True:
+            with suppress(RaftError, TimeoutError):
+                number, _ = await asyncio.wait_for(jobs.get(), self._rng.choice((0.01, 1.0, None)))
+                if number in self._got:
+                    raise BrokenInvariant(f"job {number} was taken from the queue twice")
+                self._got.add(number)
+            await asyncio.sleep(self._rng.expovariate(2.0))
+
+    async def _work(self, service: Service, name: str) -> None:
+        """Does jobs until the simulation ends. Sometimes it gives up waiting or working."""
+        jobs = _queue(service, name)
+        rng = self._rng
+        limit = _MAX_ATTEMPTS if name == "limited" else None
+        while True:
+            with suppress(RaftError, TimeoutError, ZeroDivisionError):
+                async with asyncio.timeout(None if self.is_over else rng.choice((0.01, 1.0, None))):
+                    ttl = rng.choice((0.3, 3.0))
+                    async with jobs.take(ttl, max_attempts=limit, pause=rng.choice((0.0, 0.2)), max_pause=1.0) as job:
+                        self._check_job(job, limit)
+                        await asyncio.sleep(rng.expovariate(4.0))
+                        if job.item[1] != "good" and (limit or job.attempt <= _BAD_ATTEMPTS):
+                            await self._misbehave(service, job.item[1], ttl)
+                        self._ended.add(job.item[0])
+                    self._confirmed.add(job.item[0])
+            await asyncio.sleep(rng.expovariate(5.0))
+
+    def _check_job(self, job: Job[_Item], limit: int | None) -> None:
+        number = job.item[0]
+        if number in self._confirmed:
+            raise BrokenInvariant(f"job {number} begins again after it was confirmed")
+        attempt = self._model.attempt_of.get((str(job.id), job.token), job.attempt)
+        if job.attempt != attempt or attempt > (limit or attempt):
+            raise BrokenInvariant(f"job {number} begins attempt {job.attempt} of {limit}, and the model says {attempt}")
+
+    async def _misbehave(self, service: Service, kind: str, ttl: float) -> None:
+        node = service.node
+        can_harm = not self.is_calm and service.access.tables.level() >= 3  # else nothing limits the harm
+        if kind == "hangs":
+            await asyncio.sleep(1.5)
+        elif kind == "freezes" and can_harm:
+            node.pause(2 * ttl)
+            await asyncio.sleep(ttl)
+        elif kind == "kills" and can_harm:
+            self._simulation.timeline.soon(self._kill, service)
+            await asyncio.sleep(ttl)
+        raise ZeroDivisionError
+
+    def _kill(self, service: Service) -> None:
+        if service.loop.is_alive:
+            service.node.crash()
+            self._simulation.restart_later(service.node, 0.5)
+
+    async def _clean_up(self, service: Service) -> None:
+        """Tries failed jobs again or deletes them, as an operator does."""
+        jobs = _queue(service, "limited")
+        while True:
+            await asyncio.sleep(self._rng.expovariate(0.5))
+            for job in jobs.failed():
+                if job.attempts != _MAX_ATTEMPTS or not job.error:
+                    raise BrokenInvariant(f"{job} has failed, but max_attempts is {_MAX_ATTEMPTS}")
+                self._ended.add(job.item[0])
+                with suppress(RaftError):
+                    await (jobs.retry if self._rng.random() < 0.3 and not self.is_over else jobs.delete)(job.id)
+
+    def check_end(self, service: Service) -> None:
+        """Checks that each job comes to an end, except for those that can't be read: they are kept, untried."""
+        simulation = self._simulation
+        queues = self._model.queues
+
+        def left() -> int:
+            return sum(len(each.abandoned + each.due) + len(each.later) + len(each.taken) for each in queues.values())
+
+        if not simulation.run_until(lambda: self._accepted <= self._ended, 200.0):
+            simulation.fail(f"these jobs were lost, or no worker takes them: {self._accepted - self._ended}")
+        tables = service.access.tables
+        texts = [
+            item.text for table in ("queue", "taken", "later") for item in tables.table(f"{table}:endless").values()
+        ]
+        kept = {int(text[1:].partition(",")[0]) for text in texts if text.endswith(",0]")}
+        if not self._unreadable <= kept:
+            simulation.fail(f"these jobs were lost because they can't be read: {self._unreadable - kept}")
+        if not simulation.run_until(lambda: left() == len(kept), 100.0):
+            simulation.fail(f"no worker takes these jobs: { {name: vars(each) for name, each in queues.items()} }")
+        self._check_wake_up(service)
+
+    def _check_wake_up(self, service: Service) -> None:
+        """Checks that a job wakes a worker that waits without a timeout."""
+        number = self._take_number()
+        self._simulation.run_for(2.0)
+        service.loop.create_task(_queue(service, "endless").put((number, "good"), delay=0.5))
+        if not self._simulation.run_until(lambda: number in self._ended, 10.0):
+            self._simulation.fail("no worker takes a job that has become due")
+
+
+def _queue(service: Service, name: str) -> SharedQueue[_Item]:
+    return SharedQueue(service.access, f"queue:{name}", tuple[int, str])

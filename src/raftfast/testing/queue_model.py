@@ -1,0 +1,234 @@
+"""A plain model of queues and expiry, which follows the commands of a simulated cluster.
+
+It shares no code with `typed/job_tables.py`. After each command, it compares its lists with the tables of the member
+that applied the command first.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
+
+from ..typed.fifo import in_order
+from ..typed.router import TABLES, Router
+from ..typed.tables import Tables
+from .invariants import BrokenInvariant
+
+__all__ = ["Model", "ModelledRouters"]
+
+
+class _Queue:
+    """One queue. A pause is a number of seconds, "first" or "last"."""
+
+    def __init__(self) -> None:
+        self.abandoned: list[str] = []
+        """Jobs that level 2 has taken and given up. They come before `due`."""
+        self.due: list[str] = []
+        self.later: dict[str, float] = {}
+        self.taken: dict[str, tuple[int, float | str | None]] = {}
+        """The token of each job, and the pause if its lease ends. That is None if level 2 has taken the job."""
+        self.failed: list[str] = []
+        self.attempts = Counter[str]()
+
+    @classmethod
+    def of(cls, tables: Tables, name: str) -> _Queue:
+        """Reads a queue from the tables."""
+        self = cls()
+        held = tables.table(f"held:{name}")
+        for key, item in tables.table(f"taken:{name}").items():
+            if key in held:
+                self.taken[key] = item.rev, _pause(held[key].text) if held[key].text else None
+            else:
+                self.abandoned.append(key)
+        self.due = [key for key, _ in in_order(tables.table(f"queue:{name}"))]
+        self.later = {key: item.ttl for key, item in tables.table(f"later:{name}").items()}
+        self.failed = list(tables.table(f"failed:{name}"))
+        self.attempts.update({key: int(item.text.split()[0]) for key, item in tables.table(f"attempts:{name}").items()})
+        return self
+
+    def pop(self, count: int) -> list[str]:
+        keys = (self.abandoned + self.due)[:count]
+        for key in keys:
+            self.remove(key)
+        return keys
+
+    def remove(self, key: str) -> None:
+        self.later.pop(key, None)
+        self.taken.pop(key, None)
+        for keys in (self.abandoned, self.due, self.failed):
+            if key in keys:
+                keys.remove(key)
+
+    def has(self, key: str, token: int, tables: Tables, name: str) -> bool:
+        """Returns whether the job was last taken with this token. Only the tables know that of abandoned jobs."""
+        if key in self.abandoned:
+            return key not in tables.table(f"taken:{name}")
+        return key in self.taken and self.taken[key][0] == token
+
+    def move(self, key: str, pause: float | str) -> None:
+        self.remove(key)
+        if pause == "last":
+            self.failed.append(key)
+        elif pause == "first":
+            self.due.insert(0, key)
+        elif pause == 0:
+            self.due.append(key)
+        else:
+            self.later[key] = float(pause)
+
+
+def _pause(text: str) -> float | str:
+    return text if text in ("first", "last") else float(text)
+
+
+class Model:
+    """Checks the order, the attempts and the pauses of jobs, and that nothing expires early.
+
+    `now` returns the virtual time. No member's clock runs faster than `max_rate` times that.
+    """
+
+    def __init__(self, queues: Iterable[str], now: Callable[[], float], max_rate: float) -> None:
+        self.queues = {name: _Queue() for name in queues}
+        self.attempt_of: dict[tuple[str, int], int] = {}
+        """The number of each attempt that level 3 began, by key and token."""
+        self.verbs = Counter[str]()
+        """How often each command was applied."""
+        self._now = now
+        self._max_rate = max_rate
+        self._index = 0
+        self._applied_at: dict[int, float] = {}
+
+    def follow(self, index: int, command: bytes, tables: Tables, apply: Callable[[], bytes | None]) -> bytes | None:
+        """Calls `apply` and returns its answer. Raises BrokenInvariant if it does not do what the model does."""
+        verb, _, text = command.removeprefix(TABLES).decode().partition(" ")
+        args = json.loads(text)
+        if index <= self._index or args[0] == "other":  # the workload also writes in clusters of nodes that were reset
+            return apply()
+        self._index = index
+        self._applied_at[index] = self._now()
+        self.verbs[verb] += 1
+        expired = self._check_expiry(args[0], tables) if verb == "end" else []
+        answer = apply()
+        for table, key in expired:
+            self._expire(table, key, tables)
+        if verb in ("write", "write_all"):
+            self._write(args[0] if verb == "write_all" else [args], tables)
+        elif isinstance(args[0], str) and (name := args[0].removeprefix("queue:")) in self.queues:
+            wanted = self._run(verb, index, name, tables, args[1:])
+            got = json.loads(answer or "null")
+            if verb == "pop_jobs":
+                got = [key for key, _ in got]
+            if got != wanted:
+                raise BrokenInvariant(f"{verb} {args} gives {got}, but the model gives {wanted}")
+        for name, queue in self.queues.items():
+            real = vars(_Queue.of(tables, name))
+            if real != vars(queue):
+                raise BrokenInvariant(f"after {verb} {args} the queue is {real}, but the model has {vars(queue)}")
+        return answer
+
+    def _check_expiry(self, items: list[Any], tables: Tables) -> list[tuple[str, str]]:
+        """Returns the keys that the command `end` will delete."""
+        expired = [(table, key) for table, key, rev in items if tables.rev(table, key) == rev]
+        for table, key in expired:
+            item = tables.table(table)[key]
+            age = self._now() - self._applied_at[item.rev]
+            if age * self._max_rate < item.ttl:
+                raise BrokenInvariant(f"{key} in {table} expires after {age:.3f} s, but has a ttl of {item.ttl} s")
+        return expired
+
+    def _expire(self, table: str, key: str, tables: Tables) -> None:
+        kind, _, name = table.partition(":")
+        if kind == "later":
+            self.queues[name].move(key, 0)
+        elif kind == "held":
+            queue = self.queues[name]
+            pause = queue.taken[key][1]
+            if pause is None:
+                del queue.taken[key]
+                abandoned = {*queue.abandoned, key}
+                queue.abandoned = [each for each in tables.table(f"taken:{name}") if each in abandoned]
+            else:
+                queue.attempts[key] += 1
+                queue.move(key, pause)
+
+    def _write(self, writes: list[Any], tables: Tables) -> None:
+        """Takes over the result of plain writes to a queue: those of level 2, and renewals."""
+        for table, *_ in writes:
+            name = table.partition(":")[2]
+            if name in self.queues:
+                self.queues[name] = _Queue.of(tables, name)
+
+    def _run(self, verb: str, index: int, name: str, tables: Tables, args: list[Any]) -> Any:
+        """Applies a command to the model of a queue. Returns its answer."""
+        queue = self.queues[name]
+        match verb, args:
+            case "push", _:
+                queue.due.append(str(index))
+                return index
+            case "push_later", [_, delay]:
+                queue.later[str(index)] = delay
+            case "give_back", [key, _]:
+                queue.move(key, "first")
+            case "pop_jobs", [count]:
+                keys = queue.pop(count)
+                for key in keys:
+                    del queue.attempts[key]
+                return keys
+            case "take_jobs", [count, _, max_attempts, pause, max_pause]:
+                keys = queue.pop(count)
+                for key in keys:
+                    attempt = self.attempt_of[key, index] = queue.attempts[key] + 1
+                    is_last = max_attempts and attempt >= max_attempts
+                    queue.taken[key] = index, "last" if is_last else min(pause * 2 ** (attempt - 1), max_pause)
+                return [index, keys]
+            case "confirm_job", [key, token]:
+                if key in queue.taken and queue.taken[key][0] != token:
+                    return False
+                queue.remove(key)
+                del queue.attempts[key]
+                return True
+            case "fail_job", [key, token, pause, error] if queue.has(key, token, tables, name):
+                if error.startswith("ZeroDivisionError") and queue.taken.get(key, (0, None))[1] is not None:
+                    pause = queue.taken[key][1]  # the job itself has raised
+                queue.attempts[key] += 1
+                queue.move(key, _pause(str(pause)))
+            case "return_jobs", [keys, token, pause]:
+                for key in keys[:: 1 if pause else -1]:
+                    if queue.has(key, token, tables, name):
+                        queue.move(key, pause or "first")
+            case "retry_job" | "delete_job", [key]:
+                if key not in queue.failed:
+                    return False
+                queue.remove(key)
+                del queue.attempts[key]
+                if verb == "retry_job":
+                    queue.due.append(key)
+                return True
+        return None
+
+
+class ModelledRouters:
+    """Makes the state machines of a run. In the second process it makes plain ones, because the model stays here."""
+
+    def __init__(self, model: Model) -> None:
+        self._model = model
+
+    def __call__(self) -> Router:
+        return _ModelledRouter(self._model)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return partial, (Router, None)
+
+
+class _ModelledRouter(Router):
+    """A state machine with the ready-made types, whose commands a model follows."""
+
+    def __init__(self, model: Model) -> None:
+        super().__init__(None)
+        self._model = model
+
+    def apply(self, index: int, command: bytes) -> bytes | None:
+        return self._model.follow(index, command, self.tables, lambda: Router.apply(self, index, command))

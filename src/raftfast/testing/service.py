@@ -1,0 +1,61 @@
+"""A service in a simulated process, with access to the real ready-made types."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, cast
+
+from ..errors import NodeClosed
+from ..member import Member
+from ..runtime.engine import Engine
+from ..typed.containers import TableAccess
+from ..typed.router import TABLES, Router
+from .loop import NodeLoop
+
+if TYPE_CHECKING:
+    from .process import SimulatedNode
+
+__all__ = ["Service"]
+
+
+class Service:
+    """The service on one node, during one life of that node: an event loop and access to the shared tables.
+
+    It stands in for an `Engine`.
+    """
+
+    def __init__(self, node: SimulatedNode, take_number: Callable[[], int]) -> None:
+        tables = cast(Router, node.state_machine).tables
+        self.node = node
+        self.loop = NodeLoop(node)
+        self.closing = self.loop.create_future()
+        self.lease_clock = self.loop.time
+        self.log = node.log
+        self.member = cast(Member, node.member)
+        self._take_number = take_number
+        tables.belong(self._propose)
+        tables.begin(cast(Engine, self))
+        self.access = TableAccess(tables, self._running, self._barrier)
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the node is up and still in the cluster. After a reset it is not: it would form another cluster."""
+        return self.loop.is_alive and self.node.log_cluster_id == self.node.simulation.cluster_id
+
+    def _running(self) -> Engine:
+        if not self.is_alive:
+            raise NodeClosed("the node is closed")
+        return cast(Engine, self)
+
+    async def _propose(self, command: bytes) -> bytes | None:
+        proposals = self._running().member.proposals
+        future = self.loop.create_future()
+        for part, size in proposals.intake.cut([b"%d %s%s" % (self._take_number(), TABLES, command)]):
+            proposals.take_in(future, part, size, self.node.clock(), as_list=False)
+        _, said_something, answer = (await future).partition(b" ")
+        return answer if said_something else None
+
+    async def _barrier(self) -> None:
+        future = self.loop.create_future()
+        self._running().member.barriers.intake.submit(b"", future)
+        await future
