@@ -38,7 +38,7 @@ def test_crc_check_value(nodesconf):
     assert nodesconf.crc64(b"", 7) == 7
 
 
-@pytest.mark.parametrize("size", [*range(0, 40), 1000])
+@pytest.mark.parametrize("size", [*range(0, 20), *range(60, 290, 3), 1000, 4099])
 def test_crc_agrees_with_a_calculation_bit_by_bit(nodesconf, size):
     data = bytes(i * 37 + 11 & 0xFF for i in range(size))
     assert nodesconf.crc64(data) == slow_crc(data)

@@ -59,6 +59,7 @@ cdef enum:
     LENGTH_BYTES = 8  # the digits of a command's length in an entry, and a comma
     KEY_BYTES = 41  # a client id and a colon
 
+include "escapes.pxi"
 include "reply.pxi"
 
 
@@ -78,14 +79,6 @@ cdef Py_ssize_t measured(object command) except -1:
     if size > _MOST_COMMAND_BYTES:
         raise EntryError(f"a command has {size} bytes after escaping; the limit is {_MOST_COMMAND_BYTES}")
     return size + LENGTH_BYTES
-
-
-cdef Py_ssize_t escapes_in(const char *data, Py_ssize_t size) noexcept nogil:
-    """Returns how many bytes of `data` need an escape, which takes one more byte each."""
-    cdef Py_ssize_t i, found = 0
-    for i in range(size):
-        found += (data[i] == 10) | (data[i] == 92)
-    return found
 
 
 @cython.final
@@ -205,23 +198,6 @@ cdef char *put_length(char *at, Py_ssize_t length) noexcept nogil:
         digit[0] = 48 + length % 10
         length //= 10
     return end + 1
-
-
-cdef char *put_escaped(char *at, const char *data, Py_ssize_t size) noexcept nogil:
-    """Writes `data` with escapes. Returns the position after it."""
-    cdef Py_ssize_t i
-    if escapes_in(data, size) == 0:
-        memcpy(at, data, size)
-        return at + size
-    for i in range(size):
-        if data[i] == 10 or data[i] == 92:
-            at[0] = 92
-            at[1] = 92 if data[i] == 92 else 110
-            at += 2
-        else:
-            at[0] = data[i]
-            at += 1
-    return at
 
 
 @cython.final
@@ -473,36 +449,6 @@ cdef list cut_batch(const char *at, const char *end):
         at = comma + 1
         count -= 1
     return commands
-
-
-cdef bytes unescaped(const char *at, const char *end):
-    """Returns the bytes with their escapes undone. Raises EntryError if an escape is invalid."""
-    cdef Py_ssize_t backslashes = 0
-    cdef const char *look = at
-    cdef bytes data
-    cdef char *to
-    if memchr(at, 10, end - at) != NULL:
-        raise EntryError("an entry's line contains a newline")
-    if memchr(at, 92, end - at) == NULL:
-        return PyBytes_FromStringAndSize(at, end - at)
-    while look != end:
-        if look[0] == 92:
-            if look + 1 == end or (look[1] != 92 and look[1] != 110):
-                raise EntryError("an entry has a backslash that is not followed by n or another backslash")
-            backslashes += 1
-            look += 1
-        look += 1
-    data = PyBytes_FromStringAndSize(NULL, end - at - backslashes)
-    to = PyBytes_AS_STRING(data)
-    while at != end:
-        if at[0] == 92:
-            at += 1
-            to[0] = 92 if at[0] == 92 else 10
-        else:
-            to[0] = at[0]
-        to += 1
-        at += 1
-    return data
 
 
 def run(apply, number, commands):
