@@ -165,6 +165,7 @@ class StoredState:
     - `level`: the level that the cluster has agreed on. Above 1, the node's own line has a flag that makes older
       releases refuse the file.
     - `extra`: other names in `vars`. A newer version may have written some. They are kept and written back.
+    - `is_filled`: whether the file is filled ahead (NODESCONF 1.10). Its own line then has the flag of that level.
     """
 
     nodes: Sequence[NodeRecord]
@@ -176,3 +177,4 @@ class StoredState:
     app: AppFile | None = None
     extra: dict[str, int | str] = field(default_factory=dict)
     level: int = 1
+    is_filled: bool = False

@@ -100,30 +100,8 @@ def test_event_loop_can_watch_the_writer(writer, file, run):
     assert Path(file.name).read_bytes() == b"0\n1\n2\n3\n4\n"
 
 
-@pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: there is no compiled leaf")
-def test_quiet_write_makes_the_writer_readable_only_after_a_look(file):
-    writer = leaf("c", "disk").Writer()
-    assert writer.write(file.fileno(), 0, BIG, True)
-    assert writer.take() is None
-    assert not writer.look()
-    assert select.select([writer], [], [])[0] == [writer]
-    assert writer.take() == len(BIG)
-    has_ended = False
-    while not has_ended:  # the write must end before the look
-        assert writer.write(file.fileno(), 0, b"x", True)
-        os.fsync(file.fileno())
-        has_ended = writer.look()
-        assert select.select([writer], [], [], 0 if has_ended else None)[0] == ([] if has_ended else [writer])
-        assert writer.take() == 1
-    assert writer.seconds > 0
-    assert result_of(writer, file.fileno(), 0, b"yy") == 2
-    writer.close()
-
-
 def test_writer_becomes_readable_when_a_write_ends(writer, file):
-    if writer.write(file.fileno(), 0, BIG, True):
-        assert not writer.look()
-    assert not writer.look()
+    writer.write(file.fileno(), 0, BIG)
     select.select([writer], [], [])
     assert writer.take() == len(BIG)
 

@@ -14,6 +14,7 @@ import pytest
 
 from raftfast.hot import nodesconf, wire
 from raftfast.messages import AppendEntries, AppendEntriesAck, Message
+from raftfast.testing.power_cut import FilledFile
 from real_nodes import no_thread_left
 from twins import IMPLEMENTATIONS, leaf
 
@@ -39,6 +40,7 @@ def test_commands_become_log_lines_and_are_acknowledged(lane):
     assert lane.take() is None
     assert wire.decode(lane.stored()[8:]) == AppendEntriesAck(TERM, True, 12, -5, 7)
     assert lane.take() == message
+    assert lane.taken_text == nodesconf.log_lines(11, message.lines)
     assert lane.take() is None
     assert lane.end() == (None, b"")
 
@@ -134,14 +136,14 @@ def test_twins_agree_on_random_streams(seed):
 class Lent:
     """A compiled writer whose thread reads one end of a socket pair and writes to a file."""
 
-    def __init__(self, path, patience: float = 10.0) -> None:
+    def __init__(self, path, patience: float = 10.0, salt: int = 0) -> None:
         self.leader, self.link = socket.socketpair()
         self.link.setblocking(False)
         self.file = os.open(path, os.O_RDWR | os.O_CREAT)
         disk = leaf("c", "disk")
         self.writer = disk.Writer()
         self.lane = disk.Lane(LEADER, TERM, 10, TERM, 0)
-        assert self.writer.lend(self.lane, self.link.fileno(), self.file, 0, patience)
+        assert self.writer.lend(self.lane, self.link.fileno(), self.file, 0, salt, patience)
         self.decoder = wire.FrameDecoder()
 
     def acks(self, seconds: float = 5.0) -> list[int]:
@@ -213,6 +215,21 @@ def test_taking_the_link_back_loses_no_command_and_repeats_no_acknowledgement(tm
         rest += lent.link.recv(1 << 20)
     assert wire.FrameDecoder().feed(rest) == sent[len(taken) :]
     assert lent.acks(0) == []
+    lent.close()
+
+
+@needs_thread
+def test_thread_seals_each_write_to_a_filled_file(tmp_path):
+    lent = Lent(tmp_path / "log", salt=7)
+    wanted = FilledFile(b"", 7)
+    lines = [b"3 APP " + b"x" * size for size in (1, 10, 5000, 40_000, 1)]
+    for index, line in enumerate(lines, 11):
+        lent.leader.sendall(wire.encode(commands(line, index=index - 1)))
+        assert lent.acks() == [index]
+        wanted.append(nodesconf.log_line(index, line))
+        assert (tmp_path / "log").read_bytes() == wanted.data
+    assert lent.lane.take() == commands(*lines)
+    assert lent.lane.taken_text == wanted.data.rstrip(b"\n") + b"\n"
     lent.close()
 
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import random
+import socket
 import ssl
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -177,13 +179,53 @@ def test_a_large_frame_is_encrypted_in_pieces(run: Any) -> None:
     async def main() -> None:
         ours, theirs = Recorder(), Recorder()
         dialer, listener = await linked(ours, theirs, trusting(), trusting())
-        channel: Any = ours.opened[0]._transport
-        outgoing, pieces = channel._outgoing, []
-        channel._outgoing = SimpleNamespace(read=lambda: pieces.append(outgoing.pending) or outgoing.read(), pending=0)
+        cipher: Any = ours.opened[0].cipher
+        outgoing, pieces = cipher._outgoing, []
+        cipher._outgoing = SimpleNamespace(read=lambda: pieces.append(outgoing.pending) or outgoing.read(), pending=0)
         assert ours.opened[0].send(entries(1000, 4000))
         await theirs.until(lambda: theirs.messages)
         assert theirs.got() == [entries(1000, 4000)]
         assert max(pieces) < 300_000
+        await close_all(dialer, listener)
+
+    run(main())
+
+
+def test_event_loop_leaves_the_cipher_of_a_lent_link_alone(run: Any) -> None:
+    async def main() -> None:
+        ours, theirs = Recorder(), Recorder()
+        dialer, listener = await linked(ours, theirs, trusting(), trusting())
+        link = theirs.opened[0]
+        assert link.cipher is not None
+        with socket.socket(fileno=os.dup(link.lend())) as lent:
+            assert ours.opened[0].send(HELLO)
+            unread = link.cipher.decrypt(await asyncio.get_running_loop().sock_recv(lent, 1 << 16))
+        assert not theirs.messages
+        link.take_back(unread)
+        assert link.send(HELLO)
+        assert ours.opened[0].send(entries(1, 10))
+        await theirs.until(lambda: len(theirs.got()) == 2)
+        await ours.until(lambda: ours.messages)
+        assert (theirs.got(), ours.got()) == ([HELLO, entries(1, 10)], [HELLO])
+        assert link.lend() >= 0
+        link.send(HELLO)
+        await ours.until(lambda: ours.closed)
+        assert (theirs.reasons(), ours.got()) == (["it was used while it was lent"], [HELLO])
+        await close_all(dialer, listener)
+
+    run(main())
+
+
+def test_link_is_closed_if_tls_has_failed_while_it_was_lent(run: Any) -> None:
+    async def main() -> None:
+        ours, theirs = Recorder(), Recorder()
+        dialer, listener = await linked(ours, theirs, trusting(), trusting())
+        link = theirs.opened[0]
+        assert link.cipher is not None
+        assert link.lend() >= 0
+        link.take_back(link.cipher.decrypt(b"\x17\x03\x03\x00\x20" + bytes(32)))
+        await theirs.until(lambda: theirs.closed)
+        assert theirs.reasons()[0].startswith("TLS: ")
         await close_all(dialer, listener)
 
     run(main())

@@ -36,6 +36,7 @@ class FailingDisk(Disk):
     count = 0
     failed = ""
     failed_file = ""
+    was_filler = False
 
     @classmethod
     def arm(cls, folder: Path, fault: str, fail_at: int) -> None:
@@ -44,9 +45,12 @@ class FailingDisk(Disk):
     @classmethod
     def is_harmless(cls) -> bool:
         """Returns whether a node may go on after the call that failed. A read only copies data into a new file. The
-        folder is synced for the new file and for its new name, and only the first is harmless."""
-        return cls.failed in (*HARMLESS, "pread", "fsync_folder") or (
-            cls.failed != "rename" and cls.failed_file.startswith(NEW_FILES)
+        folder is synced for the new file and for its new name, and only the first is harmless.
+        A write needs no filler."""
+        return (
+            cls.was_filler
+            or cls.failed in (*HARMLESS, "pread", "fsync_folder")
+            or (cls.failed != "rename" and cls.failed_file.startswith(NEW_FILES))
         )
 
     @classmethod
@@ -67,6 +71,7 @@ def _failing(call: str):
         if plan.count - 1 != plan.fail_at:
             return working(self, target, *args)
         plan.failed, plan.failed_file = call, os.path.basename(path_of(target))
+        plan.was_filler = call == "pwrite" and not args[0].strip(b"\n")
         if plan.number == 0:
             data, offset = args
             return working(self, target, data[: len(data) // 2], offset)

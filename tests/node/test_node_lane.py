@@ -9,14 +9,17 @@ import asyncio
 import errno
 import os
 import random
-from collections.abc import AsyncIterator, Callable, Generator
+import threading
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import asynccontextmanager
+from functools import partialmethod
 from pathlib import Path
 
 import pytest
 from node_cluster import CONFIG, PATIENCE, Cluster, cluster_of
 
 from raftfast import Node, nodesconf
+from raftfast.net.cipher import Cipher
 from raftfast.runtime.engine import Engine
 from raftfast.storage import Disk
 from real_nodes import settled
@@ -29,6 +32,28 @@ pytestmark = pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="only the com
 def each_write_lends_the_link(writers_go_through_the_disk: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Disk, "writer", lambda disk: leaf("c", "disk").Writer())
     monkeypatch.setattr(Engine, "lends_after", property(lambda engine: 1, lambda engine, value: None), raising=False)
+
+
+@pytest.fixture(autouse=True, params=["plain", "encrypted"])
+def links(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Runs each test also with a secret, and checks that each cipher is used only by the thread that has it."""
+    wrong = []
+
+    def watched(call: Callable[..., bytes]) -> Callable[..., bytes]:
+        def method(cipher: Cipher, *args: bytes) -> bytes:
+            result = call(cipher, *args)
+            if cipher.is_lent != (threading.current_thread().name == "raftfast-writer"):
+                wrong.append(call.__name__)
+            return result
+
+        return method
+
+    if request.param == "encrypted":
+        monkeypatch.setattr(Cluster, "make", partialmethod(Cluster.make, secret="the secret of this test"))
+        for name in ("encrypt", "decrypt", "take_output"):
+            monkeypatch.setattr(Cipher, name, watched(getattr(Cipher, name)))
+    yield
+    assert not wrong
 
 
 def is_lent(node: Node) -> bool:
@@ -76,6 +101,7 @@ async def compare_files(engines: list[Engine]) -> None:
         await settled(engine)
         storage = engine.driver.storage
         storage.check()
+        assert storage.is_filled
         assert storage.last_index == engine.member.raft.log.last_index
         entries.update(nodesconf.parse(Path(storage.path).read_bytes()).entries)
     assert len(entries) == len({index for index, _, _ in entries})
@@ -184,3 +210,26 @@ def test_all_logs_are_equal_after_links_were_cut_while_they_were_lent(run_on_bot
                 rng.choice(list(node._engine.links.values())).abort("cut by the test")
 
     run_on_both(main())
+
+
+def test_commands_go_on_beside_a_thread_that_computes(run, tmp_path):
+    """The disk's thread then waits for the GIL while it has the lane's lock, and the event loop for that lock."""
+    is_over = threading.Event()
+
+    def compute() -> None:
+        while not is_over.is_set():
+            pass
+
+    async def main() -> None:
+        async with loaded(tmp_path) as (_, node):
+            await until(lambda: is_lent(node))
+            first = node.status().last_applied
+            thread = threading.Thread(target=compute)
+            thread.start()
+            try:
+                await until(lambda: node.status().last_applied > first + 5)
+            finally:
+                is_over.set()
+                thread.join()
+
+    run(main())

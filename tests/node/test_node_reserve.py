@@ -56,8 +56,10 @@ def test_commands_are_refused_while_there_is_still_space_for_the_next_rewrite(ru
             (node,) = cluster.live
             await propose_apart(node, [b"x" * 1000] * 50)
             storage = node._engine.driver.storage
+            await cluster.until(lambda: storage.is_filled and storage.log_bytes > 50_000, "all is stored")
+            await settled(node._engine)
             needed = storage.rewrite_bytes
-            assert needed >= storage.state_bytes + 50_000
+            assert needed >= storage.state_bytes + 2 * 50_000, "the log, and as much filler"
             room.set(node, RESERVE + needed - 1)
             await cluster.until(lambda: short(node), "the shortage is noticed")
             error = await error_of(node.propose(b"no"))

@@ -178,7 +178,7 @@ def test_follower_that_lost_acknowledged_entries_gets_no_more_entries(run, tmp_p
             )
             await cluster.kill(follower)
             path = tmp_path / f"node-{follower}" / "nodes.conf"
-            os.truncate(path, path.stat().st_size - 7)
+            os.truncate(path, path.read_bytes().rindex(b"\nlog ") + 7)
             (node,) = await cluster.start(follower)
             await leader.propose(b"without it")
             await cluster.until(lambda: "lost entries" in caplog.text, "it is reported")
@@ -346,6 +346,8 @@ def test_second_node_in_the_same_folder_is_refused(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 1) as cluster:
             await cluster[0].propose(b"x")
+            await cluster.until(lambda: cluster[0]._engine.driver.storage.is_filled, "the file is filled")
+            await settled(cluster[0]._engine)
             before = contents(tmp_path / "node-0")
             second = Node(tmp_path / "node-0", bus_port=0, state_machine=Journal(), config=CONFIG)
             error = await error_of(second.start())

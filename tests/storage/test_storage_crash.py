@@ -320,9 +320,7 @@ def test_comparison_notices_a_cut_that_removes_the_vote(tmp_path, monkeypatch):
 
     def cut(self, conf, index, hard, text):
         conf.cut(index)
-        conf.pairs = [pair for pair in conf.pairs if pair[1] <= conf.size]
-        conf.add(hard, text)
-        conf.disk.fdatasync(conf.fd)
+        conf.append(hard, text)
         self._hard = hard
         return True
 

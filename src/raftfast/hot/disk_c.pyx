@@ -7,20 +7,20 @@ twins have the same surface, docstrings and errors, which tests/hot/test_disk.py
 """
 
 # The thread is a Python thread, so joining, forking and the end of the process work as usual. It releases the GIL as
-# its first step and runs without it until the end. The thread therefore never waits for a thread that holds the GIL,
-# and no thread that holds the GIL waits for the disk.
+# its first step, and takes it again only to use the cipher of an encrypted link. No thread that holds the GIL waits for
+# the disk.
 #
 # Ownership: a `_Job` belongs to the event loop until `sem_post`, then to the thread until it has written to `done_fd`,
-# and then to the event loop again. Both calls are memory barriers. After a quiet write, `state` stands for `done_fd`:
-# each side replaces its value and learns which of them came first. `lane` is guarded by its own lock.
+# and then to the event loop again. Both calls are memory barriers. `lane` is guarded by its own lock.
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_GET_SIZE
 from cpython.long cimport PyLong_CheckExact
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.limits cimport INT_MAX
-from libc.stdint cimport uint64_t
+from libc.stdint cimport UINT64_MAX, uint64_t
 
+import atexit
 import os
 from threading import Thread
 
@@ -39,19 +39,11 @@ cdef extern from "semaphore.h" nogil:
     int sem_wait(sem_t *semaphore)
     int sem_post(sem_t *semaphore)
 
-cdef extern from *:
-    """
-    static int exchange(int *at, int value) { return __atomic_exchange_n(at, value, __ATOMIC_SEQ_CST); }
-    """
-    int exchange(int *at, int value) nogil
-
 cdef extern from "unistd.h" nogil:
     ctypedef int pid_t
     pid_t getpid()
     Py_ssize_t read(int fd, void *to, size_t size)
     Py_ssize_t write(int fd, const void *data, size_t size)
-    Py_ssize_t pwrite(int fd, const void *data, size_t size, long long offset)
-    int fdatasync(int fd)
     int close(int fd)
 
 cdef extern from "poll.h" nogil:
@@ -82,12 +74,10 @@ cdef enum:
     READ_BYTES = 1 << 18
     MOST_STORED_BYTES = 4 << 20  # what may wait for the event loop
 
-cdef enum:  # how a write ends
-    QUIET  # nobody is told
-    AWAITED  # the event loop is told
-    ENDED
-
+include "log_line.pxi"
+include "durable_write.pxi"
 include "lane.pxi"
+include "lane_cipher.pxi"
 
 cdef double TELL_AFTER = 0.005
 """Seconds after which the event loop hears of messages. It applies several commands together, which takes less time."""
@@ -100,13 +90,10 @@ cdef class _Job:
     cdef sem_t given  # posted once for each job, and once more to end the thread: `lane` and `data` are NULL then
     cdef int done_fd
     cdef _Lane *lane
-    cdef int fd
-    cdef long long offset
+    cdef Target target
     cdef const char *data
     cdef Py_ssize_t size
     cdef Py_ssize_t result
-    cdef double took  # seconds of the last write
-    cdef int state
     cdef bytes held  # owns the memory at `data`
 
     def run(self):
@@ -114,7 +101,6 @@ cdef class _Job:
         cdef uint64_t one = 1
         cdef _Lane *lane
         cdef Py_ssize_t begun = 0
-        cdef double began
         with nogil:
             while True:
                 while sem_wait(&self.given):
@@ -127,28 +113,11 @@ cdef class _Job:
                     continue
                 if self.data == NULL:
                     break
-                began = seconds()
-                self.result = begun if begun else stored(self.fd, self.data, self.size, self.offset)
-                self.took = seconds() - began
+                self.result = begun if begun else store(&self.target, self.data, self.size)
                 begun = 0
                 self.data = NULL
-                if exchange(&self.state, ENDED) == AWAITED:
-                    write(self.done_fd, &one, sizeof(one))
+                write(self.done_fd, &one, sizeof(one))
             close(self.done_fd)
-
-
-cdef Py_ssize_t stored(int fd, const char *data, Py_ssize_t size, long long offset) noexcept nogil:
-    """Writes the bytes, and syncs if all were written. Returns how many were written, or a negative errno."""
-    cdef Py_ssize_t written = pwrite(fd, data, size, offset)
-    while written < 0 and errno == EINTR:
-        written = pwrite(fd, data, size, offset)
-    if written < 0:
-        return -errno
-    if written == size:
-        while fdatasync(fd):
-            if errno != EINTR:
-                return -errno
-    return written
 
 
 cdef double seconds() noexcept nogil:
@@ -182,7 +151,9 @@ cdef Py_ssize_t serve(_Lane *lane) noexcept nogil:
         pthread_mutex_unlock(&lane.lock)
         poll(watched, 2, wait)
         pthread_mutex_lock(&lane.lock)
-        if watched[0].revents and not lane.is_back:
+        if must_stop(lane):
+            lane.has_ended = True
+        elif watched[0].revents:
             go_on(lane)
     pthread_mutex_unlock(&lane.lock)
     return lane.result if lane.is_writing else 0
@@ -190,28 +161,30 @@ cdef Py_ssize_t serve(_Lane *lane) noexcept nogil:
 
 cdef void go_on(_Lane *lane) noexcept nogil:
     """Takes what has come on the link, stores it, and acknowledges it unless the event loop has taken the link back."""
-    cdef char ack[MOST_ACK_BYTES]
     cdef char *to = more(&lane.unread, READ_BYTES)
     cdef double began
-    cdef Py_ssize_t length, count = -1 if to == NULL else recv(lane.link, to, READ_BYTES, MSG_DONTWAIT)
+    cdef Py_ssize_t count = -1 if to == NULL else recv(lane.link, to, READ_BYTES, MSG_DONTWAIT)
     if count <= 0:
         lane.has_ended = to == NULL or count == 0 or errno != EAGAIN
         return
-    lane.unread.size += count
+    if lane.cipher == NULL:
+        lane.unread.size += count
+    else:
+        decrypt(lane, to, count)
     if read_frames(lane) == 0:
         return
     if lane.text.size:
         lane.is_writing = True
         pthread_mutex_unlock(&lane.lock)
         began = seconds()
-        count = stored(lane.fd, lane.text.at, lane.text.size, lane.offset)
+        count = store(&lane.target, lane.text.at, lane.text.size)
         pthread_mutex_lock(&lane.lock)
         lane.result = count
-        if lane.is_back or count != <Py_ssize_t>lane.text.size:
+        if must_stop(lane) or count != <Py_ssize_t>lane.text.size + seal_bytes(&lane.target):
             lane.has_ended = True
             return
         lane.is_writing = False
-        lane.offset += count
+        lane.target.offset += count
         if lane.writes < MOST_TIMES:
             lane.times[lane.writes] = seconds() - began
             lane.writes += 1
@@ -220,12 +193,25 @@ cdef void go_on(_Lane *lane) noexcept nogil:
     if not keep_stored(lane):
         lane.has_ended = True
         return
-    length = put_ack(lane, ack)
-    count = send(lane.link, ack, length, MSG_DONTWAIT | MSG_NOSIGNAL)
+    acknowledge(lane)
+
+
+cdef void acknowledge(_Lane *lane) noexcept nogil:
+    """Sends the acknowledgement of everything that is stored. The caller has checked `must_stop` under the lock."""
+    cdef char frame[MOST_ACK_BYTES]
+    cdef const char *data = frame
+    cdef Py_ssize_t count, length = put_ack(lane, frame)
+    if lane.cipher != NULL:
+        if not encrypt(lane, frame, length):
+            return
+        data = lane.encrypted.at
+        length = lane.encrypted.size
+    count = send(lane.link, data, length, MSG_DONTWAIT | MSG_NOSIGNAL)
     if count != length:
         lane.has_ended = True
-        if count > 0:
-            shutdown(lane.link, SHUT_RDWR)  # the rest of the frame can't be sent in order
+        # The rest of a frame can't be sent in order. TLS counts its records, so it can't even skip a whole one.
+        if count > 0 or lane.cipher != NULL:
+            cut_link(lane)
 
 
 @cython.final
@@ -248,7 +234,6 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
     cdef int _done_fd
     cdef pid_t _process
     cdef bint _is_busy
-    cdef bint _is_quiet
 
     def __cinit__(self):
         self._done_fd = -1
@@ -282,81 +267,77 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
             return [self._done_fd]
         return [self._done_fd, self._lane._lane.control, self._lane._lane.link]
 
-    @property
-    def seconds(self) -> float:
-        """How long the last write took, if it was quiet."""
-        return self._job.took
-
-    def write(self, fd: int, offset: int, data: bytes, is_quiet: bool = False) -> bool:
+    def write(self, fd: int, offset: int, data: bytes, salt: int = 0) -> None:
         """Writes `data` at `offset` of an open file with one system call and syncs it (fdatasync), in the thread.
 
-        Keep `fd` open until `take` has returned the result, or until `close` has returned. If `is_quiet`, the writer
-        becomes readable only after `look`, so the event loop does not wake up for a result that nobody needs yet.
+        `salt` is that of a filled file, or 0. In a filled file, a seal and perhaps filler follow the data.
 
-        Returns whether the write is quiet. The pure twin never does that. Raises TypeError or OverflowError if an
-        argument is not a descriptor, an offset or bytes.
+        Keep `fd` open until `take` has returned the result, or until `close` has returned.
+
+        Raises TypeError or OverflowError if an argument is not a descriptor, an offset, bytes or 64 bits.
         """
         cdef int overflow
-        if not (PyLong_CheckExact(fd) and PyLong_CheckExact(offset) and PyBytes_CheckExact(data)):
-            raise TypeError("write needs an int, an int and bytes")
+        if not (PyLong_CheckExact(fd) and PyLong_CheckExact(offset) and PyBytes_CheckExact(data) and PyLong_CheckExact(salt)):
+            raise TypeError("write needs an int, an int, bytes and an int")
         cdef long long file = PyLong_AsLongLongAndOverflow(fd, &overflow)
         cdef long long start = PyLong_AsLongLongAndOverflow(offset, &overflow)
-        if not (0 <= file <= INT_MAX and 0 <= start):
-            raise OverflowError("fd must be from 0 to 2**31 - 1, offset from 0 to 2**63 - 1")
+        if not (0 <= file <= INT_MAX and 0 <= start and 0 <= salt <= UINT64_MAX):
+            raise OverflowError("fd must be from 0 to 2**31 - 1, offset from 0 to 2**63 - 1, salt from 0 to 2**64 - 1")
         self._check_idle()
         self._is_busy = True
         cdef _Job job = self._job
-        job.fd = <int>file
-        job.offset = start
+        job.target.fd = <int>file
+        job.target.offset = start
+        job.target.salt = salt
         job.held = data
         job.data = PyBytes_AS_STRING(data)
         job.size = PyBytes_GET_SIZE(data)
-        job.state = QUIET if is_quiet else AWAITED
-        self._is_quiet = is_quiet
         sem_post(&job.given)
-        return is_quiet
-
-    def look(self) -> bool:
-        """Returns whether a quiet write has ended, so that `take` has its result. Otherwise the writer becomes readable
-        when the write ends."""
-        if self._is_quiet and exchange(&self._job.state, AWAITED) == QUIET:
-            self._is_quiet = False
-        return self._is_quiet
 
     def take(self) -> int | None:
         """Returns the result of the last `write`: the number of bytes written, or a negative errno. Never waits.
 
-        If the number is the length of `data`, all of it is durable. If it is smaller, the disk is full or a limit was
-        reached, and nothing was synced. Returns None if no write has finished since the last call.
+        If the number is the length of `data` and its seal, all of it is durable. If it is smaller, the disk is full or
+        a limit was reached, and nothing was synced. Returns None if no write has finished since the last call.
         """
         cdef uint64_t count
         self._check()
         if not self._is_busy:
             return None
-        if self._job.state == QUIET if self._is_quiet else read(self._done_fd, &count, sizeof(count)) < 0:
+        if read(self._done_fd, &count, sizeof(count)) < 0:
             return None
-        self._is_busy = self._is_quiet = False
+        self._is_busy = False
         self._job.held = None
         return self._job.result
 
-    def lend(self, lane: Lane, link: int, fd: int, offset: int, patience: float) -> bool:
+    def lend(self, lane: Lane, link: int, fd: int, offset: int, salt: int, patience: float, cipher: Any = None) -> bool:
         """Has the thread read `link`, a socket that does not block, and store at `offset` of `fd` what the lane takes.
 
         The writer becomes readable when `lane.take` has something, a few milliseconds late. If nobody takes it within
         `patience` seconds, the thread stops reading. Call `take_back` before `write`. If `lane.end` then returns a
         message, the next `write` must be for its log lines: the thread has begun it.
 
-        Returns whether the thread does it. The pure twin never does, because its thread needs the interpreter.
+        `cipher` is the `net.Cipher` of an encrypted link. Only the thread may use it until `take_back`. For that the
+        thread takes the GIL. `lane.end` returns decrypted bytes.
+
+        Returns whether the thread does it. The pure twin never does, because it would gain nothing. The compiled one
+        refuses an encrypted link once the interpreter has begun to end.
         """
         self._check_idle()
         cdef _Lane *shared = (<Lane?>lane)._lane
+        if cipher is not None and interpreter_ends:
+            return False
         shared.control = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         shared.link = os.dup(link)  # so that its number stays valid when the link is closed
         shared.done_fd = self._done_fd
-        shared.fd = fd
-        shared.offset = offset
+        shared.target.fd = fd
+        shared.target.offset = offset
+        shared.target.salt = salt
         shared.patience = patience
         shared.owners = 2
+        if cipher is not None:
+            shared.cipher = <void *>cipher
+            ENCRYPTED_LOANS[lane] = (cipher, self)
         self._lane = lane
         self._job.lane = shared
         sem_post(&self._job.given)
@@ -369,12 +350,13 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
         if self._lane is None:
             raise InvariantViolation("the thread was not lent")
         cdef _Lane *lane = self._lane._lane
-        pthread_mutex_lock(&lane.lock)
+        lock_with_gil(lane)
         lane.is_back = True
         close(lane.link)
         write(lane.control, &count, sizeof(count))
         calm(lane)
         pthread_mutex_unlock(&lane.lock)
+        ENCRYPTED_LOANS.pop(self._lane, None)
         self._lane = None
 
     def close(self) -> None:

@@ -18,6 +18,8 @@ from ..messages import AppendEntries
 from ..messages import AppendEntriesAck as _AppendEntriesAck
 from . import nodesconf_py as _nodesconf
 from . import wire_py as _wire
+from .nodesconf_filled import SEAL_BYTES as _SEAL_BYTES
+from .nodesconf_filled import write_sealed as _write_sealed
 
 __all__ = ["Lane", "Writer"]
 
@@ -49,6 +51,7 @@ class Lane:
         "_term",
         "_unread",
         "has_ended",
+        "taken_text",
     )
 
     def __init__(self, leader_id: str, term: int, last_index: int, last_term: int, repl_offset: int) -> None:
@@ -73,6 +76,8 @@ class Lane:
         self._has_news = False
         self.has_ended = False
         """Whether the event loop must take the link back: something else has come, or the disk has failed."""
+        self.taken_text = b""
+        """What the file got for the message that `take` has returned last: its log lines, and the seals of a thread."""
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a Lane can't be pickled or copied")
@@ -136,6 +141,7 @@ class Lane:
             return None
         self._has_news = False
         message = self._message(self._lines[: self._stored])
+        self.taken_text = _nodesconf.log_lines(message.prev_log_index + 1, message.lines)
         del self._lines[: self._stored]
         self._stored = 0
         return message
@@ -165,6 +171,19 @@ class Lane:
         )
 
 
+_Job = tuple[int, int, bytes, int]
+"""The arguments of `Writer.write`."""
+
+
+class _SystemCalls:
+    pwrite = os.pwrite
+    fdatasync = os.fdatasync
+
+    @staticmethod
+    def size(fd: int) -> int:
+        return os.lseek(fd, 0, os.SEEK_END)
+
+
 @final
 class Writer:
     """A thread that writes and syncs, one job at a time, so that the event loop never waits for the disk.
@@ -180,9 +199,10 @@ class Writer:
 
     __slots__ = ("_done_fd", "_is_busy", "_jobs", "_process", "_results", "_thread")
 
-    def __init__(self, calls: Any = os) -> None:
-        """`calls` provides `pwrite` and `fdatasync`. Only this twin has the argument, which tests use to fail calls."""
-        self._jobs: SimpleQueue[tuple[int, int, bytes] | None] = SimpleQueue()
+    def __init__(self, calls: Any = _SystemCalls) -> None:
+        """`calls` provides `size`, `pwrite` and `fdatasync`. Only this twin has the argument, which tests use to fail
+        calls."""
+        self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
         self._results: SimpleQueue[int] = SimpleQueue()
         self._is_busy = False
         self._process = os.getpid()
@@ -209,41 +229,30 @@ class Writer:
         """Returns the open descriptors. A forked process must not keep them."""
         return [self._done_fd]
 
-    @property
-    def seconds(self) -> float:
-        """How long the last write took, if it was quiet."""
-        return 0.0
-
-    def write(self, fd: int, offset: int, data: bytes, is_quiet: bool = False) -> bool:
+    def write(self, fd: int, offset: int, data: bytes, salt: int = 0) -> None:
         """Writes `data` at `offset` of an open file with one system call and syncs it (fdatasync), in the thread.
 
-        Keep `fd` open until `take` has returned the result, or until `close` has returned. If `is_quiet`, the writer
-        becomes readable only after `look`, so the event loop does not wake up for a result that nobody needs yet.
+        `salt` is that of a filled file, or 0. In a filled file, a seal and perhaps filler follow the data.
 
-        Returns whether the write is quiet. The pure twin never does that. Raises TypeError or OverflowError if an
-        argument is not a descriptor, an offset or bytes.
+        Keep `fd` open until `take` has returned the result, or until `close` has returned.
+
+        Raises TypeError or OverflowError if an argument is not a descriptor, an offset, bytes or 64 bits.
         """
-        if type(fd) is not int or type(offset) is not int or type(data) is not bytes:
-            raise TypeError("write needs an int, an int and bytes")
-        if not (0 <= fd < 1 << 31 and 0 <= offset < 1 << 63):
-            raise OverflowError("fd must be from 0 to 2**31 - 1, offset from 0 to 2**63 - 1")
+        if type(fd) is not int or type(offset) is not int or type(data) is not bytes or type(salt) is not int:
+            raise TypeError("write needs an int, an int, bytes and an int")
+        if not (0 <= fd < 1 << 31 and 0 <= offset < 1 << 63 and 0 <= salt < 1 << 64):
+            raise OverflowError("fd must be from 0 to 2**31 - 1, offset from 0 to 2**63 - 1, salt from 0 to 2**64 - 1")
         self._check()
         if self._is_busy:
             raise InvariantViolation("the previous write is not finished")
         self._is_busy = True
-        self._jobs.put((fd, offset, data))
-        return False
-
-    def look(self) -> bool:
-        """Returns whether a quiet write has ended, so that `take` has its result. Otherwise the writer becomes readable
-        when the write ends."""
-        return False
+        self._jobs.put((fd, offset, data, salt))
 
     def take(self) -> int | None:
         """Returns the result of the last `write`: the number of bytes written, or a negative errno. Never waits.
 
-        If the number is the length of `data`, all of it is durable. If it is smaller, the disk is full or a limit was
-        reached, and nothing was synced. Returns None if no write has finished since the last call.
+        If the number is the length of `data` and its seal, all of it is durable. If it is smaller, the disk is full or
+        a limit was reached, and nothing was synced. Returns None if no write has finished since the last call.
         """
         self._check()
         if not self._is_busy:
@@ -255,14 +264,18 @@ class Writer:
         self._is_busy = False
         return self._results.get()
 
-    def lend(self, lane: Lane, link: int, fd: int, offset: int, patience: float) -> bool:
+    def lend(self, lane: Lane, link: int, fd: int, offset: int, salt: int, patience: float, cipher: Any = None) -> bool:
         """Has the thread read `link`, a socket that does not block, and store at `offset` of `fd` what the lane takes.
 
         The writer becomes readable when `lane.take` has something, a few milliseconds late. If nobody takes it within
         `patience` seconds, the thread stops reading. Call `take_back` before `write`. If `lane.end` then returns a
         message, the next `write` must be for its log lines: the thread has begun it.
 
-        Returns whether the thread does it. The pure twin never does, because its thread needs the interpreter.
+        `cipher` is the `net.Cipher` of an encrypted link. Only the thread may use it until `take_back`. For that the
+        thread takes the GIL. `lane.end` returns decrypted bytes.
+
+        Returns whether the thread does it. The pure twin never does, because it would gain nothing. The compiled one
+        refuses an encrypted link once the interpreter has begun to end.
         """
         return False
 
@@ -287,13 +300,16 @@ class Writer:
             raise InvariantViolation("the writer belongs to another process")
 
 
-def _run(calls: Any, jobs: SimpleQueue[tuple[int, int, bytes] | None], results: SimpleQueue[int], done_fd: int) -> None:
+def _run(calls: Any, jobs: SimpleQueue[_Job | None], results: SimpleQueue[int], done_fd: int) -> None:
     """Runs in the thread. It closes `done_fd` itself, because only the thread knows when it is no longer needed."""
     while (job := jobs.get()) is not None:
-        fd, offset, data = job
+        fd, offset, data, salt = job
         try:
-            result = calls.pwrite(fd, data, offset)
-            if result == len(data):
+            if salt:
+                result = _write_sealed(calls, fd, offset, data, salt, _nodesconf.crc64)
+            else:
+                result = calls.pwrite(fd, data, offset)
+            if result == len(data) + (_SEAL_BYTES if salt else 0):
                 calls.fdatasync(fd)
         except OSError as error:
             result = -(error.errno or EIO)

@@ -11,13 +11,12 @@ from libc.string cimport memchr, memcmp, memcpy, memmove
 
 from ..messages import AppendEntries
 
-include "log_line.pxi"
-
 cdef extern from "pthread.h" nogil:
     ctypedef struct pthread_mutex_t:
         pass
     int pthread_mutex_init(pthread_mutex_t *lock, void *attributes)
     int pthread_mutex_lock(pthread_mutex_t *lock)
+    int pthread_mutex_trylock(pthread_mutex_t *lock)
     int pthread_mutex_unlock(pthread_mutex_t *lock)
     int pthread_mutex_destroy(pthread_mutex_t *lock)
 
@@ -49,6 +48,15 @@ cdef char *more(Text *text, size_t size) noexcept nogil:
     return text.at + text.size
 
 
+cdef int add_bytes(Text *text, bytes data) except -1:
+    cdef char *to = more(text, len(data))
+    if to == NULL:
+        raise MemoryError()
+    memcpy(to, PyBytes_AS_STRING(data), len(data))
+    text.size += len(data)
+    return 0
+
+
 cdef struct _Lane:
     pthread_mutex_t lock
     int owners            # the last one frees the memory
@@ -74,13 +82,14 @@ cdef struct _Lane:
     bint has_ended         # something else has come, which the event loop must take
     Text unread
     Text text              # the log lines that are being written
-    Text stored            # the log lines after `taken_index` that are durable
+    Text stored            # the log lines after `taken_index` that are durable, with their seals
     # `Writer.lend` sets the following fields, which the thread needs.
     int link
+    void *cipher           # the object that encrypts the link, or NULL
+    Text encrypted         # the acknowledgement that is being sent
     int control            # readable when `is_back` was set
     int done_fd            # readable when the event loop must call `take`
-    int fd
-    long long offset       # the end of the file
+    Target target          # the end of the log
     double patience
     double due_at          # when the event loop must be woken
     bint is_told           # whether it was woken
@@ -106,7 +115,17 @@ cdef void leave(_Lane *lane) noexcept nogil:
         free(lane.unread.at)
         free(lane.text.at)
         free(lane.stored.at)
+        free(lane.encrypted.at)
         free(lane)
+
+
+cdef void lock_with_gil(_Lane *lane) noexcept:
+    """Takes the lock in a thread that has the GIL. With a cipher, the writer's thread may hold the lock and wait for it."""
+    if lane.cipher == NULL:
+        pthread_mutex_lock(&lane.lock)
+    elif pthread_mutex_trylock(&lane.lock):
+        with nogil:
+            pthread_mutex_lock(&lane.lock)
 
 
 cdef void calm(_Lane *lane) noexcept nogil:
@@ -221,12 +240,14 @@ cdef int read_frames(_Lane *lane) noexcept nogil:
 
 cdef bint keep_stored(_Lane *lane) noexcept nogil:
     """Records that `text` is durable. Returns False if there is no memory."""
-    cdef char *to = more(&lane.stored, lane.text.size)
+    cdef size_t sealed = seal_bytes(&lane.target)
+    cdef char *to = more(&lane.stored, lane.text.size + sealed)
     if lane.text.size:
         if to == NULL:
             return False
         memcpy(to, lane.text.at, lane.text.size)
-        lane.stored.size += lane.text.size
+        memcpy(to + lane.text.size, lane.target.seal, sealed)
+        lane.stored.size += lane.text.size + sealed
         lane.text.size = 0
     lane.stored_index = lane.last_index
     lane.has_news = True
@@ -257,6 +278,8 @@ A follower's intake for the next commands of its leader, from the bytes of the l
 
     cdef _Lane *_lane
     cdef str _leader_id
+    cdef readonly bytes taken_text
+    """What the file got for the message that `take` has returned last: its log lines, and the seals of a thread."""
 
     def __cinit__(self, str leader_id not None, uint64_t term, uint64_t last_index, uint64_t last_term, int64_t repl_offset):
         cdef bytes head = b"AE %b %d " % (leader_id.encode("ascii"), term)
@@ -265,6 +288,7 @@ A follower's intake for the next commands of its leader, from the bytes of the l
             raise MemoryError()
         self._lane = lane
         self._leader_id = leader_id
+        self.taken_text = b""
         pthread_mutex_init(&lane.lock, NULL)
         lane.owners = 1
         lane.process = getpid()
@@ -304,11 +328,7 @@ A follower's intake for the next commands of its leader, from the bytes of the l
         Returns None if no complete message was taken. Otherwise call `stored` when the text is durable.
         """
         cdef _Lane *lane = self._lane
-        cdef char *to = more(&lane.unread, len(data))
-        if to == NULL:
-            raise MemoryError()
-        memcpy(to, PyBytes_AS_STRING(data), len(data))
-        lane.unread.size += len(data)
+        add_bytes(&lane.unread, data)
         return lane.text.at[:lane.text.size] if read_frames(lane) else None
 
     def stored(self) -> bytes:
@@ -321,10 +341,11 @@ A follower's intake for the next commands of its leader, from the bytes of the l
     def take(self) -> AppendEntries | None:
         """Returns one message with everything that is stored since the last call, or None if no message has come."""
         cdef _Lane *lane = self._lane
-        pthread_mutex_lock(&lane.lock)
+        lock_with_gil(lane)
         try:
             if not lane.has_news:
                 return None
+            self.taken_text = lane.stored.at[:lane.stored.size]
             message = self._message(&lane.stored, lane.stored_index)
             lane.has_news = False
             lane.stored.size = 0
@@ -339,7 +360,7 @@ A follower's intake for the next commands of its leader, from the bytes of the l
         """
         cdef _Lane *lane = self._lane
         cdef int place
-        pthread_mutex_lock(&lane.lock)
+        lock_with_gil(lane)
         times = [lane.times[place] for place in range(lane.writes)]
         counts = lane.messages_in, lane.bytes_in, lane.messages_out, lane.bytes_out, times
         lane.messages_in = lane.bytes_in = lane.messages_out = lane.bytes_out = 0
@@ -364,6 +385,8 @@ A follower's intake for the next commands of its leader, from the bytes of the l
         cdef list lines = []
         while lane.taken_index < last_index:
             lane.taken_index += 1
+            if at[0] != c"l":
+                at += SEAL_BYTES
             at += LOG_LINE_BYTES - 1 + put_decimal(NULL, lane.taken_index)
             end = <const char *>memchr(at, c"\n", text.at + text.size - at)
             lines.append(at[:end - at])

@@ -222,6 +222,17 @@ cdef bint take_entry(Cursor c, Entry *entry) noexcept nogil:
     return crc_of(payload, c.end - payload, 0) == checksum
 
 
+cdef bint is_seal(Cursor c, uint64_t salt) noexcept nogil:
+    """Returns whether a line is a seal of the file with this salt."""
+    cdef char wanted[SEAL_BYTES]
+    cdef Cursor field = Cursor(c.at + 4, c.end)
+    cdef uint64_t start
+    if c.end - c.at != SEAL_BYTES - 1 or not take_hex16(&field, &start):
+        return False
+    put_seal(wanted, start, field.at[1] == c"1", salt)
+    return memcmp(c.at, wanted, SEAL_BYTES - 1) == 0
+
+
 def log_lines(first_index: int, lines: Sequence[bytes]) -> bytes:
     """Returns the log lines of the file for consecutive entries. The first entry has the index `first_index`.
 
@@ -272,7 +283,7 @@ def appended_vars(current_term: int, voted_for: str | None, crc: int) -> bytes:
     """Returns the two lines that record a new term and vote: `vars currentTerm N[ votedFor ID]` and `crc ...`.
 
     `crc` is the CRC-64 of all bytes before them in the file, without blank lines, which our files do not have. For the
-    next call, continue it with `crc64(lines, crc)`.
+    next call, continue it with `crc64(lines, crc)`. In a filled file, `crc` is the file's salt instead.
 
     Raises: ParseError if the id is malformed or the term is out of range; TypeError for a wrong type; OverflowError if
     `crc` does not fit in 64 unsigned bits.
@@ -309,6 +320,7 @@ cdef class _Progress:
     cdef uint64_t next_index
     cdef uint64_t last_term
     cdef uint64_t current_term
+    cdef uint64_t salt
 
     def __cinit__(self, reader, size_t file_bytes):
         self.reader = reader
@@ -327,6 +339,7 @@ cdef class _Progress:
     cdef int fetch(self) except -1:
         current_term = self.reader.current_term
         self.plain = self.reader.pending is None
+        self.salt = self.reader.salt
         self.in_log = self.plain and current_term is not None and self.reader.next_index <= UINT64_MAX
         if self.in_log:
             self.next_index = self.reader.next_index
@@ -452,12 +465,17 @@ cdef object read_file(object data, object reader):  # bytes, or a subclass
                 pass
         if found != NULL and progress.in_log and take_entry(c, &entry) and progress.add(&entry):
             continue
-        if found != NULL and progress.plain and take_node(c, &node) and progress.add_node(&node, lineno):
+        if progress.salt:
+            if progress.plain and is_seal(c, progress.salt):
+                continue
+        elif found != NULL and progress.plain and take_node(c, &node) and progress.add_node(&node, lineno):
             continue
         if not is_no_node(c):
             progress.hand_over()
         progress.give()
         reader.line(c.at - base, end, lineno)
+        if reader.has_ended:
+            break
         progress.fetch()
     return progress.finish()
 

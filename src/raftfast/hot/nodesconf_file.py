@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from ..errors import ParseError
 from ..records import SLOTS, NodeRecord, NodesConf
+from .nodesconf_filled import BLANK, SEAL, is_interrupted, is_seal
 from .nodesconf_lines import U64_MAX, check_u64, decimal, entry_line, node_of, vars_line, vars_of
 
 __all__ = ["Reader", "written"]
@@ -49,6 +50,8 @@ class Reader:
     4. `node_lines` maps each node to its line number. `owned` has a 1 for each slot with an owner. `has_myself` is
        true once a node has the flag `myself`.
     5. `gaps` and `summed_from` describe the bytes that the next crc line covers and that `crc` does not include yet.
+    6. `salt` is 0 until the head of a filled file is read. `has_ended` is true once the end of its log is found. The
+       caller must then pass no more lines.
     """
 
     def __init__(self, data: bytes, crc64: Crc64) -> None:
@@ -69,6 +72,8 @@ class Reader:
         self.gaps: list[tuple[int, int]] = []
         self.has_myself = False
         self.owned = bytearray(SLOTS)
+        self.salt = 0
+        self.has_ended = False
         self._has_crc = False
         self._unchecked: list[int] = []
 
@@ -83,16 +88,44 @@ class Reader:
     def line(self, start: int, end: int, lineno: int) -> None:
         """Reads the line at `data[start:end]`. `end` is the position of the line end, or the end of the data."""
         raw = self.data[start:end]
-        if not raw.strip(b"\0"):
-            self._skip(start, end + 1)
-            return
         try:
-            if end == len(self.data):
+            if self.salt:
+                self._filled_line(raw, start, lineno)
+            elif not raw.strip(b"\0"):
+                self._skip(start, end + 1)
+            elif end == len(self.data):
                 self._last_line(raw, start, lineno)
             else:
                 self._whole_line(raw, start, lineno)
         except ParseError as error:
             raise ParseError(error.reason, error.lineno or lineno) from None
+
+    def _filled_line(self, raw: bytes, start: int, lineno: int) -> None:
+        """Reads a line after the head of a filled file. The first one that its checksum does not prove ends the log."""
+        if self.pending is not None:
+            found = _CRC_LINE.fullmatch(raw)
+            if found is not None and int(found[1], 16) == self.crc64(self.pending[2] + b"\n", self.salt):
+                self._add_pending()
+                return
+        elif raw.startswith(b"vars "):
+            self.pending = (start, lineno, raw)
+            return
+        elif (found := _LOG_LINE.fullmatch(raw)) is not None and self._has_checksum(found, lineno):
+            self.add_entry(decimal(found[3], U64_MAX, "index"), found[4], found[5], found[6])
+            return
+        elif is_seal(SEAL.fullmatch(raw), self.salt, self.crc64):
+            return
+        self._end_log(start, start + len(raw), lineno)
+
+    def _end_log(self, line: int, end: int, lineno: int) -> None:
+        """Ends the log of a filled file before the line `data[line:end]`. Raises ParseError if the file is damaged."""
+        start = line if self.pending is None else self.pending[0]
+        if not is_interrupted(self.data, start, line, end, self.salt, self.crc64):
+            what = "log line: CRC mismatch" if self.data.startswith(b"log ", line) else "the line is damaged"
+            raise ParseError(f"{what}, and no interrupted write explains it", lineno)
+        self.torn_from = start
+        self.pending = None
+        self.has_ended = True
 
     def _skip(self, start: int, end: int) -> None:
         """Excludes a blank line from the running checksum."""
@@ -181,7 +214,12 @@ class Reader:
             self.warnings.append("a crc line is zero: the lines before it were not checked")
         elif int(found[1], 16) != self._crc_before(start):
             raise ParseError("snapshot CRC mismatch: the lines before this crc line are damaged")
+        if not self._has_crc and self.current_term is not None:
+            self.salt = int(str(self.vars.get("fillSalt", 0)), 16)
         self._has_crc = self.appending = True
+        self._add_pending()
+
+    def _add_pending(self) -> None:
         if self.pending is not None:
             _, lineno, line = self.pending
             self.pending = None
@@ -196,12 +234,16 @@ class Reader:
         found = _LOG_LINE.fullmatch(raw)
         if found is None:
             raise ParseError("log line: it is not of the form log <checksum> <index> <term> <TYPE>[ <data>]")
-        checksum, payload, index_text, term_text, type_text, data = found.groups()
-        if int(checksum, 16) == 0:
-            self._unchecked.append(lineno)
-        elif int(checksum, 16) != self.crc64(payload, 0):
+        if not self._has_checksum(found, lineno):
             raise ParseError("log line: CRC mismatch")
-        self.add_entry(decimal(index_text, U64_MAX, "index"), term_text, type_text, data)
+        self.add_entry(decimal(found[3], U64_MAX, "index"), found[4], found[5], found[6])
+
+    def _has_checksum(self, log_line: re.Match[bytes], lineno: int) -> bool:
+        """Returns whether the checksum of a log line is right, or is 0, which means that it is not checked."""
+        checksum = int(log_line[1], 16)
+        if checksum == 0:
+            self._unchecked.append(lineno)
+        return checksum == 0 or checksum == self.crc64(log_line[2], 0)
 
     # --- the content of the lines ---------------------------------------------------------------------------------
 
@@ -265,14 +307,16 @@ class Reader:
 
         Pass `settled` if every id that a node line refers to is known to have a line.
         """
-        if self.pending is not None:
+        if self.pending is not None and self.salt:
+            self._end_log(len(self.data), len(self.data), self.pending[1])
+        elif self.pending is not None:
             self._check_torn_vars(*self.pending)
             self.torn_from = self.pending[0]
         if not self.has_myself:
             raise ParseError("no line has the flag myself")
         if not settled:
             self._settle_references()
-        torn_tail = self.data[self.torn_from :]
+        torn_tail = self.data[self.torn_from :].strip(BLANK if self.salt else b"")
         if self.current_term is not None and not self._has_crc:
             self.warnings.append("there is no crc line: node and vars lines were not checked")
         if self._unchecked:

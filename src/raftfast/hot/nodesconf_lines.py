@@ -99,6 +99,7 @@ _VARS = {
     "appSnapshot": "file",
     "appLength": "number",
     "appCrc": "checksum",
+    "fillSalt": "checksum",
     "currentEpoch": "number",
     "lastVoteEpoch": "number",
 }

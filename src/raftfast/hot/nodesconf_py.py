@@ -107,7 +107,7 @@ def appended_vars(current_term: int, voted_for: str | None, crc: int) -> bytes:
     """Returns the two lines that record a new term and vote: `vars currentTerm N[ votedFor ID]` and `crc ...`.
 
     `crc` is the CRC-64 of all bytes before them in the file, without blank lines, which our files do not have. For the
-    next call, continue it with `crc64(lines, crc)`.
+    next call, continue it with `crc64(lines, crc)`. In a filled file, `crc` is the file's salt instead.
 
     Raises: ParseError if the id is malformed or the term is out of range; TypeError for a wrong type; OverflowError if
     `crc` does not fit in 64 unsigned bits.
@@ -140,7 +140,7 @@ def parse(data: bytes) -> NodesConf:
         return NodesConf()
     reader = Reader(data, crc64)
     start = lineno = 0
-    while start < len(data):
+    while start < len(data) and not reader.has_ended:
         end = data.find(b"\n", start)
         if end < 0:
             end = len(data)

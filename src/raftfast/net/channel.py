@@ -12,18 +12,13 @@ from collections.abc import Callable
 from typing import cast
 
 from ..errors import ProtocolError
+from .cipher import CLOSED, Cipher, describe
 from .link import Link, descriptor_of, ip_of
 from .trust import MOST_PROOF_BYTES, Side, Trust, binding_of, proof, proof_frame
 
 __all__ = ["ANOTHER_SECRET", "CLOSED", "Channel", "Handshake"]
 
 ANOTHER_SECRET = "it has another secret"
-
-CLOSED = "closed by the peer"
-"""The reason if the peer closed the connection without giving one."""
-
-_RECORD = 1 << 14
-"""Maximum size of a TLS record. Larger reads would allocate new memory each time."""
 
 _MOST_BYTES = 16 << 10
 """Maximum bytes from a peer that has not authenticated itself.
@@ -35,73 +30,53 @@ _PIECE = 1 << 18
 """Bytes to encrypt at a time. The buffer for them grows by copying, and is kept as long as the channel."""
 
 
-def _why(error: ssl.SSLError) -> str:
-    """Returns a readable text for a TLS error, without its error numbers."""
-    words = getattr(error, "verify_message", "") or (error.reason or "it failed").replace("_", " ").lower()
-    return f"TLS: {words}"
-
-
 class Channel(asyncio.Protocol):
     """An authenticated TLS connection. `key` is the key that the peer has proved to have, or None with certificates."""
 
     def __init__(
-        self,
-        transport: asyncio.Transport,
-        tls: ssl.SSLObject,
-        incoming: ssl.MemoryBIO,
-        outgoing: ssl.MemoryBIO,
-        link: Link,
-        key: bytes | None,
-        trust: Trust,
+        self, transport: asyncio.Transport, cipher: Cipher, link: Link, key: bytes | None, trust: Trust
     ) -> None:
         self.link = link
         self.key = key
         self._trust = trust
         self._transport = transport
-        self._tls = tls
-        self._incoming = incoming
-        self._outgoing = outgoing
+        self._cipher = cipher
+        link.cipher = cipher
         # the link calls these on its transport, and the socket's transport implements them
         self.get_write_buffer_size = transport.get_write_buffer_size
         self.set_write_buffer_limits = transport.set_write_buffer_limits
         self.get_extra_info = transport.get_extra_info
         self.is_closing = transport.is_closing
+        self.is_reading = transport.is_reading
+        self.pause_reading = transport.pause_reading
+        self.resume_reading = transport.resume_reading
         self.close = transport.close
         self.abort = transport.abort
 
     def write(self, data: bytes) -> None:
         """Encrypts and sends data of the link. If TLS has failed, cuts the connection and does not raise."""
-        view = memoryview(data)
+        cipher = self._cipher
         try:
-            for at in range(0, len(view), _PIECE):
-                self._tls.write(view[at : at + _PIECE])
-                self._transport.write(self._outgoing.read())
+            if cipher.is_lent:  # records of two threads would mix
+                self.link.abort("it was used while it was lent")
+            elif len(data) <= _PIECE:
+                self._transport.write(cipher.encrypt(data))
+            else:
+                for at in range(0, len(data), _PIECE):
+                    self._transport.write(cipher.encrypt(memoryview(data)[at : at + _PIECE]))
         except ssl.SSLError:
             self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
         """Decrypts data from the socket and passes it to the link."""
-        incoming = self._incoming
-        tls = self._tls
-        incoming.write(data)
-        parts = []
-        end = None
-        try:
-            while incoming.pending or tls.pending():
-                parts.append(tls.read(_RECORD))
-                if not parts[-1]:
-                    end = CLOSED
-                    break
-        except ssl.SSLWantReadError:
-            pass
-        except ssl.SSLError as error:
-            end = _why(error)
-        if self._outgoing.pending:  # the peer has asked for new keys
-            self._transport.write(self._outgoing.read())
-        if parts:
-            self.link.data_received(parts[0] if len(parts) == 1 else b"".join(parts))
-        if end is not None:
-            self.link.close(end)
+        cipher = self._cipher
+        plain = cipher.decrypt(data)
+        if output := cipher.take_output():
+            self._transport.write(output)
+        if plain:
+            self.link.data_received(plain)
+        if cipher.end_reason is not None:
+            self.link.close(cipher.end_reason)
 
     def eof_received(self) -> bool:
         return self.link.eof_received()
@@ -195,7 +170,7 @@ class Handshake(asyncio.Protocol):
             self._flush()
         except ssl.SSLError as error:
             self._flush()  # sends the TLS alert that explains the failure
-            self.end(_why(error))
+            self.end(describe(error))
         except ProtocolError as error:
             self.end(str(error))
         else:
@@ -237,7 +212,7 @@ class Handshake(asyncio.Protocol):
         self._flush()
         transport = cast(asyncio.Transport, self._transport)
         link = self._new_link()
-        channel = Channel(transport, self._tls, self._incoming, self._outgoing, link, key, self._trust)
+        channel = Channel(transport, Cipher(self._tls, self._incoming, self._outgoing), link, key, self._trust)
         self._trust.channels.add(channel)
         self._trust.meet(ip_of(transport.get_extra_info("peername")))
         transport.set_protocol(channel)

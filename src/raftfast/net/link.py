@@ -20,6 +20,7 @@ from typing import Any, Protocol, cast
 from ..errors import ProtocolError
 from ..hot import wire
 from ..messages import Message, Module, Publish
+from .cipher import Cipher
 from .stats import LinkStats
 
 __all__ = ["BEFORE_HI", "LINGER", "Link", "LinkOwner", "call_owner", "descriptor_of", "ip_of", "reason_of"]
@@ -74,6 +75,7 @@ class Link(wire.Port, asyncio.Protocol):
         "_paused",
         "_released",
         "_told_closed",
+        "cipher",
         "created_ms",
         "id",
         "key",
@@ -100,6 +102,8 @@ class Link(wire.Port, asyncio.Protocol):
         self.outbound = outbound
         self.key = key
         """The dialer's key for the dialled address. None for inbound links."""
+        self.cipher: Cipher | None = None
+        """The TLS state, if the link's transport is a `Channel`."""
         self.unanswered = False
         """Whether this link was dialled without a secret and has received no HI.
 
@@ -185,15 +189,13 @@ class Link(wire.Port, asyncio.Protocol):
         return -1 if self._transport is None else descriptor_of(self._transport)
 
     def lend(self) -> int:
-        """Stops reading, so that another thread can read the socket and send on it.
+        """Stops reading, so that another thread can read the socket, send on it, and use `cipher`.
 
-        Returns the file descriptor of the socket. Returns -1 if the link is encrypted, or is not idle.
+        Returns the file descriptor of the socket, or -1 if the link is not idle. Send nothing until `take_back`.
         """
         transport = self._transport
-        is_plain = hasattr(transport, "pause_reading")
         if (
             transport is None
-            or not is_plain
             or not transport.is_reading()  # `take_back` was called a moment ago
             or self.close_reason is not None
             or self._decoder.buffered
@@ -201,15 +203,21 @@ class Link(wire.Port, asyncio.Protocol):
         ):
             return -1
         transport.pause_reading()
+        if self.cipher is not None:
+            self.cipher.is_lent = True
         return self.descriptor
 
     def take_back(self, data: bytes) -> None:
-        """Reads again after `lend`, beginning with `data`, which was read from the socket but is not processed yet."""
+        """Reads again after `lend`, beginning with `data`, which was read and decrypted but is not processed yet."""
+        if self.cipher is not None:
+            self.cipher.is_lent = False
         self._loop.call_soon(self._read_again, data)
 
     def _read_again(self, data: bytes) -> None:
         if data:
             self.data_received(data)
+        if self.cipher is not None and self.cipher.end_reason is not None:
+            self.close(self.cipher.end_reason)
         if self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()
 

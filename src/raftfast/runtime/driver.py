@@ -15,6 +15,7 @@ from typing import Any, cast
 
 from ..errors import NodeClosed, SnapshotError, StorageError
 from ..hot import Lane, batch, lead
+from ..hot.nodesconf_filled import FILL_LEVEL
 from ..member import (
     Capture,
     FollowerPath,
@@ -99,6 +100,8 @@ class Driver:
         self._jobs_taken = 0
         self.transfers = Transfers(self, member, storage, room, world)
         self._wants_rewrite = False
+        self._is_filling = False
+        """Whether a job that makes the file a filled one is waiting or running."""
         self._scheduled = False
         self._is_due = False
         """Whether the next turn must be a whole one."""
@@ -449,6 +452,8 @@ class Driver:
         self._wants_rewrite = self._wants_rewrite or orders.wants_rewrite
         if self._wants_rewrite:
             self.compact(moves=False)
+        elif not self.storage.is_filled and self._is_filled_at(self.member.state.level):
+            self._fill_ahead()
 
     def _send(self, sends: list[tuple[int, Message]]) -> None:
         """Sends the messages of a turn, joined into one write per link.
@@ -481,14 +486,24 @@ class Driver:
     def _store(self, job: StoreJob) -> None:
         hard_state = job.hard_state
         if job.image is not None:
-            stored = self._with_extra_vars(job.image)
+            stored = self._to_store(job.image)
             self.storage.rewrite(stored, job.keep_above, hard_state=hard_state, reset=job.reset)
             hard_state = None
         self.storage.append(hard_state, job.truncate_from, job.first_index, job.lines)
         self._room.look()
 
-    def _with_extra_vars(self, image: StoredState) -> StoredState:
-        return replace(image, extra={**self._extra_vars, **image.extra})
+    def _to_store(self, image: StoredState) -> StoredState:
+        return replace(image, extra={**self._extra_vars, **image.extra}, is_filled=self._is_filled_at(image.level))
+
+    def _is_filled_at(self, level: int) -> bool:
+        """Returns whether the file is filled ahead at a level. That of the control plane stays as Valkey reads it."""
+        return level >= FILL_LEVEL and self.member.state_machine is not None
+
+    def _fill_ahead(self) -> None:
+        """Makes the file a filled one now, because the next compaction may be far away. It needs no snapshot."""
+        if not self._is_filling and self.compacting is None and self._room.may_write_state(self.world.clock(), None):
+            self._is_filling = True
+            self.queue(Rewrite(None, None))
 
     def _stored(self, job: StoreJob) -> None:
         self.member.stored(job.ticket, self.world.clock())
@@ -503,15 +518,22 @@ class Driver:
 
     def _rewrite(self, rewrite: Rewrite) -> Exception | None:
         """Rewrites the file. Returns the error if the rewrite must be postponed."""
-        stored = self._with_extra_vars(rewrite.image)
-        error: Exception | None = self.tried(lambda: self.storage.rewrite(stored, rewrite.keep_above))
+        work: Callable[[], None] = self.storage.fill_ahead
+        if rewrite.image is not None:
+            work = partial(self.storage.rewrite, self._to_store(rewrite.image), rewrite.keep_above)
+        error: Exception | None = self.tried(work)
         self._room.look()
         return error
 
     def _rewritten(self, rewrite: Rewrite, error: Exception | None) -> None:
         self.jobs_done = self._jobs_taken
         self._note_room()
-        self._compacted(error, rewrite.image.app)
+        if rewrite.image is not None:
+            self._compacted(error, rewrite.image.app)
+        else:
+            self._is_filling = False
+            if error is not None:
+                self.put_off(error, self._storing_since)
         self.queue()
 
     def run(self, worker: Worker, work: Callable[[], Any], then: Callable[[Any], None]) -> None:

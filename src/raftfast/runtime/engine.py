@@ -116,10 +116,10 @@ class Engine:
             return False
         patience = self.driver.member.config.node_timeout / 4
         try:
-            if self._writer.lend(lane, descriptor, *self.driver.storage.end, patience):
+            if self._writer.lend(lane, descriptor, *self.driver.storage.end, patience, link.cipher):
                 self._lent = link
                 return True
-            self.lends_after = sys.maxsize  # this writer never does it
+            self.lends_after = sys.maxsize  # this writer never does it, or the interpreter ends
         except OSError:  # the process has no descriptor left
             pass
         link.take_back(b"")
@@ -129,7 +129,8 @@ class Engine:
         message = lane.take()
         nbytes = 0
         if message is not None and message.lines:
-            nbytes = self.driver.storage.took(message.prev_log_index + 1, message.lines)
+            self.driver.storage.took(message.prev_log_index + 1, lane.taken_text)
+            nbytes = len(lane.taken_text)
         *counts, times = lane.counts()
         self.dialer.stats.count_lent(*counts)
         self.driver.wrote(nbytes, times)

@@ -15,9 +15,9 @@ _MOST_BYTES_A_JOB = 1 << 20
 
 
 class Rewrite(NamedTuple):
-    """A rewrite of the file that does not change the log."""
+    """A rewrite of the file that does not change the log. Without an `image`, it only makes the file a filled one."""
 
-    image: StoredState
+    image: StoredState | None
     keep_above: int | None
 
 

@@ -12,18 +12,19 @@ from dataclasses import replace
 
 from ..errors import InvariantViolation, ParseError
 from ..hot import nodesconf
+from ..hot.nodesconf_filled import FILL_LEVEL
 from ..records import AppFile, HardState, NodeRecord, NodesConf, StoredState
 from ..version import LEVELS
 from .disk import PIECE_BYTES, error_at
 
-__all__ = ["app_of", "head_of", "inspect", "log_texts", "refusal_of", "stored_in"]
+__all__ = ["app_of", "head_of", "inspect", "log_texts", "refusal_of", "salt_of", "stored_in"]
 
 _ID = re.compile("[0-9a-z]{40}")
 
 _OWN_VARS = frozenset(
     {
         "currentTerm", "lastApplied", "snapshotTerm", "votedFor", "raftLeader",
-        "clusterId", "joining", "level", "appSnapshot", "appLength", "appCrc",
+        "clusterId", "joining", "level", "appSnapshot", "appLength", "appCrc", "fillSalt",
     }
 )  # fmt: skip
 
@@ -37,12 +38,18 @@ def inspect(path: str | os.PathLike[str]) -> NodesConf:
     **Raises** StorageError if the file can't be read, and ParseError (with `lineno`) if it is invalid. The app state
     file that it names is not read; use `app_of` and `check_app`.
     """
-    try:
-        with open(path, "rb") as file:
-            data = file.read()
-    except OSError as error:
-        raise error_at(os.fspath(path), error) from error
-    return nodesconf.parse(data)
+    refused_line = None
+    while True:
+        try:
+            with open(path, "rb") as file:
+                return nodesconf.parse(file.read())
+        except OSError as error:
+            raise error_at(os.fspath(path), error) from error
+        except ParseError as error:
+            # A running node may overtake the reader, who then sees filler before later writes. Damage does not move.
+            if error.lineno == refused_line:
+                raise
+            refused_line = error.lineno
 
 
 def app_of(conf: NodesConf) -> AppFile | None:
@@ -50,6 +57,11 @@ def app_of(conf: NodesConf) -> AppFile | None:
     if "appSnapshot" not in conf.vars:
         return None
     return AppFile(str(conf.vars["appSnapshot"]), int(conf.vars["appLength"]), int(str(conf.vars["appCrc"]), 16))
+
+
+def salt_of(conf: NodesConf) -> int:
+    """Returns the salt of a filled file, or 0 for any other."""
+    return int(str(conf.vars.get("fillSalt", 0)), 16)
 
 
 def refusal_of(conf: NodesConf) -> str:
@@ -89,6 +101,7 @@ def stored_in(conf: NodesConf) -> StoredState:
         app=app_of(conf),
         extra={name: value for name, value in conf.vars.items() if name not in _OWN_VARS},
         level=int(conf.vars.get("level", 1)),
+        is_filled=salt_of(conf) != 0,
     )
 
 
@@ -123,8 +136,11 @@ def rewritten_hard_state(
     return hard
 
 
-def head_of(stored: StoredState, hard: HardState) -> bytes:
-    """Returns the node lines, `vars` and `crc` as text. Raises InvariantViolation if they could not be parsed again."""
+def head_of(stored: StoredState, hard: HardState, salt: int = 0) -> bytes:
+    """Returns the node lines, `vars` and `crc` as text. Raises InvariantViolation if they could not be parsed again.
+
+    `salt` is that of a filled file, or 0.
+    """
     if clash := sorted(_OWN_VARS & stored.extra.keys()):
         raise InvariantViolation(f"the extra names in vars include {clash[0]}, which the storage sets itself")
     values = {
@@ -136,6 +152,7 @@ def head_of(stored: StoredState, hard: HardState) -> bytes:
         "clusterId": stored.cluster_id,
         "joining": 1 if stored.joining else None,
         "level": stored.level if stored.level > 1 else None,
+        "fillSalt": f"{salt:016x}" if salt else None,
     }
     pairs = {name: value for name, value in values.items() if value is not None}
     if stored.app is not None:
@@ -148,7 +165,8 @@ def head_of(stored: StoredState, hard: HardState) -> bytes:
 
 def _flagged(stored: StoredState) -> tuple[NodeRecord, ...]:
     """Returns the node lines. Above level 1, the node's own line names the release that the file needs."""
-    needed = tuple(f"needs-raftfast-{release}" for level, release in LEVELS.items() if level <= stored.level)[-1:]
+    highest = max(stored.level, FILL_LEVEL if stored.is_filled else 1)
+    needed = tuple(f"needs-raftfast-{release}" for level, release in LEVELS.items() if level <= highest)[-1:]
     return tuple(
         replace(node, flags=(*node.flags, *needed)) if needed and "myself" in node.flags else node
         for node in stored.nodes

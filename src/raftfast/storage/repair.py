@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from ..errors import ParseError, StorageError
 from ..hot import nodesconf
+from ..hot.nodesconf_filled import BLANK, SEAL, SEAL_BYTES
 from .disk import PIECE_BYTES, Disk, error_at, open_new, read_exactly, write_all
 from .folder import CONF_NAME, Folder
 
@@ -52,7 +53,7 @@ def repair_tail(directory: str, name: str = CONF_NAME, disk: Disk | None = None)
                 write_all(disk, fd, end, start)
             disk.ftruncate(fd, start + len(end))
             disk.fsync(fd)
-            return Repair(reason, data[start:], copy)
+            return Repair(reason, _without_last_seal(data)[start:], copy)
         finally:
             disk.close(fd)
     except OSError as error:
@@ -83,6 +84,25 @@ def copy_aside(disk: Disk, path: str, data: bytes) -> str:
     return copy
 
 
+def _without_last_seal(data: bytes) -> bytes:
+    """Returns a filled file without its filler and the seal before it, and any other file as it is."""
+    if b" fillSalt " not in data.partition(b"\ncrc ")[0]:
+        return data
+    text = data.rstrip(BLANK)
+    start = len(text) + 1 - SEAL_BYTES
+    # The form of a seal is not enough for its own line, which may be the damaged one.
+    if SEAL.fullmatch(text, start) and not _is_valid(text[:start]):
+        return text[:start]
+    return text + b"\n"
+
+
+def _is_valid(data: bytes) -> bool:
+    try:
+        return not nodesconf.parse(data).torn_tail
+    except ParseError:
+        return False
+
+
 def _last_record(path: str, data: bytes) -> tuple[int, bytes, str] | None:
     """Returns where the damage begins, what to write there, and what is wrong, or None for a valid file.
 
@@ -93,13 +113,14 @@ def _last_record(path: str, data: bytes) -> tuple[int, bytes, str] | None:
         return None
     except ParseError as error:
         fault = error
-    text = data.rstrip(b"\n\0")
+    data = _without_last_seal(data)
+    text = data.rstrip(BLANK)
     start = text.rfind(b"\n") + 1
     lineno = data.count(b"\n", 0, start) + 1
     refusal = ""
     if fault.lineno != lineno:
         refusal = f"the damage is not in the last line, {lineno}"
-    elif data[start : start + 4] != b"log ":
+    elif data[start : start + 4] not in (b"log ", b"end "):
         refusal = "the last line is not a log line, and terms and votes are never dropped"
     else:
         try:
@@ -111,8 +132,6 @@ def _last_record(path: str, data: bytes) -> tuple[int, bytes, str] | None:
                 refusal = "the lines before it are incomplete"
     if refusal:
         raise StorageError(f"{path}: {fault}; it can't be repaired safely: {refusal}; the file was not changed")
-    try:
-        nodesconf.parse(data[:-1] + b"\n")
+    if _is_valid(data[:-1] + b"\n"):
         return len(data) - 1, b"\n", str(fault)
-    except ParseError:
-        return start, b"", str(fault)
+    return start, b"", str(fault)

@@ -9,17 +9,18 @@ from __future__ import annotations
 
 import contextlib
 import os
-from array import array
-from bisect import bisect_left, bisect_right
+import secrets
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from ..errors import InvariantViolation, ParseError, StorageError
 from ..hot import Writer, nodesconf
+from ..hot.nodesconf_filled import MAX_FILLER_BYTES
 from ..records import AppFile, HardState, NodesConf, StoredState
-from .conffile import head_of, log_texts, next_hard_state, refusal_of, rewritten_hard_state, stored_in
-from .disk import Disk, all_written, error_at, open_new, read_exactly, read_pieces, write_all
+from .conffile import head_of, log_texts, next_hard_state, refusal_of, rewritten_hard_state, salt_of, stored_in
+from .disk import Disk, all_written, error_at, open_new, read_exactly, write_all
 from .folder import CONF_NAME, Folder, check_app
+from .log_file import ConfFile
 from .snapshot_files import IncomingSnapshot, SnapshotFile
 
 __all__ = ["Loaded", "Storage"]
@@ -38,113 +39,13 @@ class Loaded:
     warnings: tuple[str, ...] = ()
 
 
-class ConfFile:
-    """An open `nodes.conf`, with the position of each line.
+_Head = tuple[bytes, int]
 
-    Invariants, as long as no call has failed:
 
-    1. `size` is the size of the file, and `crc` the checksum of all its bytes.
-    2. `starts[i]` is where the log line of index `first_index + i` begins. Between log lines there are only `pairs`:
-       appended `vars` and `crc` lines, as sorted (start, end) offsets.
-    3. `marks` are sorted offsets, beginning with the end of the head, and `mark_crcs` the checksums of the bytes before
-       them.
-    """
-
-    __slots__ = ("crc", "disk", "fd", "first_index", "head_bytes", "mark_crcs", "marks", "pairs", "size", "starts")
-
-    def __init__(self, disk: Disk, fd: int, head: bytes, first_index: int) -> None:
-        self.disk = disk
-        self.fd = fd
-        self.first_index = first_index
-        self.head_bytes = self.size = len(head)
-        self.crc = nodesconf.crc64(head)
-        self.starts = array("Q")
-        self.pairs: list[tuple[int, int]] = []
-        self.marks = array("Q", [self.size])
-        self.mark_crcs = array("Q", [self.crc])
-
-    @property
-    def last_index(self) -> int:
-        return self.first_index + len(self.starts) - 1
-
-    @property
-    def sealed(self) -> int:
-        """The end of the newest term and vote. Cutting the file before this offset would lose them."""
-        return self.pairs[-1][1] if self.pairs else self.head_bytes
-
-    def start_of(self, index: int) -> int:
-        """Returns where the line of an index begins. For the index after the last one, this is the size of the file."""
-        position = index - self.first_index
-        return self.starts[position] if position < len(self.starts) else self.size
-
-    def add(self, hard: HardState | None, text: bytes) -> None:
-        """Writes a term and vote, if given, and then the text of log lines, in one write. Does not sync."""
-        pair = b"" if hard is None else nodesconf.appended_vars(hard.current_term, hard.voted_for, self.crc)
-        data = pair + text
-        write_all(self.disk, self.fd, data, self.size)
-        if pair:
-            self.pairs.append((self.size, self.size + len(pair)))
-        self.grow(data, len(pair))
-
-    def grow(self, data: bytes, lines_at: int = 0) -> None:
-        """Records bytes that were appended to the file. Log lines begin `lines_at` bytes into `data`."""
-        start = self.size + lines_at
-        for line in data[lines_at:].split(b"\n")[:-1]:
-            self.starts.append(start)
-            start += len(line) + 1
-        self.size += len(data)
-        self.crc = nodesconf.crc64(data, self.crc)
-        self.marks.append(self.size)
-        self.mark_crcs.append(self.crc)
-
-    def cut(self, index: int) -> None:
-        """Removes the line of `index` and everything after it, durably."""
-        offset = self.start_of(index)
-        crc = self._crc_at(offset)
-        self.disk.ftruncate(self.fd, offset)
-        self.disk.fdatasync(self.fd)
-        del self.starts[index - self.first_index :]
-        keep = bisect_right(self.marks, offset)
-        del self.marks[keep:], self.mark_crcs[keep:]
-        self.size = offset
-        self.crc = crc
-
-    def _crc_at(self, offset: int) -> int:
-        """Returns the checksum of the bytes before `offset`.
-
-        Reads only from the last mark on, which is at most one append.
-        """
-        position = bisect_right(self.marks, offset) - 1
-        crc = self.mark_crcs[position]
-        for piece in read_pieces(self.disk, self.fd, self.marks[position], offset):
-            crc = nodesconf.crc64(piece, crc)
-        return crc
-
-    def copy_from(self, other: ConfFile, indexes: range) -> None:
-        """Copies the log lines of `indexes` from another file, without the terms and votes between them."""
-        for start, stop in other._segments(indexes):
-            first = bisect_left(other.starts, start)
-            end = bisect_left(other.starts, stop)
-            self.starts.extend(self.size + line - start for line in other.starts[first:end])
-            for piece in read_pieces(other.disk, other.fd, start, stop):
-                write_all(self.disk, self.fd, piece, self.size)
-                self.size += len(piece)
-                self.crc = nodesconf.crc64(piece, self.crc)
-        self.marks.append(self.size)
-        self.mark_crcs.append(self.crc)
-
-    def _segments(self, indexes: range) -> Iterator[tuple[int, int]]:
-        """Yields the (start, stop) offsets of the log lines of `indexes`, without the `pairs`.
-
-        Some ranges may be empty.
-        """
-        start = self.start_of(indexes.start)
-        stop = self.start_of(indexes.stop)
-        for pair_start, pair_end in self.pairs:
-            if start < pair_end <= stop:
-                yield start, pair_start
-                start = pair_end
-        yield start, stop
+def _new_head(stored: StoredState, hard: HardState, salt: int = 0) -> _Head:
+    """Returns the head of a new file and its salt, which is a new one unless given. Raises as `head_of` does."""
+    salt = salt or (secrets.randbits(64) | 1 if stored.is_filled else 0)
+    return head_of(stored, hard, salt), salt
 
 
 class Storage(Folder):
@@ -256,7 +157,8 @@ class Storage(Folder):
         voted_for = conf.vars.get("votedFor")
         self._hard = HardState(int(conf.vars["currentTerm"]), None if voted_for is None else str(voted_for))
         self.adopt(stored.app)
-        self._replace(stored, self._hard, range(0), log_texts(conf))
+        # With the same salt, a start that fails later leaves the same bytes.
+        self._replace(stored, self._hard, range(0), log_texts(conf), _new_head(stored, self._hard, salt_of(conf)))
         return Loaded(conf, stored, self._hard, stored.app, conf.warnings)
 
     def _open_or_make(self) -> int:
@@ -316,8 +218,13 @@ class Storage(Folder):
         return self._hard
 
     @property
+    def is_filled(self) -> bool:
+        """Whether the file is filled ahead."""
+        return self._stored.is_filled
+
+    @property
     def log_bytes(self) -> int:
-        """Bytes of the file after the stored state: log lines, terms and votes."""
+        """Bytes of the file after the stored state: log lines, terms, votes and seals."""
         return 0 if self._conf is None else self._conf.size - self._conf.head_bytes
 
     @property
@@ -343,8 +250,12 @@ class Storage(Folder):
 
     @property
     def rewrite_bytes(self) -> int:
-        """Bytes that moving S may need before it frees any. Assumes that the state has grown by the whole log."""
-        return self.state_bytes + self.log_bytes
+        """Bytes that moving S may need before it frees any. Assumes that the state has grown by the whole log.
+
+        The next write may add filler before that, which counts too.
+        """
+        size = self.state_bytes + self.log_bytes
+        return size + (min(size, MAX_FILLER_BYTES) if self.is_filled else 0)
 
     @property
     def is_in_place(self) -> bool:
@@ -377,12 +288,12 @@ class Storage(Folder):
         return self._writer
 
     @property
-    def end(self) -> tuple[int, int]:
-        """The descriptor of the node's file, and its size."""
+    def end(self) -> tuple[int, int, int]:
+        """The descriptor of the node's file, the end of its last line, and its salt."""
         conf = self._ready()
-        return conf.fd, conf.size
+        return conf.fd, conf.size, conf.salt
 
-    def prepare(self, first_index: int, lines: Sequence[bytes]) -> tuple[int, int, bytes]:
+    def prepare(self, first_index: int, lines: Sequence[bytes]) -> tuple[int, int, bytes, int]:
         """Starts to append log lines without blocking. Pass the result to `writer.write`, and call `wrote` at the end.
 
         Until then nothing is stored, and `prepare`, `append` and `rewrite` are refused.
@@ -394,7 +305,7 @@ class Storage(Folder):
             conf = self._ready()
         text = self._text_of(conf, self._hard, conf.first_index + len(conf.starts), first_index, lines)
         self._prepared = text
-        return conf.fd, conf.size, text
+        return conf.fd, conf.size, text, conf.salt
 
     def _text_of(self, conf: ConfFile, hard: HardState, wanted: int, first_index: int, lines: Sequence[bytes]) -> bytes:
         """Returns the text of the log lines above S.
@@ -409,7 +320,7 @@ class Storage(Folder):
         if first_index != wanted:
             raise InvariantViolation(f"an append at index {first_index}, but the next index is {wanted}")
         text = nodesconf.log_lines(first_index, lines)
-        if int(lines[-1].partition(b" ")[0]) > hard.current_term:
+        if int(lines[-1][: lines[-1].find(b" ")]) > hard.current_term:
             raise InvariantViolation(
                 f"an entry has a higher term than {hard.current_term}, which must be stored with it or before"
             )
@@ -418,19 +329,21 @@ class Storage(Folder):
     def wrote(self, result: int) -> None:
         """Ends what `prepare` started. `result` comes from `writer.take`. Raises StorageError if the disk failed."""
         text = self._prepared
-        if text is None or self._conf is None:
+        conf = self._conf
+        if text is None or conf is None:
             raise InvariantViolation("no append was prepared")
-        if result != len(text):
+        if result != len(text) + conf.seal_bytes:
             with self._or_fail("append"):
-                all_written(result, len(text))
+                all_written(result, len(text) + conf.seal_bytes)
         self._prepared = None
-        self._conf.grow(text)
+        conf.grow(text, conf.seal_bytes)
 
-    def took(self, first_index: int, lines: Sequence[bytes]) -> int:
-        """Records log lines that the writer has stored by itself at `end`. Returns how many bytes they have."""
-        text = self.prepare(first_index, lines)[2]
-        self.wrote(len(text))
-        return len(text)
+    def took(self, first_index: int, text: bytes) -> None:
+        """Records the log lines and seals that the writer has stored by itself at `end`."""
+        conf = self._ready()
+        if first_index != conf.last_index + 1:
+            raise InvariantViolation(f"an append at index {first_index}, but the next index is {conf.last_index + 1}")
+        conf.grow(text)
 
     def append(
         self, hard_state: HardState | None, truncate_from: int | None, first_index: int, lines: Sequence[bytes]
@@ -458,8 +371,7 @@ class Storage(Folder):
             if cut_index is not None and self._cut(conf, cut_index, hard, text):
                 return
             if changed is not None or text:
-                conf.add(changed, text)
-                self.disk.fdatasync(conf.fd)
+                conf.append(changed, text)
             self._hard = hard
 
     def _cut(self, conf: ConfFile, index: int, hard: HardState, text: bytes) -> bool:
@@ -470,7 +382,7 @@ class Storage(Folder):
         might write new bytes before it truncates the old ones.) If they are after the cut, truncating the file would
         remove them, so the whole file is rewritten.
         """
-        if conf.start_of(index) >= conf.sealed:
+        if conf.start_of(index) >= conf.vote_end:
             conf.cut(index)
             return False
         self._replace(self._stored, hard, range(conf.first_index, index), (text,))
@@ -496,7 +408,7 @@ class Storage(Folder):
         """
         self._idle()
         hard = rewritten_hard_state(self._hard, hard_state, self.stored_index, stored, keep_above, reset=reset)
-        head = head_of(stored, hard)
+        head = _new_head(stored, hard)
         if stored.app is not None:
             self.hold(stored.app)
         kept = range(0)
@@ -505,15 +417,21 @@ class Storage(Folder):
         with self._or_fail("rewrite"):
             self._replace(stored, hard, kept, (), head)
 
+    def fill_ahead(self) -> None:
+        """Rewrites the file as a filled one with the same content, unless it is filled. Raises as `rewrite` does."""
+        self._ready()
+        if not self.is_filled:
+            self.rewrite(replace(self._stored, is_filled=True), self.stored_index)
+
     def _replace(
-        self, stored: StoredState, hard: HardState, kept: range, texts: Iterable[bytes], head: bytes | None = None
+        self, stored: StoredState, hard: HardState, kept: range, texts: Iterable[bytes], head: _Head | None = None
     ) -> None:
         """Writes a new file with a head, the `kept` lines of the old file and new lines, and replaces the old file with
         it.
 
         The new file is locked before it gets its name, so that the file of that name is always locked.
         """
-        head = head_of(stored, hard) if head is None else head
+        head_text, salt = head or _new_head(stored, hard)
         disk = self.disk
         old = self._conf
         self._is_unchanged = True
@@ -522,13 +440,13 @@ class Storage(Folder):
         try:
             if not disk.lock(fd):
                 raise StorageError(f"{path} is in use by another process")
-            write_all(disk, fd, head, 0)
-            new = ConfFile(disk, fd, head, stored.last_applied + 1)
+            write_all(disk, fd, head_text, 0)
+            new = ConfFile(disk, fd, head_text, stored.last_applied + 1, salt)
             if kept and old is not None:
                 new.copy_from(old, kept)
             for text in filter(None, texts):
-                new.add(None, text)
-            disk.fsync(fd)
+                new.add(text)
+            new.finish()
             self._is_unchanged = False
             disk.rename(path, self.path)
         except BaseException as error:
@@ -645,8 +563,8 @@ class Storage(Folder):
         parsed = nodesconf.parse(data)
         indexes = [index for index, _, _ in parsed.entries]
         facts = {
-            "size": (conf.size, len(data)),
-            "crc": (conf.crc, nodesconf.crc64(data)),
+            "size": (conf.size, len(data.rstrip(b"\n")) + 1 if conf.salt else len(data)),
+            "crc": (conf.crc, salt_of(parsed) or nodesconf.crc64(data)),
             "stored": (self._stored, replace(stored_in(parsed), nodes=self._stored.nodes)),
             "term": (self._hard.current_term, parsed.vars.get("currentTerm")),
             "vote": (self._hard.voted_for, parsed.vars.get("votedFor")),

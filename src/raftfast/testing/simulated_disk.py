@@ -12,11 +12,12 @@ from dataclasses import replace
 from itertools import accumulate
 from random import Random
 
-from ..errors import InvariantViolation, SnapshotError, StorageError
+from ..errors import InvariantViolation, ParseError, SnapshotError, StorageError
 from ..hot import nodesconf
 from ..records import AppFile, HardState, NodesConf, StoredState
 from ..storage.conffile import head_of, next_hard_state, rewritten_hard_state
 from ..storage.snapshot_files import SnapshotHead, app_line
+from .power_cut import FilledFile, after_power_cut
 
 __all__ = ["DiskFault", "SimulatedDisk"]
 
@@ -25,6 +26,7 @@ _UNLIMITED_BYTES = 1 << 60
 _LINE_OVERHEAD_BYTES = 40
 """Approximate size of a log line without its entry."""
 _NODE_BYTES = 300
+_SALT = 0x5A175A175A175A17
 
 
 class DiskFault(StorageError):
@@ -38,6 +40,11 @@ class _ProcessDied(BaseException):
 def term_of(line: bytes) -> int:
     """Returns the term at the beginning of an entry line."""
     return int(line[: line.index(b" ")])
+
+
+def _hard_state_of(conf: NodesConf) -> HardState:
+    voted_for = conf.vars.get("votedFor")
+    return HardState(int(conf.vars["currentTerm"]), None if voted_for is None else str(voted_for))
 
 
 class SimulatedDisk:
@@ -63,6 +70,8 @@ class SimulatedDisk:
         """Whether the next write fails."""
         self.failed = None
         self.path = "the simulated disk"
+        self.power_cuts = 0
+        """How many writes to a filled file were interrupted."""
         self._rng = rng
         self._hard_in_head = _NO_STATE
         self._torn = b""
@@ -97,6 +106,10 @@ class SimulatedDisk:
         if index == first - 1:
             return self.stored.snapshot_term if self.stored is not None else 0
         return term_of(self.lines[index - first]) if first <= index < first + len(self.lines) else None
+
+    @property
+    def is_filled(self) -> bool:
+        return self.stored is not None and self.stored.is_filled
 
     @property
     def state_bytes(self) -> int:
@@ -198,6 +211,12 @@ class SimulatedDisk:
         if old is not None and old != stored.app:
             self.apps.pop(old.name, None)
 
+    def fill_ahead(self) -> None:
+        if self.stored is None:
+            raise InvariantViolation("fill_ahead() was called before the first rewrite()")
+        if not self.is_filled:
+            self.rewrite(replace(self.stored, is_filled=True), self.stored_index)
+
     def append(
         self, hard_state: HardState | None, truncate_from: int | None, first_index: int, lines: Sequence[bytes]
     ) -> None:
@@ -219,8 +238,49 @@ class SimulatedDisk:
         if rng.random() < 0.2:
             return
         self._append(None, truncate_from, 0, [])
-        if rng.random() < 0.8:
+        if self.stored is not None and self.is_filled:
+            self._write_sectors(self.stored, hard_state, first, lines)
+        elif rng.random() < 0.8:
             self._write_part(hard_state, first, lines, rng)
+
+    def _write_sectors(
+        self, stored: StoredState, hard_state: HardState | None, first: int, lines: Sequence[bytes]
+    ) -> None:
+        """Writes a term, vote and lines to a filled file, of which the disk keeps a random set of sectors.
+
+        The real parser decides what is left. Raises InvariantViolation if it refuses the file or loses durable data.
+        """
+        rng = self._rng
+        whole = self.copy()
+        whole._append(hard_state, None, first, lines)
+        file = self._filled_file(stored)
+        before = bytes(file.data)
+        pair = b"" if whole.hard == self.hard else nodesconf.appended_vars(*whole.hard, _SALT)
+        file.append(pair + nodesconf.log_lines(self.last_index + 1, whole.lines[len(self.lines) :]))
+        size = rng.choice((len(before), len(file.data), len(file.data), rng.randint(len(before), len(file.data))))
+        share = rng.choice((0.2, 0.5, 0.9))
+        self.power_cuts += 1
+        try:
+            conf = nodesconf.parse(after_power_cut(before, bytes(file.data), size, lambda _: rng.random() < share))
+        except ParseError as error:
+            raise InvariantViolation(f"the file is refused after a power cut: {error}") from error
+        found = [line for _, _, line in conf.entries]
+        hard = _hard_state_of(conf)
+        if len(found) < len(self.lines) or found != whole.lines[: len(found)] or hard not in (self.hard, whole.hard):
+            raise InvariantViolation(f"a power cut has left {hard} and {len(found)} entries, which is not what is due")
+        self._append(hard, None, self.last_index + 1, found[len(self.lines) :])
+
+    def _filled_file(self, stored: StoredState) -> FilledFile:
+        """Returns the durable file, as if its lines had come in a few writes of random size."""
+        file = FilledFile(head_of(stored, self._hard_in_head, _SALT), _SALT)
+        if self.hard != self._hard_in_head:
+            file.append(nodesconf.appended_vars(*self.hard, _SALT))
+        at = 0
+        while at < len(self.lines):
+            stop = self._rng.randint(at + 1, len(self.lines))
+            file.append(nodesconf.log_lines(self.stored_index + 1 + at, self.lines[at:stop]))
+            at = stop
+        return file
 
     def _write_part(self, hard_state: HardState | None, first: int, lines: Sequence[bytes], rng: Random) -> None:
         """Writes a term, vote and lines, but cuts the write off at a random point. NUL bytes may follow the cut."""
@@ -274,15 +334,9 @@ class SimulatedDisk:
         """
         if self.stored is None:
             return None
-        appended = self._rng.random() < 0.5
-        data = head_of(self.stored, self._hard_in_head if appended else self.hard)
-        if appended and self.hard != self._hard_in_head:
-            data += nodesconf.appended_vars(self.hard.current_term, self.hard.voted_for, nodesconf.crc64(data))
-        data += nodesconf.log_lines(self.stored_index + 1, self.lines) if self.lines else b""
-        conf = nodesconf.parse(data + self._torn)
-        found = HardState(int(conf.vars["currentTerm"]), None)
-        if conf.vars.get("votedFor") is not None:
-            found = found._replace(voted_for=str(conf.vars["votedFor"]))
+        data = bytes(self._filled_file(self.stored).data) if self.is_filled else self._plain_file(self.stored)
+        conf = nodesconf.parse(data)
+        found = _hard_state_of(conf)
         if [line for _, _, line in conf.entries] != self.lines or found != self.hard:
             raise InvariantViolation(
                 f"the file holds {found} and {len(conf.entries)} entries, which differs from what was written"
@@ -291,6 +345,13 @@ class SimulatedDisk:
         self._hard_in_head = self.hard
         self.apps = {name: data for name, data in self.apps.items() if self.stored.app and name == self.stored.app.name}
         return replace(conf, torn_tail=b"", warnings=())
+
+    def _plain_file(self, stored: StoredState) -> bytes:
+        appended = self._rng.random() < 0.5
+        data = head_of(stored, self._hard_in_head if appended else self.hard)
+        if appended and self.hard != self._hard_in_head:
+            data += nodesconf.appended_vars(self.hard.current_term, self.hard.voted_for, nodesconf.crc64(data))
+        return data + nodesconf.log_lines(self.stored_index + 1, self.lines) + self._torn
 
 
 class _Outgoing:

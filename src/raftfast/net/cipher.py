@@ -1,0 +1,66 @@
+"""The TLS state of an authenticated connection: encrypts and decrypts its bytes, and does no I/O."""
+
+from __future__ import annotations
+
+import ssl
+
+__all__ = ["CLOSED", "Cipher", "describe"]
+
+CLOSED = "closed by the peer"
+"""The reason if the peer closed the connection without giving one."""
+
+_RECORD_BYTES = 1 << 14
+"""Maximum size of a TLS record. A read of this size leaves nothing of a record behind."""
+
+
+def describe(error: ssl.SSLError) -> str:
+    """Returns a readable text for a TLS error, without its error numbers."""
+    words = getattr(error, "verify_message", "") or (error.reason or "it failed").replace("_", " ").lower()
+    return f"TLS: {words}"
+
+
+class Cipher:
+    """An `ssl.SSLObject` after its handshake, with its two buffers.
+
+    Only one thread may use it at a time: the event loop, or the disk's thread while the link is lent.
+    """
+
+    __slots__ = ("_incoming", "_outgoing", "_tls", "end_reason", "is_lent")
+
+    def __init__(self, tls: ssl.SSLObject, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> None:
+        self._tls = tls
+        self._incoming = incoming
+        self._outgoing = outgoing
+        self.end_reason: str | None = None
+        """Why no more data will come, if `decrypt` has found an error or the peer's end. The link must then close."""
+        self.is_lent = False
+
+    def encrypt(self, data: bytes | memoryview) -> bytes:
+        """Returns the bytes to send for `data`. The caller must send all of them, or else end the connection.
+
+        Raises SSLError if TLS has failed.
+        """
+        self._tls.write(data)
+        return self._outgoing.read()
+
+    def decrypt(self, data: bytes) -> bytes:
+        """Takes bytes from the socket, and returns the content of all complete records. May set `end_reason`."""
+        incoming = self._incoming
+        incoming.write(data)
+        parts = []
+        try:
+            while part := self._tls.read(_RECORD_BYTES):
+                parts.append(part)
+                if not incoming.pending:
+                    break
+            else:
+                self.end_reason = CLOSED
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError as error:
+            self.end_reason = describe(error)
+        return b"".join(parts)
+
+    def take_output(self) -> bytes:
+        """Returns what TLS itself has to send after `decrypt`: an alert, or its answer to a request for new keys."""
+        return self._outgoing.read()
