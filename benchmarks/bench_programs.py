@@ -8,11 +8,13 @@ from pathlib import Path
 
 import pytest
 
+import builds
 import clients
 import cluster
 import flat
 import members
 import peer
+import raftfast
 import steps
 import typed
 
@@ -59,9 +61,17 @@ def test_members_measures_each_kind_of_work() -> None:
     assert all(0 < longest < float("inf") for _, _, longest in rows)
 
 
+@pytest.mark.skipif(not raftfast.COMPILED, reason="it compares compiled builds")
+def test_builds_has_a_row_for_each_load() -> None:
+    with builds.clusters(Path(raftfast.__file__).parents[1]) as running:
+        rates = builds.measure(running, rounds=2, seconds=0)
+    assert [line.split("  ")[0] for line in builds.table(rates)][1:] == list(peer.LOADS)
+    assert builds.file_system()
+
+
 @pytest.mark.skipif(not peer.is_installed(), reason="there is no C compiler with the library raft")
 def test_peer_measures_both_clusters() -> None:
-    with peer.clusters() as (theirs, ours):
+    with peer.c_cluster() as theirs, cluster.Cluster() as ours:
         pairs = peer.measure(theirs, ours, rounds=2, seconds=0)
     assert [line.split("  ")[0] for line in peer.table(pairs)][2:] == list(peer.LOADS)
     assert all(row.rate > 0 for rounds in pairs.values() for pair in rounds for row in pair)

@@ -66,13 +66,13 @@ def is_installed(prefix: Path | None = None) -> bool:
 
 
 @contextlib.contextmanager
-def clusters(prefix: Path | None = None) -> Iterator[tuple[Cluster, Cluster]]:
-    """Compiles the program of the C library, and runs a cluster of it and one of raftfast."""
+def c_cluster(prefix: Path | None = None) -> Iterator[Cluster]:
+    """Compiles the program of the C library, and runs a cluster of it."""
     with tempfile.TemporaryDirectory(prefix="raftfast-") as folder:
         program = f"{folder}/peer"
         subprocess.run(["cc", "-O2", "-o", program, SOURCE, *options(prefix), "-lraft", "-luv"], check=True)
-        with Cluster(program=[program]) as theirs, Cluster() as ours:
-            yield theirs, ours
+        with Cluster(program=[program]) as cluster:
+            yield cluster
 
 
 def measure(theirs: Cluster, ours: Cluster, rounds: int, seconds: float = SECONDS) -> dict[str, list[Pair]]:
@@ -111,7 +111,7 @@ def main() -> None:
         sys.exit("peer.py needs a C compiler and the headers of Debian's packages libraft-dev and libuv1-dev")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # so that the clusters are ended
     print(f"raftfast {raftfast.__version__}, {LOOP}, {os.cpu_count()} cores, {given.rounds} rounds\n", flush=True)
-    with clusters(given.prefix) as (theirs, ours):
+    with c_cluster(given.prefix) as theirs, Cluster() as ours:
         print(*table(measure(theirs, ours, given.rounds)), sep="\n")
 
 

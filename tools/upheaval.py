@@ -4,6 +4,7 @@
     python tools/upheaval.py --minutes 5       less
     python tools/upheaval.py --seed 7          a single run, with the random choices of this seed
     python tools/upheaval.py --default         with the default settings of a service
+    python tools/upheaval.py --secret          with encrypted links in every run
 
 A service has three or five processes, which know each other by name. The program plays the operator. In random order,
 and often at the same time, it starts, kills, pauses, stops, isolates, adds and forgets processes. Processes come back
@@ -195,7 +196,7 @@ class Name:
 class Upheaval:
     """One run: a service, from its first start to its last command."""
 
-    def __init__(self, folder: Path, seed: int, seconds: float, default: bool) -> None:
+    def __init__(self, folder: Path, seed: int, seconds: float, default: bool, secret: bool) -> None:
         self.rng = rng = random.Random(seed)
         size = rng.choice((3, 3, 5))
         self.timeout = 1.5 if default else rng.choice((0.3, 0.5, 1.0))
@@ -211,7 +212,7 @@ class Upheaval:
             environment["RAFTFAST_REWRITE_MIN_BYTES"] = str(rng.choice((1000, 100_000)))
             environment["RAFTFAST_TRIM_KEEP"] = str(rng.choice((0, 64)))
             environment["RAFTFAST_SNAPSHOT_PIECE_BYTES"] = str(rng.choice((1 << 16, 1 << 20)))
-        if rng.random() < 0.3:
+        if rng.random() < 0.3 or secret:
             make_secret(folder / "secret")
             environment["RAFTFAST_SECRET_FILE"] = str(folder / "secret")
         self.peers: list[str] = []
@@ -521,6 +522,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=60.0, help="duration of one run before the final check (60)")
     parser.add_argument("--seed", type=int, help="run once, with this seed")
     parser.add_argument("--default", action="store_true", help="use the default settings of a service")
+    parser.add_argument("--secret", action="store_true", help="give every service a secret, not only some")
     parser.add_argument("--keep", action="store_true", help="keep the output of the processes even without faults")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that `finally` ends all processes
@@ -529,7 +531,7 @@ def main() -> int:
         seed = random.SystemRandom().randrange(1 << 32) if options.seed is None else options.seed
         folder = Path(tempfile.mkdtemp(prefix="raftfast-upheaval-"))
         print(f"seed {seed} in {folder}", flush=True)
-        upheaval = Upheaval(folder, seed, options.seconds, options.default)
+        upheaval = Upheaval(folder, seed, options.seconds, options.default, options.secret)
         try:
             upheaval.run()
         finally:

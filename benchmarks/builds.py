@@ -1,0 +1,117 @@
+"""Compares the speed of this checkout with that of another build of raftfast, with and without a secret.
+
+    python benchmarks/builds.py OTHER [--rounds 20] [--peer]
+
+OTHER is the folder from which the other build is imported. For a release, these commands make one:
+
+    mkdir /tmp/other && git archive REVISION | tar -x -C /tmp/other
+    (cd /tmp/other && python setup.py build_ext --inplace)
+    python benchmarks/builds.py /tmp/other/src
+
+All clusters have three processes on loopback, run all the time, and are loaded in turn, in a random order. The callers
+are in the leader's process. Each figure is the median of a ratio within one round, with its quartiles in brackets.
+`--peer` adds a cluster of the C library raft, which does not encrypt: see `peer.py`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import random
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from statistics import median, quantiles
+
+import peer
+from cluster import LOOP, MEMBER, Cluster
+
+SECONDS = 0.15
+RATIOS = {
+    "secret: this / other": ("secret", "other secret"),
+    "plain: this / other": ("plain", "other plain"),
+    "this: secret / plain": ("secret", "plain"),
+    "secret / C library": ("secret", "C library"),
+    "plain / C library": ("plain", "C library"),
+}
+
+Rates = dict[str, dict[str, list[float]]]
+"""Commands per second in each round, by load and cluster."""
+
+
+@contextlib.contextmanager
+def clusters(other: Path) -> Iterator[dict[str, Cluster]]:
+    """Runs a cluster with and one without a secret, of this build and of the one in the folder `other`."""
+    of_other = ("env", f"PYTHONPATH={other.resolve()}", *MEMBER)
+    with contextlib.ExitStack() as stack:
+        yield {
+            f"{build}{name}": stack.enter_context(Cluster(twin, program=program))
+            for build, program in (("", MEMBER), ("other ", of_other))
+            for name, twin in (("plain", "compiled"), ("secret", "secret"))
+        }
+
+
+def measure(running: Mapping[str, Cluster], rounds: int, seconds: float = SECONDS) -> Rates:
+    """Gives each cluster each load once in each round."""
+    rng = random.Random(0)
+    rates: Rates = {load: {name: [] for name in running} for load in peer.LOADS}
+    for _ in range(rounds):
+        for load, (what, outstanding) in peer.LOADS.items():
+            for name in rng.sample(sorted(running), len(running)):
+                rates[load][name].append(running[name].measure(what, outstanding, peer.PAYLOAD, seconds).rate)
+    return rates
+
+
+def table(rates: Rates) -> Iterator[str]:
+    """Yields the lines of the table."""
+    columns = {title: pair for title, pair in RATIOS.items() if all(set(pair) <= set(each) for each in rates.values())}
+    yield f"{'outstanding':18}{'secret, a second':>18}" + "".join(f"{title:>22}" for title in columns)
+    for load, of_cluster in rates.items():
+        line = f"{load:18}{median(of_cluster['secret']):>18,.0f}"
+        for one, other in columns.values():
+            ratios = [a / b for a, b in zip(of_cluster[one], of_cluster[other], strict=True)]
+            low, middle, high = quantiles(ratios, method="inclusive")
+            line += f"{f'{middle:.2f} ({low:.2f}-{high:.2f})':>22}"
+        yield line
+
+
+def file_system() -> str:
+    """Describes the file system of the clusters' folders. The gain of a filled file depends on its journal."""
+    command = ["df", "--output=source,fstype", tempfile.gettempdir()]
+    source, kind = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()[-2:]
+    device = os.stat(tempfile.gettempdir()).st_dev
+    name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve().name
+    journal = Path("/sys/fs/ext4", name, "journal_task")
+    if not journal.exists():
+        return f"{kind} on {source}"
+    return f"{kind} {'without' if journal.read_text().strip() == '<none>' else 'with'} a journal"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("other", type=Path, help="the folder that has the package raftfast of the other build")
+    parser.add_argument("--rounds", type=int, default=20, help="how often each cluster gets each load (20)")
+    parser.add_argument("--peer", action="store_true", help="also measure the C library")
+    parser.add_argument("--prefix", type=Path, metavar="DIR", help="where the C library is, as for peer.py")
+    given = parser.parse_args()
+    if given.rounds < 2:
+        parser.error("--rounds must be at least 2")
+    if not (given.other / "raftfast" / "__init__.py").is_file():
+        parser.error(f"{given.other} has no package raftfast")
+    if given.peer and not peer.is_installed(given.prefix):
+        parser.error("--peer needs a C compiler and the headers of Debian's packages libraft-dev and libuv1-dev")
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # so that the clusters are ended
+    print(f"{LOOP}, {os.cpu_count()} cores, {file_system()}, {given.rounds} rounds\n", flush=True)
+    with contextlib.ExitStack() as stack:
+        running = stack.enter_context(clusters(given.other))
+        if given.peer:
+            running["C library"] = stack.enter_context(peer.c_cluster(given.prefix))
+        print(*table(measure(running, given.rounds)), sep="\n")
+
+
+if __name__ == "__main__":
+    main()
