@@ -19,7 +19,7 @@ import valkey
 from redis.sentinel import Sentinel
 
 from raftfast.cli.node_process import HOST, unused_ports
-from raftfast.governor.decisions import NOWHERE
+from raftfast.governor.reports import MAX_LAG, NOWHERE
 
 PATIENCE = 60.0
 
@@ -69,7 +69,8 @@ class RealGroup:
     """`servers` stock servers, each governed, and `voters` processes without a server.
 
     The servers start as the documentation says: the first is a primary, the others are its replicas. Each is reached
-    through a link that can be cut, except by its own member and by `client`.
+    through a link that can be cut, except by its own member and by `client`. `options` are for the servers,
+    `flags` for the members.
     """
 
     def __init__(
@@ -79,6 +80,7 @@ class RealGroup:
         voters: int = 0,
         *,
         options: Sequence[str] = (),
+        flags: Sequence[str] = (),
         password: str = "",
         tls: bool = False,
     ) -> None:
@@ -95,6 +97,7 @@ class RealGroup:
         self.bus_ports = unused_ports(members)
         (self.http_port,) = unused_ports(1)  # of the first member
         self.options = options
+        self.flags = flags
         self.links = [self._link(number) for number in range(servers)]
         self.servers = [self._server(number) for number in range(servers)]
         self.members = [self._member(number) for number in range(members)]
@@ -111,7 +114,7 @@ class RealGroup:
         command = [server_binary(), "--port", "0" if self.tls else str(port), "--bind", HOST, "--dir", str(place)]
         command += ["--tls-port", str(port), "--tls-replication", "yes"] if self.tls else []
         command += [word for kind, file in self.tls.items() for word in (f"--tls-{kind}-file", file)]
-        command += ["--save", ""]
+        command += ["--save", "", "--replica-announce-port", str(self.link_ports[number])]
         command += ["--repl-diskless-sync-delay", "0", *self.options]
         host, _, nowhere = NOWHERE.rpartition(":")
         server = Process([*command, "--replicaof", host, nowhere], self.folder / f"server{number}.log")
@@ -126,6 +129,7 @@ class RealGroup:
         command = [sys.executable, "-m", "raftfast", "govern", "--dir", str(self.folder / f"member{number}")]
         command += ["--port", str(self.member_ports[number]), "--bus-port", str(self.bus_ports[number])]
         command += ["--peers", ",".join(f"{HOST}:{port}" for port in self.bus_ports)]
+        command += self.flags
         command += ["--http-port", str(self.http_port)] if number == 0 else []
         if number < len(self.ports):
             command += [f"{HOST}:{self.ports[number]}", "--announce", f"{HOST}:{self.link_ports[number]}"]
@@ -209,6 +213,31 @@ class RealGroup:
     ) -> None:
         for process in (*self.members, *self.servers, *self.links):
             process.kill()
+
+
+class SentinelGroup(RealGroup):
+    """The same servers with a Sentinel beside each."""
+
+    def _server(self, number: int) -> Process:
+        place = self.folder / f"server{number}"
+        place.mkdir()
+        lines = [f"port {self.ports[number]}", f"bind {HOST}", f"dir {place}", 'save ""']
+        lines += [f"replica-announce-port {self.link_ports[number]}", "repl-diskless-sync-delay 0"]
+        lines += ["min-replicas-to-write 1", f"min-replicas-max-lag {MAX_LAG}", "repl-ping-replica-period 1"]
+        lines += [f"replicaof {HOST} {self.link_ports[0]}"] if number else []
+        lines += [f"{name.removeprefix('--')} {value}" for name, value in zip(*[iter(self.options)] * 2, strict=True)]
+        return self._run(f"server{number}", lines)
+
+    def _member(self, number: int) -> Process:
+        lines = [f"port {self.member_ports[number]}", f"bind {HOST}", f"dir {self.folder}"]
+        lines += [f"sentinel monitor mymaster {HOST} {self.link_ports[0]} 2"]
+        lines += ["sentinel down-after-milliseconds mymaster 1000", "sentinel failover-timeout mymaster 10000"]
+        return self._run(f"member{number}", lines, "--sentinel")
+
+    def _run(self, name: str, lines: list[str], *options: str) -> Process:
+        config = self.folder / f"{name}.conf"
+        config.write_text("\n".join(lines) + "\n")
+        return Process([server_binary(), str(config), *options], self.folder / f"{name}.log")
 
 
 def until(condition: Callable[[], object], what: str, within: float = PATIENCE) -> float:

@@ -1,8 +1,7 @@
 """Simulated servers, governed by the real `Governor`, in virtual time. Equal seeds give equal runs.
 
-The servers copy data, confirm it and count their replicas as Valkey does. The log of the group is one list, which a
-process can only read and extend if it reaches a leader with a majority. A process that hangs does so at any `await`, so
-also between its last look at the group and its order to a server.
+The log of the group is one list, which a process can only read and extend if it reaches a leader with a majority. A
+process that hangs does so at any `await`, so also between its last look at the group and its order to a server.
 """
 
 from __future__ import annotations
@@ -10,13 +9,19 @@ from __future__ import annotations
 import asyncio
 import copy
 import random
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
+from simulated_server import SimulatedServer
+
+from raftfast.commands import ReplyError
 from raftfast.errors import RaftError
 from raftfast.governor import Governor, Group
-from raftfast.governor.decisions import MAX_LAG, NOWHERE, Order, Server
+from raftfast.governor.orders import Order
+from raftfast.governor.reports import Server
+from raftfast.typed.state import Command
 
 TICK = 0.05
 
@@ -27,123 +32,16 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def __init__(self) -> None:
         super().__init__()
         self._now = 1000.0
-        select = self._selector.select  # type: ignore[attr-defined]
 
         def skip(timeout: float | None = None) -> Any:
             assert timeout is not None, "nothing left to wait for"
             self._now += max(timeout, 0)
-            return select(0)
+            return []
 
         self._selector.select = skip  # type: ignore[attr-defined]
 
     def time(self) -> float:
         return self._now
-
-
-class SimulatedServer:
-    """A server whose data is a list of numbers, and whose offset is the length of that list."""
-
-    def __init__(self, world: World, number: int) -> None:
-        self.world = world
-        self.number = number
-        self.address = f"10.0.0.{number}:6379"
-        self.is_frozen = False
-        self.snapshot: tuple[list[int], str] | None = None
-        self.start()
-
-    def start(self) -> None:
-        """Starts without data, or with that of the snapshot."""
-        self.run_id = self.world.name("run")
-        self.is_alive = True
-        self.follows = NOWHERE
-        self.data, self.history = self.snapshot or ([], self.world.name("history"))
-        self.data = list(self.data)
-        self.earlier = ("", 0)
-        """The history before this server was promoted, and how far it went."""
-        self.settings = {"min-replicas-to-write": "0", "min-replicas-max-lag": "10", "repl-ping-replica-period": "10"}
-        self.heard: dict[str, float] = {}
-        """When each replica last confirmed data."""
-        self.good = 0
-        self.copies_from = ("", "")
-        """The run id and history of the primary to which the link is up."""
-        self.links_at = 0.0
-        self.last_io = 0.0
-        self.paused_until = 0.0
-        self.unconfirmed: dict[int, int] = {}
-
-    @property
-    def works(self) -> bool:
-        return self.is_alive and not self.is_frozen
-
-    def count_replicas(self) -> int:
-        return sum(int(self.world.time()) - int(at) <= MAX_LAG for at in self.heard.values())
-
-    def obey(self, order: Order) -> None:
-        match order:
-            case ("CONFIG", "SET", name, value):
-                self.settings[name] = value
-            case ("REPLICAOF", "NO", "ONE") if self.follows:
-                self.earlier = (self.history, len(self.data))
-                self.history = self.world.name("history")
-                self.follows = ""
-                self.heard.clear()
-                self.good = 0
-            case ("REPLICAOF", host, port) if host != "NO" and self.follows != f"{host}:{port}":
-                old = self.world.servers.get(self.follows)
-                if old is not None and self.world.is_open(self.number, old.number):
-                    old.heard.pop(self.address, None)
-                    old.good = old.count_replicas()
-                self.follows = f"{host}:{port}"
-                self.copies_from = ("", "")
-                self.unconfirmed.clear()
-            case ("CLIENT", "PAUSE", milliseconds, "WRITE"):
-                self.paused_until = self.world.time() + int(milliseconds) / 1000
-            case ("CLIENT", "UNPAUSE"):
-                self.paused_until = 0.0
-
-    def copy(self) -> None:
-        """Copies data from the primary for one tick, and confirms it."""
-        chance = self.world.chance
-        now = self.world.time()
-        primary = self.world.servers.get(self.follows)
-        if primary is None or not primary.is_alive or primary.follows:
-            self.copies_from = ("", "")
-            return
-        if not primary.works or not self.world.is_open(self.number, primary.number):
-            return
-        if self.copies_from != (primary.run_id, primary.history):
-            if self.copies_from != ("", "") or not self.links_at:
-                self.copies_from = ("", "")
-                self.links_at = now + chance.choice((0.05, 0.2, 1.0))
-            if now < self.links_at:
-                return
-            self.links_at = 0.0
-            known = {primary.history: len(primary.data), primary.earlier[0]: primary.earlier[1]}
-            if len(self.data) > known.get(self.history, -1):
-                self.data = list(primary.data)
-            assert primary.data[: len(self.data)] == self.data, "the same history has different data"
-            self.history = primary.history
-            self.copies_from = (primary.run_id, primary.history)
-        if chance.random() < 0.3:
-            self.data += primary.data[len(self.data) :][: chance.choice((1, 3, 50))]
-        self.last_io = now
-        if chance.random() < 0.7:
-            primary.heard[self.address] = now
-            for number, offset in list(primary.unconfirmed.items()):
-                if offset <= len(self.data):
-                    self.world.confirmed.add(number)
-                    del primary.unconfirmed[number]
-
-    def write(self) -> bool:
-        """Takes a write if the server would. Returns whether it did."""
-        if self.follows or self.good < int(self.settings["min-replicas-to-write"]):
-            return False
-        if self.world.time() < self.paused_until:
-            return False
-        self.world.written += 1
-        self.data.append(self.world.written)
-        self.unconfirmed[self.world.written] = len(self.data)
-        return True
 
 
 class SimulatedProcess:
@@ -164,8 +62,8 @@ class SimulatedProcess:
         self.messages: asyncio.Queue[bytes] = asyncio.Queue()
         servers = list(self.world.servers)
         address = servers[self.number] if self.number < len(servers) else ""
-        governor = Governor(self, address, SimulatedConnection(self, address))  # type: ignore[arg-type]
-        self.running: asyncio.Task[None] | None = self.world.loop.create_task(governor.run())
+        self.governor = Governor(self, address, SimulatedConnection(self, address))  # type: ignore[arg-type]
+        self.running: asyncio.Task[None] | None = self.world.loop.create_task(self.governor.run())
 
     def stop(self) -> None:
         if self.running is not None:
@@ -181,9 +79,12 @@ class SimulatedProcess:
     def cluster(self) -> Any:
         return SimpleNamespace(nodes={each.node_id: SimpleNamespace(id=each.node_id) for each in self.world.processes})
 
+    def status(self) -> Any:
+        return SimpleNamespace(level=self.world.level)
+
     def __getattr__(self, name: str) -> Any:
         """Returns a field of the group as far as this process knows it, or a command."""
-        if callable(getattr(Group, name, None)):
+        if isinstance(vars(Group).get(name), Command):
             return lambda *arguments: self._decide(name, arguments)
         return getattr(self.world.log[self.seen], name)
 
@@ -214,6 +115,7 @@ class SimulatedProcess:
         result = getattr(Group, command)(group, *arguments)
         self.world.log.append(group)
         self.seen = len(self.world.log) - 1
+        self.world.on_step()
         await self.turn()
         return result
 
@@ -259,12 +161,7 @@ class SimulatedConnection:
     async def ask(self) -> Server:
         server = await self._reach()
         self.run_id = server.run_id
-        is_linked = server.copies_from != ("", "") and int(server.world.time()) - int(server.last_io) <= 1
-        size = len(server.data)
-        replicas = server.count_replicas()
-        answer = Server(
-            server.run_id, server.follows, is_linked, server.history, size, size, replicas, dict(server.settings)
-        )
+        answer = server.describe()
         await self.process.turn()
         return answer
 
@@ -272,15 +169,29 @@ class SimulatedConnection:
         server = await self._reach()
         if server.run_id != self.run_id:
             raise ConnectionResetError
+        if server.is_loading:
+            raise ReplyError("LOADING")
         for order in orders:
             server.obey(order)
+        self.process.world.on_step()
         await self.process.turn()
 
 
 class World:
-    """Some servers with a process beside each, and `voters` processes without a server."""
+    """Some servers with a process beside each, and a third process if there are two.
 
-    def __init__(self, loop: VirtualLoop, seed: int, servers: int, voters: int) -> None:
+    `files` says what a server has after a restart: `nothing`, a `snapshot`, or an append-only file that is synced
+    `everysec` or `always`. `level` is that of the cluster.
+    """
+
+    def __init__(self, loop: VirtualLoop, seed: int, servers: int, files: str, level: int) -> None:
+        self.level = level
+        self.has_snapshots = files == "snapshot"
+        self.appendfsync = files if files in ("everysec", "always") else ""
+        self.on_step: Callable[[], object] = lambda: None
+        """Called after each decision of the group, and after each order to a server."""
+        self.overwritten: list[tuple[str, set[int]]] = []
+        """The servers that had to give up confirmed writes, with these writes."""
         self.loop = loop
         self.time = loop.time
         self.chance = random.Random(seed)
@@ -298,12 +209,16 @@ class World:
         for each in made:
             each.follows = "" if each is made[0] else made[0].address
         self.processes: list[SimulatedProcess] = []
-        self.processes += [SimulatedProcess(self, number) for number in range(servers + voters)]
-        self.running = loop.create_task(self._run())
+        self.processes += [SimulatedProcess(self, number) for number in range(max(servers, 3))]
+        self.tasks = [loop.create_task(self._run())]
 
     def name(self, kind: str) -> str:
         self.names += 1
         return f"{kind} {self.names}"
+
+    def on_overwrite(self, server: SimulatedServer, dropped: set[int]) -> None:
+        if lost := dropped & (self.confirmed | server.received):
+            self.overwritten.append((server.address, lost))
 
     def is_open(self, one: int, other: int) -> bool:
         return frozenset((one, other)) not in self.closed
@@ -325,9 +240,9 @@ class World:
             working = [each for each in self.servers.values() if each.works]
             for server in working:
                 if int(self.time() + server.number / 7) != int(self.time() + server.number / 7 - TICK):
-                    server.good = server.count_replicas()
-                if self.chance.random() < 0.01:
-                    server.snapshot = (list(server.data), server.history)
+                    server.on_second()
+                if self.has_snapshots and self.chance.random() < 0.003:
+                    server.save()
                 server.copy()
             if sum(server.write() for server in working) > 1:
                 self.both_wrote.append(self.time())
@@ -339,22 +254,52 @@ class World:
     def is_settled(self) -> bool:
         """Returns whether all servers have the data of the primary, apart from the latest writes."""
         group = self.log[-1]
-        if not group.primary or group.is_vacant or self.closed or not all(each.works for each in self.processes):
+        if not group.is_serving or self.closed or not all(each.works for each in self.processes):
             return False
         source = (self.primary.run_id, self.primary.history)
         return not self.primary.follows and all(
             each.works
             and group.synced.get(each.address) == each.run_id
-            and (each is self.primary or each.copies_from == source)
+            and (each is self.primary or each.source == source)
             for each in self.servers.values()
         )
 
-    async def settle(self) -> None:
-        for _ in range(2000):
+    async def until(self, condition: Callable[[], object], seconds: float = 60.0) -> bool:
+        """Waits until `condition()` is true. Returns False if the time has passed first."""
+        end = self.time() + seconds
+        while not condition() and self.time() < end:
             await asyncio.sleep(TICK)
-            if self.is_settled():
-                return
-        raise AssertionError("the group does not settle")
+        return bool(condition())
+
+    async def settle(self) -> None:
+        assert await self.until(self.is_settled), "the group does not settle"
+
+    def switch(self, heir: SimulatedServer) -> None:
+        """Begins a planned switch."""
+        self.tasks.append(self.loop.create_task(self.processes[heir.number].depose(self.log[-1].epoch, heir.address)))
+        self.tasks[-1].add_done_callback(lambda done: done.cancelled() or done.exception())
+
+    @property
+    def replicas(self) -> list[SimulatedServer]:
+        return [each for each in self.servers.values() if each is not self.primary]
 
     def later(self, seconds: float, action: Callable[..., object], *arguments: object) -> None:
         self.loop.call_later(seconds, action, *arguments)
+
+
+def simulate(
+    story: Callable[[World], Awaitable[None]], seed: int = 0, servers: int = 3, files: str = "snapshot", level: int = 3
+) -> World:
+    """Runs `story` in a new world. Checks that no server had to give up a confirmed write, and returns the world."""
+    loop = VirtualLoop()
+
+    async def run() -> World:
+        world = World(loop, seed, servers, files, level)
+        await story(world)
+        return world
+
+    clock = mock.patch("raftfast.governor.governor.time", SimpleNamespace(monotonic=loop.time))
+    with clock, asyncio.Runner(loop_factory=lambda: loop) as runner:
+        world = runner.run(run())
+    assert not world.overwritten, f"confirmed writes were overwritten: {world.overwritten}"
+    return world

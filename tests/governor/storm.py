@@ -1,71 +1,86 @@
-"""Random faults on a governed group and on a group with Sentinels, side by side, with counted writes.
+"""Faults on real servers, with counted writes.
 
-    python tests/governor/storm.py --faults 50
+    python tests/governor/storm.py --faults 200
+    python tests/governor/storm.py --compare
 
-Both groups have three servers with an append-only file and the same `min-replicas` settings, and get the same faults.
-After each fault, a group has time to recover. One writer finds the primary as clients do, and asks with WAIT whether a
-replica has each write. Another writer stays beside each server. It still reaches a primary that is cut off, so it shows
-whether two primaries take writes at the same time.
+The first command causes random faults on a governed group of three servers. Half of them are *strikes*: they come
+within a second of a switch. It exits with 1 if a confirmed write is lost that a server still had.
+
+The second gives the same faults to a governed group and to one with Sentinels, for at most three minutes. It prints the
+table in docs/failover.md.
+
+One writer finds the primary as clients do, and asks with WAIT whether a replica has each write. Another writer stays
+beside each server. It still reaches a primary that is cut off, so it shows whether two primaries take writes at once.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import random
+import shutil
+import statistics
 import tempfile
 import threading
 import time
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import redis
-from real_group import HOST, Process, RealGroup, server_binary
+from real_group import HOST, RealGroup, SentinelGroup, until
 
-from raftfast.governor.decisions import MAX_LAG
-
-SETTLED_WITHIN = 90.0
-
-
-class SentinelGroup(RealGroup):
-    """The same servers with a Sentinel beside each."""
-
-    def _server(self, number: int) -> Process:
-        place = self.folder / f"server{number}"
-        place.mkdir()
-        lines = [f"port {self.ports[number]}", f"bind {HOST}", f"dir {place}", 'save ""']
-        lines += [f"replica-announce-port {self.link_ports[number]}", "repl-diskless-sync-delay 0"]
-        lines += ["min-replicas-to-write 1", f"min-replicas-max-lag {MAX_LAG}", "repl-ping-replica-period 1"]
-        lines += [f"replicaof {HOST} {self.link_ports[0]}"] if number else []
-        lines += [f"{name.removeprefix('--')} {value}" for name, value in zip(*[iter(self.options)] * 2, strict=True)]
-        return self._run(f"server{number}", lines)
-
-    def _member(self, number: int) -> Process:
-        lines = [f"port {self.member_ports[number]}", f"bind {HOST}", f"dir {self.folder}"]
-        lines += [f"sentinel monitor mymaster {HOST} {self.link_ports[0]} 2"]
-        lines += ["sentinel down-after-milliseconds mymaster 1000", "sentinel failover-timeout mymaster 10000"]
-        return self._run(f"member{number}", lines, "--sentinel")
-
-    def _run(self, name: str, lines: list[str], *options: str) -> Process:
-        config = self.folder / f"{name}.conf"
-        config.write_text("\n".join(lines) + "\n")
-        return Process([server_binary(), str(config), *options], self.folder / f"{name}.log")
+FAULTS = ("kill", "restart", "freeze", "cut", "kill member")
+FILES = {
+    "snapshot": [],  # the run itself saves them, so they are old
+    "everysec": ["--appendonly", "yes"],
+    "always": ["--appendonly", "yes", "--appendfsync", "always"],
+}
+UNREACHABLE = (redis.RedisError, OSError)
 
 
-class Clients:
-    """The writers of one group, and what became of their writes."""
+class Round(NamedTuple):
+    """A fault or a planned switch, and perhaps a strike. A target is counted from the primary, which is 0."""
 
-    def __init__(self, name: str, group: RealGroup) -> None:
-        self.name = name
+    fault: str
+    seconds: float = 0.0
+    """How long the fault lasts. Before a strike, it also lasts until the switch."""
+    target: int = 0
+    strike: str = ""
+    strike_seconds: float = 0.0
+    strike_target: int = 0
+    strike_after: float = 0.0
+    """Seconds after the promotion. Negative: that many seconds after the request for a planned switch."""
+
+
+COMPARED = {
+    "the primary is killed": Round("kill", 4),
+    "… is killed and restarts at once": Round("restart"),
+    "… is cut off for 8 s": Round("cut", 8),
+    "… hangs for 8 s": Round("freeze", 8),
+    "a planned switch": Round("switch"),
+    "… after which the new primary is killed": Round("switch", strike="kill", strike_seconds=4, strike_after=0.3),
+}
+
+
+class Run:
+    """One group with its writers, and what became of their writes. Each write sets one bit."""
+
+    def __init__(self, group: RealGroup, patience: float) -> None:
         self.group = group
+        self.patience = patience
         self.is_over = False
-        self.written = {"confirmed": set[int](), "unconfirmed": set[int](), "beside": set[int]()}
-        self.lost = dict.fromkeys(self.written, 0)
-        self.waits: list[float] = []
+        self.confirmed = set[int]()
+        self.unconfirmed = set[int]()
+        self.counts: Counter[str] = Counter()
         self.longest = 0.0
         self.beside: list[tuple[float, int]] = []
         """The time and the server of each write beside a server."""
-        group.wait_settled(SETTLED_WITHIN)
+        self._numbers = itertools.count()
+        group.wait_settled()
         self.last = time.monotonic()
         threading.Thread(target=self._write, daemon=True).start()
         for each in range(3):
@@ -73,42 +88,140 @@ class Clients:
 
     def _write(self) -> None:
         client = self.group.sentinel().master_for("mymaster", socket_timeout=0.5, retry=None)
-        number = 0
         while not self.is_over:
-            number += 1
+            time.sleep(0.003)
+            number = next(self._numbers)
             # WAIT answers for the writes of its own connection, so both commands travel together.
-            both = client.pipeline(transaction=False).sadd("numbers", number).execute_command("WAIT", 1, 200)
+            both = client.pipeline(transaction=False).setbit("bits", number, 1).execute_command("WAIT", 1, 200)
             try:
-                confirmed = both.execute()[1] >= 1
-            except (redis.RedisError, OSError):
-                time.sleep(0.01)
+                is_confirmed = both.execute()[1] >= 1
+            except UNREACHABLE:
+                time.sleep(0.02)
                 continue
             now = time.monotonic()
             self.longest = max(self.longest, now - self.last)
             self.last = now
-            self.written["confirmed" if confirmed else "unconfirmed"].add(number)
+            (self.confirmed if is_confirmed else self.unconfirmed).add(number)
 
     def _write_beside(self, server: int) -> None:
         client = self.group.client(server)
-        number = server
         while not self.is_over:
-            number += 3
-            try:
-                client.sadd("numbers", -number)
+            number = next(self._numbers)
+            with suppress(*UNREACHABLE):
+                client.setbit("bits", number, 1)
                 self.beside.append((time.monotonic(), server))
-                self.written["beside"].add(-number)
-            except (redis.RedisError, OSError):
-                pass
-            time.sleep(0.01)
+                self.unconfirmed.add(number)
+            time.sleep(0.02)
 
-    def check(self) -> None:
-        """Waits until the group is settled, and counts the writes that are gone."""
-        self.group.wait_settled(SETTLED_WITHIN)
-        written = {kind: set(numbers) for kind, numbers in self.written.items()}
-        stored = {int(each) for each in self.group.client(self.group.primary()).smembers("numbers")}
-        self.lost = {kind: len(numbers - stored) for kind, numbers in written.items()}
-        self.waits.append(self.longest)
+    def _stored(self, server: int) -> set[int]:
+        bits = "".join(f"{byte:08b}" for byte in self.group.client(server).get("bits") or b"")
+        return {number for number, bit in enumerate(bits) if bit == "1"}
+
+    def _begin(self, fault: str, number: int) -> Callable[[], object]:
+        """Causes a fault, and returns the function that ends it."""
+        server = self.group.servers[number]
+        member = self.group.members[number]
+        self.counts["faults"] += fault != "switch"
+        match fault:
+            case "kill":
+                server.kill()
+                return server.start
+            case "restart":
+                server.kill()
+                server.start()
+            case "freeze":
+                server.freeze()
+                member.freeze()
+                return lambda: (server.thaw(), member.thaw())
+            case "cut":
+                self.group.cut(number)
+                return lambda: self.group.mend(number)
+            case "kill member":
+                member.kill()
+                return member.start
+            case "switch":
+                until(self._ask_for_switch, "a planned switch begins", self.patience)
+        return lambda: None
+
+    def _ask_for_switch(self) -> object:
+        client = redis.Redis(HOST, self.group.member_ports[0], socket_timeout=5, retry=None)
+        return client.execute_command("SENTINEL", "FAILOVER", "mymaster")
+
+    def _wait_for_promotion(self, old: int) -> int | None:
+        """Returns the next primary as soon as it is promoted. None if the old one stays."""
+        others = {each: self.group.client(each) for each in range(3) if each != old}
+        end = time.monotonic() + 12
+        while time.monotonic() < end:
+            for number, client in others.items():
+                with suppress(*UNREACHABLE):
+                    if client.execute_command("ROLE")[0] == b"master":
+                        return number
+            time.sleep(0.005)
+        return None
+
+    def play(self, what: Round) -> float:
+        """Plays a round, waits for the group and counts the lost writes. Returns the longest wait for a write."""
+        old = self.group.wait_settled(self.patience)
         self.longest = 0.0
+        first = (old + what.target) % 3
+        timers = [threading.Timer(what.seconds, self._begin(what.fault, first))]
+        unprotected = set[int]()
+        new = None
+        if what.strike:
+            new = old if what.strike_after < 0 else self._wait_for_promotion(old)
+        if new is not None:
+            time.sleep(abs(what.strike_after))
+            second = (new + what.strike_target) % 3
+            if second == first and what.fault != "switch":
+                second = new
+            timers.append(threading.Timer(what.strike_seconds, self._begin(what.strike, second)))
+            self.counts["strikes"] += 1
+            if {what.fault, what.strike} <= {"kill", "restart"}:
+                unprotected = self._without_a_copy()
+        for timer in timers:
+            timer.start()
+        for timer in timers:
+            timer.join()
+        self._recover()
+        confirmed = set(self.confirmed)
+        unconfirmed = set(self.unconfirmed)
+        stored = self._stored(self.group.primary())
+        self.counts["confirmed writes lost"] += len(confirmed - stored - unprotected)
+        self.counts["lost with both servers that had them"] += len((confirmed - stored) & unprotected)
+        self.counts["other writes lost"] += len(unconfirmed - stored)
+        self.confirmed -= confirmed - stored
+        self.unconfirmed -= unconfirmed - stored
+        return self.longest
+
+    def _without_a_copy(self) -> set[int]:
+        """Returns the confirmed writes that no running server has."""
+        found = set(self.confirmed)
+        for server in range(3):
+            with suppress(*UNREACHABLE):
+                found -= self._stored(server)
+        return found
+
+    def _recover(self) -> None:
+        """Waits until the group is settled and has taken a write. Acts as the operator if the group asks for one."""
+        try:
+            self.group.wait_settled(self.patience / 2)
+        except AssertionError:
+            try:
+                self._ask_for_switch()
+            except redis.ResponseError as error:
+                if "can't be compared" in str(error):
+                    self._keep_the_fullest_server()
+            self.group.wait_settled(self.patience / 2)
+        settled = time.monotonic()
+        until(lambda: self.last > settled, "the client writes again", self.patience)
+
+    def _keep_the_fullest_server(self) -> None:
+        self.counts["an operator chose the data"] += 1
+        for number in sorted(range(3), key=lambda each: len(self._stored(each) & self.confirmed))[:2]:
+            self.group.servers[number].kill()
+            shutil.rmtree(self.group.folder / f"server{number}")
+            (self.group.folder / f"server{number}").mkdir()
+            self.group.servers[number].start()
 
     def overlap(self) -> float:
         """Returns the longest time in seconds for which two servers took writes in turns."""
@@ -123,89 +236,85 @@ class Clients:
                 longest = max(longest, ended - began)
         return longest
 
-    def result(self) -> str:
-        waits = sorted(self.waits)
-        written = {kind: len(numbers) for kind, numbers in self.written.items()}
-        return (
-            f"{self.name}: {len(waits)} faults; written {written}; lost {self.lost}; longest wait for a write: "
-            f"median {waits[len(waits) // 2]:.1f} s, most {waits[-1]:.1f} s; "
-            f"two primaries took writes for {self.overlap():.2f} s"
-        )
+
+def random_round(chance: random.Random, needs_strike: bool) -> Round:
+    if not needs_strike:
+        return Round(chance.choice(FAULTS), chance.uniform(0.5, 6), chance.choice((0, 0, 0, 1, 2)))
+    fault = chance.choice(("switch", "switch", "switch", "kill", "restart", "freeze", "cut"))
+    strike = chance.choice(("kill", "restart", *FAULTS))
+    after = 0.9 * chance.random() ** 2
+    if fault == "switch" and chance.random() < 0.4:
+        after /= -3
+    return Round(fault, chance.uniform(0, 3), 0, strike, chance.uniform(0.5, 6), chance.choice((0, 0, 0, 1, 2)), after)
 
 
-def faults(seconds: float) -> dict[str, Callable[[RealGroup, int], None]]:
-    """Returns the faults by name. Each hits one server and is over when it returns."""
-
-    def restart(group: RealGroup, number: int) -> None:
-        group.servers[number].kill()
-        group.servers[number].start()
-
-    def kill(group: RealGroup, number: int) -> None:
-        group.servers[number].kill()
-        time.sleep(seconds)
-        group.servers[number].start()
-
-    def freeze(group: RealGroup, number: int) -> None:
-        group.servers[number].freeze()
-        group.members[number].freeze()
-        time.sleep(seconds)
-        group.servers[number].thaw()
-        group.members[number].thaw()
-
-    def cut(group: RealGroup, number: int) -> None:
-        group.cut(number)
-        time.sleep(seconds)
-        group.mend(number)
-
-    def kill_member(group: RealGroup, number: int) -> None:
-        group.members[number].kill()
-        time.sleep(seconds)
-        group.members[number].start()
-
-    return {"restart": restart, "kill": kill, "freeze": freeze, "cut": cut, "kill member": kill_member}
-
-
-def storm(clients: Clients, count: int, longest: float, seed: int, end: float) -> None:
-    """Causes `count` faults, or fewer if the time ends."""
+def storm(folder: Path, faults: int, seed: int, files: str) -> int:
     chance = random.Random(seed)
-    for number in range(1, count + 1):
-        if time.monotonic() > end:
-            break
-        seconds = chance.uniform(0.5, longest)
-        name, fault = chance.choice(list(faults(seconds).items()))
-        is_primary = chance.random() < 0.7
-        replica = chance.randrange(1, 3)
-        primary = clients.group.primary()
-        fault(clients.group, primary if is_primary else (primary + replica) % 3)
-        clients.check()
-        target = "primary" if is_primary else "replica"
-        what = f"{number}: {name} of the {target} ({seconds:.1f} s)"
-        print(f"{clients.name} {what}: waited {clients.waits[-1]:.1f} s, lost {clients.lost}", flush=True)
+    with RealGroup(folder, options=FILES[files]) as group:
+        run = Run(group, patience=60)
+        while run.counts["faults"] < faults or 2 * run.counts["strikes"] < faults:
+            if files == "snapshot" and chance.random() < 0.3:
+                with suppress(*UNREACHABLE):
+                    group.client(chance.randrange(3)).bgsave()
+            what = random_round(chance, 2 * run.counts["strikes"] <= run.counts["faults"])
+            waited = run.play(what)
+            shown = " ".join(f"{each:.2f}" if isinstance(each, float) else str(each) for each in what)
+            print(f"{time.strftime('%X')} {shown}: waited {waited:.1f} s; {dict(+run.counts)}", flush=True)
+        run.is_over = True
+    print(f"{dict(run.counts)}; {len(run.confirmed)} confirmed writes; two primaries for {run.overlap():.2f} s")
+    return int(run.counts["confirmed writes lost"] > 0)
 
 
-def main() -> None:
+def compare(folder: Path) -> int:
+    last_start = time.monotonic() + 120
+    places = [folder / "raftfast", folder / "sentinel"]
+    for place in places:
+        place.mkdir()
+    waits: dict[str, list[list[float]]] = defaultdict(list)
+    with (
+        RealGroup(places[0], options=FILES["everysec"]) as ours,
+        SentinelGroup(places[1], options=FILES["everysec"]) as theirs,
+        ThreadPoolExecutor(2) as pool,
+    ):
+        runs = [Run(ours, patience=40), Run(theirs, patience=40)]
+        for name, what in itertools.cycle(COMPARED.items()):
+            if time.monotonic() > last_start:
+                break
+            waits[name].append(list(pool.map(Run.play, runs, [what, what])))
+        for run in runs:
+            run.is_over = True
+    rows: dict[str, list[str]] = {
+        "faults and planned switches": [str(sum(map(len, waits.values())))] * 2,
+        "writes that a replica had confirmed (`WAIT 1`)": [
+            f"{len(run.confirmed) + run.counts['confirmed writes lost']:,}" for run in runs
+        ],
+        "of these lost": [f"{run.counts['confirmed writes lost']:,}" for run in runs],
+        "other acknowledged writes lost": [f"{run.counts['other writes lost']:,}" for run in runs],
+        "two primaries took writes at the same time for": [f"{run.overlap():.1f} s" for run in runs],
+    }
+    for number, (name, pairs) in enumerate(waits.items()):
+        title = name if number else f"longest wait for a write: {name}"
+        rows[title] = [f"{statistics.median(each):.1f} s" for each in zip(*pairs, strict=True)]
+    print("| | `raftfast govern` | Sentinel |\n|---|---|---|")
+    for title, cells in rows.items():
+        print(f"| {title} | {' | '.join(cells)} |")
+    return 0
+
+
+def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--faults", type=int, default=20)
-    parser.add_argument("--longest", type=float, default=6, help="seconds of the longest fault")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--minutes", type=float, default=60, help="end after this time, even with fewer faults")
+    parser.add_argument("--files", choices=FILES, default="snapshot", help="what a server has after a restart")
+    parser.add_argument("--compare", action="store_true", help="compare with Sentinel instead")
     arguments = parser.parse_args()
-    end = time.monotonic() + 60 * arguments.minutes
-    options = ["--appendonly", "yes"]
-    with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(2) as pool:
-        places = [Path(folder, name) for name in ("raftfast", "sentinel")]
-        for place in places:
-            place.mkdir()
-        with RealGroup(places[0], options=options) as ours, SentinelGroup(places[1], options=options) as theirs:
-            both = [Clients("raftfast", ours), Clients("sentinel", theirs)]
-            running = [
-                pool.submit(storm, each, arguments.faults, arguments.longest, arguments.seed, end) for each in both
-            ]
-            for each, done in zip(both, running, strict=True):
-                error = done.exception()
-                each.is_over = True
-                print(each.result(), f"; ended by {error!r}" if error else "", flush=True)
+    folder = Path(tempfile.mkdtemp(prefix="storm-"))
+    print(f"the logs are in {folder}, and stay there if the run fails")
+    code = compare(folder) if arguments.compare else storm(folder, arguments.faults, arguments.seed, arguments.files)
+    if not code:
+        shutil.rmtree(folder)
+    return code
 
 
 if __name__ == "__main__":
-    main()
+    raise SystemExit(main())

@@ -6,12 +6,18 @@ from dataclasses import replace
 
 import pytest
 
-from raftfast.governor.decisions import LEASE, NOWHERE, Report, Server, missing, next_step, orders, unattended
+from raftfast.governor.advice import awaited
+from raftfast.governor.decisions import LEASE, Pending, next_step, unattended
 from raftfast.governor.group import Group
+from raftfast.governor.lineage import Lineage
+from raftfast.governor.orders import orders
+from raftfast.governor.reports import NOWHERE, Report, Server, decode_report
 
 A, B, C = "10.0.0.1:6379", "10.0.0.2:6379", "10.0.0.3:6379"
 MEMBERS = {"a": A, "b": B, "c": C}
 TWO = {"a": A, "b": B, "c": ""}
+UNPAUSE = ("CLIENT", "UNPAUSE")
+DISCONNECT = [("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KILL", "TYPE", "pubsub")]
 LEADS = {"min-replicas-to-write": "1", "min-replicas-max-lag": "2", "repl-ping-replica-period": "1"}
 
 
@@ -22,13 +28,14 @@ def group(*synced: str, members: dict[str, str] = MEMBERS) -> Group:
         Group.enter(made, member, address)
     if synced:
         Group.appoint(made, made.epoch, synced[0], f"run {synced[0]}")
+        Group.record(made, made.epoch, Lineage().with_current(synced[0], server(synced[0])), synced[0])
     for address in synced[1:]:
         Group.admit(made, made.epoch, address, f"run {address}")
     return made
 
 
 def server(address: str, follows: str = "", offset: int = 100, **more: object) -> Server:
-    known = {"is_linked": bool(follows) and follows != NOWHERE, "keys": 5, **more}
+    known = {"is_linked": bool(follows) and follows != NOWHERE, "keys": 5, "history": "first", **more}
     return Server(f"run {address}", follows, offset=offset, **known)  # type: ignore[arg-type]
 
 
@@ -38,6 +45,23 @@ def reports(of: Group, *servers: Server) -> dict[str, Report]:
 
 def healthy(of: Group) -> dict[str, Report]:
     return reports(of, server(A, replicas=2), server(B, A), server(C, A))
+
+
+def decide(of: Group, seen: dict[str, Report]) -> None:
+    step = next_step(of, seen, of.members)
+    assert step is not None
+    assert getattr(Group, step.command)(of, of.epoch, *step.arguments)
+
+
+def is_due(of: Group, seen: dict[str, Report]) -> bool:
+    """Returns whether the leader proposes a step if the reports stay the same for long."""
+    pending = Pending()
+    return [pending.is_due(next_step(of, seen, of.members), of, seen, now) for now in (0, 100)][-1]
+
+
+def test_report_of_another_release_is_read():
+    message = b'["a:1", {"epoch": 3, "is_gone": false, "server": {"run_id": "run", "offset": 7, "unknown": 1}}]'
+    assert decode_report(message) == ("a:1", Report(3, Server("run", offset=7)))
 
 
 def test_healthy_group_gets_no_orders():
@@ -62,18 +86,18 @@ def test_running_primary_is_adopted_once_all_members_are_present():
 
 
 @pytest.mark.parametrize(
-    ("servers", "awaited"),
+    ("servers", "reason"),
     [
         ([server(A), server(B, A)], f"an answer from {C}"),
         ([server(A, replicas=1), server(B), server(C, A)], f"one set of data: make {B} a replica of {A}"),
         ([server(each, "10.0.0.9:6379") for each in (A, B, C)], "a process beside 10.0.0.9:6379"),
     ],
 )
-def test_no_first_primary_is_chosen_while_the_right_data_is_unclear(servers: list[Server], awaited: str):
+def test_no_first_primary_is_chosen_while_the_right_data_is_unclear(servers: list[Server], reason: str):
     made = group()
     seen = reports(made, *servers)
     assert next_step(made, seen, MEMBERS) is None
-    assert missing(made, seen, MEMBERS).startswith(awaited)
+    assert awaited(made, seen, MEMBERS).startswith(reason)
 
 
 def test_processes_that_all_have_the_same_address_do_not_adopt_its_server():
@@ -82,7 +106,7 @@ def test_processes_that_all_have_the_same_address_do_not_adopt_its_server():
     made = group(members=same)
     seen = reports(made, server(A, replicas=2))
     assert next_step(made, seen, same) is None
-    assert missing(made, seen, same) == f"one process beside each server: 3 have the address {A}"
+    assert awaited(made, seen, same) == f"one process beside each server: 3 have the address {A}"
 
 
 # -- deposing and electing ---------------------------------------------------------------------------------------------
@@ -131,8 +155,9 @@ def deposed(*synced: str, members: dict[str, str] = MEMBERS) -> Group:
 
 def test_every_server_stops_copying_before_another_is_promoted():
     made = deposed(A, B, C)
-    assert orders(made, B, server(B, A), is_new=True) == [[("REPLICAOF", *NOWHERE.split(":"))]]
-    with_clients = [("REPLICAOF", *NOWHERE.split(":")), ("CLIENT", "UNPAUSE"), ("CLIENT", "KILL", "TYPE", "normal")]
+    stop = ("REPLICAOF", *NOWHERE.split(":"))
+    assert orders(made, B, server(B, A), is_new=True) == [[stop, UNPAUSE]]
+    with_clients = [stop, *DISCONNECT, UNPAUSE]
     assert orders(made, A, server(A), is_new=True) == [with_clients], "no other decision comes between them"
     assert next_step(made, reports(made, server(B, A), server(C, A)), MEMBERS) is None
     old = {address: Report(made.epoch - 1, server(address, NOWHERE)) for address in (B, C)}
@@ -145,7 +170,7 @@ def test_the_replica_with_the_most_data_is_promoted():
         seen = reports(made, server(B, NOWHERE, offsets[0]), server(C, NOWHERE, offsets[1]))
         step = next_step(made, seen, MEMBERS)
         assert step is not None
-        assert step.arguments == (best, f"run {best}")
+        assert step.arguments[0] == best
 
 
 def test_no_replica_is_promoted_before_the_other_has_answered():
@@ -154,14 +179,14 @@ def test_no_replica_is_promoted_before_the_other_has_answered():
     assert next_step(made, reports(made, server(B, NOWHERE)), MEMBERS) is None
 
 
-@pytest.mark.parametrize(("history", "best"), [("", C), ("another", B)])
+@pytest.mark.parametrize(("history", "best"), [("first", C), ("another", B)])
 def test_returned_replica_is_promoted_if_it_has_more_data_of_the_same_history(history: str, best: str):
     """It may have the only copy of a confirmed write."""
     made = deposed(A, B)
     assert next_step(made, reports(made, server(B, NOWHERE), server(C, A, 101)), MEMBERS) is None
     step = next_step(made, reports(made, server(B, NOWHERE), server(C, NOWHERE, 101, history=history)), MEMBERS)
     assert step is not None
-    assert step.arguments == (best, f"run {best}")
+    assert step.arguments[0] == best
 
 
 def test_a_server_that_does_not_count_yet_gets_time_to_answer():
@@ -211,18 +236,70 @@ def test_an_empty_server_never_wins_over_one_with_data():
     assert next_step(made, seen, MEMBERS) is None  # C is missing
     step = next_step(made, {**seen, C: Report(made.epoch, server(C, NOWHERE))}, MEMBERS)
     assert step is not None
-    assert step.arguments == (C, f"run {C}")
+    assert step.arguments[0] == C
 
 
 def test_server_with_an_old_snapshot_loses_to_one_that_continued_copying():
     made = deposed(A, B)
     loaded = {each: replace(server(each, NOWHERE, 50), run_id="another") for each in (A, B)}
     seen = {address: Report(made.epoch, each) for address, each in loaded.items()}
-    for history, best in (("", C), ("another", A)):
+    for history, best in (("first", C), ("another", None)):
         copied = server(C, NOWHERE, history=history)
         step = next_step(made, {**seen, C: Report(made.epoch, copied)}, MEMBERS)
-        assert step is not None
-        assert step.arguments[0] == best
+        assert (step and step.arguments[0]) == best
+
+
+def test_later_history_beats_a_longer_earlier_one_once_it_has_passed_the_fork():
+    lineage = group(A).lineage.after_election(B, server(B), [server(B)])
+    lineage = lineage.with_current(B, server(B, history="second", parent="first", fork=100))
+    ordered = [("first", 80), ("second", 90), ("first", 95), ("first", 500), ("second", 101)]
+    positions = [lineage.position(server(C, history=history, offset=offset)) for history, offset in ordered]
+    assert positions == sorted(set(positions))
+    with_tail = server(A, offset=500)
+    assert not lineage.has_unseen_writes(A, with_tail)
+    assert lineage.has_unseen_writes(C, with_tail)
+
+
+def test_replicas_follow_a_new_primary_only_once_its_history_is_recorded():
+    made = deposed(A, B, C)
+    stopped = server(C, NOWHERE, 90)
+    promoted = server(B, history="second", parent="first", fork=100)
+    for primary, followed, announced in ((server(B, NOWHERE), None, A), (promoted, "10.0.0.2", B)):
+        decide(made, reports(made, primary, stopped))
+        told = orders(made, C, stopped, is_new=True)
+        assert (told[0][0][1] if told else None, made.announced) == (followed, announced)
+
+
+def test_loser_that_started_from_an_append_only_file_does_not_block_the_next_election():
+    made = deposed(A, B, C)
+    restarted = replace(server(A, NOWHERE, 0, history="unknown"), run_id="another")
+    for others, best in (((B, C), B), ((C,), C)):
+        Group.depose(made, made.epoch, "")
+        decide(made, {**reports(made, *(server(each, NOWHERE) for each in others)), A: Report(made.epoch, restarted)})
+        assert made.primary == best
+
+
+def test_server_that_is_kept_apart_stays_so_after_another_election():
+    made = deposed(A, B)
+    decide(made, reports(made, server(B, NOWHERE)))
+    decide(made, reports(made, server(B, history="second", parent="first", fork=100)))
+    Group.depose(made, made.epoch, "")
+    ahead = server(C, NOWHERE, 120)
+    decide(made, reports(made, server(B, NOWHERE, 110, history="second"), ahead))
+    assert made.primary == B
+    assert made.is_held_back(C, ahead)
+
+
+def test_without_a_lineage_a_history_beats_the_snapshot_that_it_continues():
+    made = deposed(A)
+    made.lineage = Lineage()
+    continued = [server(each, NOWHERE, 120, history="second", parent="first", fork=100) for each in (B, C)]
+    restarted = replace(server(A, NOWHERE, 50), run_id="another")
+    step = next_step(
+        made, {**reports(made, *continued), A: Report(made.epoch, restarted)}, MEMBERS, keeps_lineage=False
+    )
+    assert step is not None
+    assert (step.command, step.arguments) == ("appoint", (B, f"run {B}"))
 
 
 # -- two servers -------------------------------------------------------------------------------------------------------
@@ -247,7 +324,7 @@ def test_primary_that_may_be_alone_is_not_replaced():
     assert next_step(made, reports(made, other), TWO) is None
     step = next_step(made, reports(made, server(A, NOWHERE), other), TWO)
     assert step is not None
-    assert step.arguments == (A, f"run {A}")
+    assert step.arguments[0] == A
 
 
 def test_replica_counts_only_after_the_lone_primary_requires_it():
@@ -257,7 +334,7 @@ def test_replica_counts_only_after_the_lone_primary_requires_it():
     assert step is not None
     assert (step.command, step.arguments) == ("require", (1,))
     Group.require(made, made.epoch, 1)
-    assert next_step(made, seen, TWO) is None  # the server has not been told yet
+    assert not is_due(made, seen)  # the server has not been told yet
     step = next_step(made, reports(made, server(A, replicas=1), server(B, A)), TWO)
     assert step is not None
     assert (step.command, step.arguments) == ("admit", (B, f"run {B}"))
@@ -265,15 +342,19 @@ def test_replica_counts_only_after_the_lone_primary_requires_it():
 
 def test_a_replica_counts_only_once_it_has_caught_up():
     made = group(A, members=TWO)
-    assert next_step(made, reports(made, server(A, offset=101), server(B, A, offset=100)), TWO) is None
+    pending = Pending()
+    for primary, replica, is_expected in ((101, 100, False), (200, 100, False), (300, 101, True)):
+        seen = reports(made, server(A, offset=primary), server(B, A, offset=replica))
+        assert pending.is_due(next_step(made, seen, TWO), made, seen, 0) is is_expected
 
 
 def test_a_lost_replica_counts_until_the_others_have_all_data():
     made = group(A, B, C)
     for offset, replicas, is_ready in ((100, 1, True), (99, 1, False), (100, 2, False)):
-        step = next_step(made, reports(made, server(A, replicas=replicas), server(B, A, offset)), MEMBERS)
+        seen = reports(made, server(A, replicas=replicas), server(B, A, offset))
+        step = next_step(made, seen, MEMBERS)
         assert step is not None
-        assert (step.command, step.arguments, step.is_ready) == ("keep", ([A, B],), is_ready)
+        assert (step.command, step.arguments, is_due(made, seen)) == ("keep", ([A, B],), is_ready)
 
 
 # -- changes on purpose ------------------------------------------------------------------------------------------------
@@ -282,10 +363,10 @@ def test_a_lost_replica_counts_until_the_others_have_all_data():
 def test_a_planned_switch_waits_for_the_last_write():
     made = group(A, B, C)
     Group.depose(made, made.epoch, B)
-    assert orders(made, A, server(A), is_new=True) == [[("CLIENT", "PAUSE", "10000", "WRITE")]]
+    assert orders(made, A, server(A), is_new=True)[0][0][:2] == ("CLIENT", "PAUSE")
     assert orders(made, A, server(A), is_new=False) == []
     assert orders(made, B, server(B, A), is_new=True) == []
-    for offset, command in ((99, "depose"), (100, "appoint")):
+    for offset, command in ((99, "depose"), (100, "elect")):
         step = next_step(made, reports(made, server(A), server(B, A, offset)), MEMBERS)
         assert step is not None
         assert step.command == command
@@ -294,7 +375,9 @@ def test_a_planned_switch_waits_for_the_last_write():
 def test_a_server_that_was_changed_by_hand_is_put_back():
     made = group(A, B, C)
     assert orders(made, B, server(B), is_new=False)[0][0] == ("REPLICAOF", "10.0.0.1", "6379")
-    assert orders(made, A, server(A, B, settings=LEADS), is_new=False) == [[("REPLICAOF", "NO", "ONE")]]
+    assert orders(made, A, server(A, B, settings=LEADS), is_new=False) == [
+        [("REPLICAOF", "NO", "ONE"), *DISCONNECT, UNPAUSE]
+    ]
 
 
 def test_the_server_of_a_member_that_has_left_is_forgotten():

@@ -13,8 +13,7 @@ import pytest
 import redis
 import valkey
 import valkey.sentinel
-from real_group import HOST, PATIENCE, RealGroup, server_binary, until
-from storm import SentinelGroup
+from real_group import HOST, PATIENCE, RealGroup, SentinelGroup, server_binary, until
 
 from raftfast.cli import run
 

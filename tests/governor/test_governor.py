@@ -17,8 +17,9 @@ from raftfast.cli import run
 from raftfast.cli.node_process import unused_ports
 from raftfast.commands import ReplyError
 from raftfast.governor import Connection, Group
-from raftfast.governor.decisions import Order, Server
 from raftfast.governor.keeper import Keeper
+from raftfast.governor.orders import Order
+from raftfast.governor.reports import Server
 
 
 class FakeServer:
@@ -48,7 +49,7 @@ def test_keeper_checks_the_epoch_again_before_each_command(is_outdated: bool) ->
     node: Any = SimpleNamespace(state=group, barrier=barrier)
     asyncio.run(Keeper(node, "a:1", server).look())  # type: ignore[arg-type]
     assert (("REPLICAOF", "NO", "ONE") in server.told) is not is_outdated
-    assert len(server.told) == (1 if is_outdated else 4)
+    assert len(server.told) == (1 if is_outdated else 7)
 
 
 def test_server_that_restarts_as_a_primary_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
@@ -68,7 +69,7 @@ def test_server_that_restarts_as_a_primary_is_logged_once(caplog: pytest.LogCapt
 
 
 @pytest.mark.parametrize(
-    ("answer", "error"), [(b"HTTP/1.1 400 Bad Request\r\n", OSError), (b"+OK\r\n" * 5, ReplyError), (b"", OSError)]
+    ("answer", "error"), [(b"HTTP/1.1 400 Bad Request\r\n", OSError), (b"+OK\r\n" * 20, ReplyError), (b"", OSError)]
 )
 def test_unexpected_reply_of_a_server_raises_a_known_error(answer: bytes, error: type[Exception]) -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

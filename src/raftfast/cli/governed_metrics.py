@@ -9,7 +9,7 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from ..governor import Governor
-from ..governor.decisions import Server
+from ..governor.reports import Server
 
 __all__ = ["GovernedCollector"]
 
@@ -17,6 +17,7 @@ _OF_SERVERS: dict[str, tuple[str, Callable[[Server], float]]] = {
     "linked": ("1 if the server is a replica that hears its primary", lambda server: server.is_linked),
     "offset_bytes": ("position in the replication stream", lambda server: server.offset),
     "keys": ("number of keys", lambda server: server.keys),
+    "disk_error": ("1 if the server refuses writes because it can't save", lambda server: server.cannot_save),
 }
 
 
@@ -32,10 +33,12 @@ class GovernedCollector(Collector):
         yield GaugeMetricFamily("raftfast_governed_epoch", "number of decisions of the group", group.epoch)
         up = GaugeMetricFamily("raftfast_governed_up", "1 if the server answers", labels=["server"])
         primary = GaugeMetricFamily("raftfast_governed_primary", "1 if the server is the primary", labels=["server"])
-        for address in filter(None, list(group.members.values())):
+        counted = GaugeMetricFamily("raftfast_governed_counted", "1 if the server's data counts", labels=["server"])
+        for address in group.servers:
             up.add_metric([address], address in servers)
-            primary.add_metric([address], address == group.primary and not group.is_vacant)
-        yield from (up, primary)
+            primary.add_metric([address], address == group.primary and group.is_serving)
+            counted.add_metric([address], address in servers and group.counts(address, servers[address]))
+        yield from (up, primary, counted)
         for name, (text, value) in _OF_SERVERS.items():
             gauge = GaugeMetricFamily(f"raftfast_governed_{name}", text, labels=["server"])
             for address, server in servers.items():

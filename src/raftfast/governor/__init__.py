@@ -2,20 +2,27 @@
 
 | file | content |
 |---|---|
+| `reports` | what the servers say of themselves |
+| `lineage` | the histories of the primaries, by which the data of servers is compared |
 | `group` | what the members have agreed on |
-| `decisions` | what follows from it, as pure functions |
+| `election` | which server becomes the primary |
+| `decisions` | what the leader proposes |
+| `orders` | what a member tells its server |
+| `advice` | what the operator should know |
 | `connection` | questions and orders for the server |
 | `keeper` | keeps one server in its role |
 | `trouble` | logs lasting trouble once |
 | `governor` | the member: exchanges reports with the others, and decides if it leads |
-| `sentinel` | the SENTINEL command for clients |
+| `sentinel` | the commands of a Sentinel, for clients |
+| `events` | the messages of a Sentinel, for subscribers |
 """
 
 from __future__ import annotations
 
 from .connection import Connection
+from .events import announce_switches
 from .governor import Governor
 from .group import Group
-from .sentinel import announce_switches, sentinel_commands
+from .sentinel import sentinel_commands
 
 __all__ = ["Connection", "Governor", "Group", "announce_switches", "sentinel_commands"]

@@ -8,7 +8,8 @@ from contextlib import suppress
 from ssl import SSLContext, SSLError
 
 from ..commands import ReplyError, encode_reply
-from .decisions import MAX_LAG, Order, Server
+from .orders import Order
+from .reports import MAX_LAG, Server
 
 __all__ = ["Connection", "server_of"]
 
@@ -19,9 +20,14 @@ _HEARD_SECONDS = 1
 _QUESTIONS: tuple[Order, ...] = (
     ("INFO", "server"),
     ("INFO", "replication"),
+    ("INFO", "persistence"),
     ("INFO", "keyspace"),
     ("CONFIG", "GET", "min-replicas-*"),
     ("CONFIG", "GET", "repl-ping-replica-period"),
+    ("CONFIG", "GET", "replica-priority"),
+    ("CONFIG", "GET", "appendfsync"),
+    ("CONFIG", "GET", "save"),
+    ("CONFIG", "GET", "stop-writes-on-bgsave-error"),
 )
 
 Answer = bytes | int | list["Answer"] | ReplyError | None
@@ -30,15 +36,16 @@ Answer = bytes | int | list["Answer"] | ReplyError | None
 class Connection:
     """Asks one server and gives it orders. Connects again after each failure."""
 
-    def __init__(self, address: str, password: str = "", tls: SSLContext | None = None) -> None:
+    def __init__(self, address: str, password: str = "", tls: SSLContext | None = None, user: str = "") -> None:
         self._host, _, self._port = address.rpartition(":")
+        self._user = user
         self._password = password
         self._tls = tls
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     def to(self, address: str) -> Connection:
-        """Returns a connection to another server, with the same password and TLS settings."""
-        return Connection(address, self._password, self._tls)
+        """Returns a connection to another server, with the same user, password and TLS settings."""
+        return Connection(address, self._password, self._tls, self._user)
 
     async def ask(self) -> Server:
         """Returns what the server says of itself.
@@ -75,8 +82,9 @@ class Connection:
     async def _call(self, orders: Sequence[Order]) -> list[Answer]:
         if self._streams is None:
             self._streams = await asyncio.open_connection(self._host, int(self._port), ssl=self._tls)
-            if self._password:
-                (answer,) = await self._call([("AUTH", self._password)])
+            if self._user or self._password:
+                login = (self._user, self._password) if self._user else (self._password,)
+                (answer,) = await self._call([("AUTH", *login)])
                 if isinstance(answer, ReplyError) and str(answer).startswith("WRONGPASS"):
                     self.close()  # the next call tries again
                     return [answer]
@@ -117,20 +125,32 @@ def _settings(answers: Sequence[Answer]) -> dict[str, str]:
 
 
 def server_of(infos: Sequence[bytes], settings: dict[str, str]) -> Server:
-    """Returns what the sections `server`, `replication` and `keyspace` of INFO say."""
+    """Returns what the sections `server`, `replication`, `persistence` and `keyspace` of INFO say."""
     lines = b"".join(infos).decode("utf-8", "replace").splitlines()
     info = dict(line.split(":", 1) for line in lines if ":" in line)
     is_replica = info.get("role") == "slave"
     replicas = [_pairs(text) for name, text in info.items() if name.startswith("slave") and text.startswith("ip=")]
+    written = int(info.get("master_repl_offset", 0))
+    fork = int(info.get("second_repl_offset", -1)) - 1
+    needs_snapshots = bool(settings.get("save")) and settings.get("stop-writes-on-bgsave-error") == "yes"
+    has_log = info.get("aof_enabled") == "1"
     return Server(
         run_id=info["run_id"],
         follows=f"{info['master_host']}:{info['master_port']}" if is_replica else "",
         is_linked=info.get("master_link_status") == "up" and int(info["master_last_io_seconds_ago"]) <= _HEARD_SECONDS,
         history=info["master_replid"],
-        offset=int(info.get("slave_repl_offset" if is_replica else "master_repl_offset", 0)),
+        offset=min(written, int(info.get("slave_repl_offset", written))),  # a replica without a copy reports 0 and 1
         keys=sum(int(_pairs(text)["keys"]) for name, text in info.items() if text.startswith("keys=")),
         replicas=sum(each["state"] == "online" and int(each["lag"]) <= MAX_LAG for each in replicas),
         settings=settings,
+        parent=info["master_replid2"] if fork >= 0 else "",
+        fork=max(fork, 0),
+        is_loading="1" in (info.get("loading"), info.get("async_loading")),
+        is_syncing=info.get("master_sync_in_progress") == "1",
+        cannot_save=(needs_snapshots and info.get("rdb_last_bgsave_status") == "err")
+        or (has_log and info.get("aof_last_write_status") == "err"),
+        priority=int(settings.get("replica-priority", 100)),
+        appendfsync=settings.get("appendfsync", "") if has_log else "",
     )
 
 

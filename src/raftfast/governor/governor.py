@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import asdict, fields, replace
-from typing import Any
+from dataclasses import replace
 
-from ..errors import RaftError
+from ..errors import RaftError, Rejected
 from ..node import Node
+from .advice import concerns
 from .connection import Connection
-from .decisions import Report, Server, Step, missing, next_step, unattended
+from .decisions import DOWN_AFTER, Pending, Step, next_step, unattended
 from .group import Group
 from .keeper import Keeper
-from .trouble import Trouble
+from .lineage import Lineage
+from .reports import Report, Server, decode_report, encode_report
+from .trouble import LastingTroubles, Trouble
 
 __all__ = ["Governor"]
 
@@ -25,25 +26,33 @@ _log = logging.getLogger("raftfast.governor")
 
 _CHANNEL = "__raftfast__:governor"
 _ASK_SECONDS = 0.1
+_TICK_SECONDS = _ASK_SECONDS / 4
 _RECENT_SECONDS = 1.0
 """Seconds for which a report counts."""
+
+_LASTING_SECONDS = 3.0
+"""Seconds after which a concern is logged."""
+
+_LINEAGE_LEVEL = 3
+_REJECTED_SECONDS = 2.0
+"""Seconds for which the leader does without the lineage after the cluster has rejected a command."""
 
 
 class Governor:
     """A member of the group of `node`. It governs the server behind `connection`, which others reach at `address`.
 
-    With an empty address, it has no server and only votes.
+    With an empty address, it has no server and only votes. `down_after` is the seconds for which the primary may be
+    silent before this member deposes it.
     """
 
-    def __init__(self, node: Node[Group], address: str, connection: Connection) -> None:
+    def __init__(self, node: Node[Group], address: str, connection: Connection, down_after: float = DOWN_AFTER) -> None:
         self.node = node
         self._address = address
         self._connection = connection
         self._keeper = Keeper(node, address, connection)
         self._heard: dict[str, tuple[float, Report]] = {}
-        self._due: tuple[Step, float] | None = None
-        """The step to propose if the reason for it lasts, and when that reason was first seen."""
-        self._awaited = Trouble()
+        self.down_after = down_after
+        self._rejected_until = 0.0
         self._undecided = Trouble()
 
     @property
@@ -68,12 +77,14 @@ class Governor:
             tasks.create_task(self._lead())
             tasks.create_task(self._follow())
             tasks.create_task(self._stand_in())
+            tasks.create_task(self._advise())
 
     # -- this member's server ----------------------------------------------------------------------------------------
 
     async def _follow(self) -> None:
         """Registers this member, asks its server again and again, and gives the orders."""
         while True:
+            epoch = self.group.epoch
             try:
                 if self.group.members.get(self.node.node_id) != self._address:
                     await self.group.enter(self.node.node_id, self._address)
@@ -82,7 +93,10 @@ class Governor:
                 self._undecided.end()
             except RaftError as error:
                 self._undecided.note(f"the group can't decide now: {type(error).__name__}")
-            await asyncio.sleep(_ASK_SECONDS)
+            for _ in range(round(_ASK_SECONDS / _TICK_SECONDS)):
+                await asyncio.sleep(_TICK_SECONDS)
+                if self.group.epoch != epoch:
+                    break
 
     async def _stand_in(self) -> None:
         """Visits servers when that is needed, each on its own, because one that does not answer takes long."""
@@ -115,7 +129,7 @@ class Governor:
 
     def _publish(self, report: Report) -> None:
         self._receive(self._address, report)
-        self.node.publish(_CHANNEL, json.dumps([self._address, asdict(report)]).encode())
+        self.node.publish(_CHANNEL, encode_report(self._address, report))
 
     def _receive(self, address: str, report: Report) -> None:
         self._heard[address] = (time.monotonic(), report)
@@ -123,44 +137,42 @@ class Governor:
     async def _listen(self) -> None:
         async for message in self.node.subscribe(_CHANNEL):
             try:
-                address, report = json.loads(message.data)
+                address, report = decode_report(message.data)
                 if address != self._address:
-                    self._receive(address, _report_of(report))
+                    self._receive(address, report)
             except (LookupError, TypeError, ValueError):
                 _log.warning("ignoring a message on %s that is no report of a member", _CHANNEL)
 
     async def _lead(self) -> None:
         """Proposes what has to be decided, while this member leads."""
+        pending = Pending()
         while True:
-            await asyncio.sleep(_ASK_SECONDS / 4)
-            members = [each.id for each in self.node.cluster.nodes.values()]
-            if not self.group.primary and (awaited := missing(self.group, self.reports, members)):
-                self._awaited.note(f"no primary yet: waiting for {awaited}")
-            step = next_step(self.group, self.reports, members) if self.node.is_leader else None
-            if self._is_due(step) and step is not None:
-                _log.info("deciding: %s %s", step.command, " ".join(map(str, step.arguments)))
-                try:
-                    await getattr(self.group, step.command)(self.group.epoch, *step.arguments)
-                except RaftError as error:
-                    self._undecided.note(f"the group can't decide now: {type(error).__name__}")
+            await asyncio.sleep(_TICK_SECONDS)
+            reports = self.reports
+            step = self._next_step(reports) if self.node.is_leader else None
+            if pending.is_due(step, self.group, reports, time.monotonic()) and step is not None:
+                await self._propose(step)
 
-    def _is_due(self, step: Step | None) -> bool:
-        """Returns whether the reason for a step has lasted long enough."""
-        now = time.monotonic()
-        if step is None:
-            self._due = None
-            return False
-        if self._due is None or self._due[0].command != step.command or self._due[0].arguments != step.arguments:
-            self._due = (step, now)
-        if not step.is_ready or now - self._due[1] < step.delay:
-            return False
-        self._due = None
-        return True
+    def _next_step(self, reports: Mapping[str, Report]) -> Step | None:
+        keeps_lineage = bool(self.group.lineage.histories) or (
+            time.monotonic() >= self._rejected_until and self.node.status().level >= _LINEAGE_LEVEL
+        )
+        members = self.node.cluster.nodes
+        return next_step(self.group, reports, members, down_after=self.down_after, keeps_lineage=keeps_lineage)
 
+    async def _propose(self, step: Step) -> None:
+        shown = [str(each) for each in step.arguments if not isinstance(each, Lineage)]
+        _log.info("deciding: %s %s", step.command, " ".join(shown))
+        try:
+            await getattr(self.group, step.command)(self.group.epoch, *step.arguments)
+        except RaftError as error:
+            if isinstance(error, Rejected):  # an updated member has not published its new commands yet
+                self._rejected_until = time.monotonic() + _REJECTED_SECONDS
+            self._undecided.note(f"the group can't decide now: {type(error).__name__}")
 
-def _report_of(raw: Mapping[str, Any]) -> Report:
-    """Returns a report of another member, whose release may know more fields."""
-    server = raw["server"]
-    if server is not None:
-        server = Server(**{each.name: server[each.name] for each in fields(Server) if each.name in server})
-    return Report(raw["epoch"], server, raw["is_gone"])
+    async def _advise(self) -> None:
+        """Logs what the group waits for, and what puts it at risk."""
+        troubles = LastingTroubles(_LASTING_SECONDS)
+        while True:
+            troubles.update(concerns(self.group, self.reports, self.node.cluster.nodes), time.monotonic())
+            await asyncio.sleep(_LASTING_SECONDS / 10)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from ..typed.state import State, command
+from .lineage import Lineage
+from .reports import Server
 
 __all__ = ["Group"]
 
@@ -14,7 +16,10 @@ class Group(State):
 
     `synced` names the servers whose data counts, including the primary. A write is confirmed once more than half of
     them have it. So any half of them, rounded up, includes a server that has the write. That many must have stopped
-    copying from the old primary before one of them is promoted.
+    copying from the old primary before one of them is promoted. Writes from before the last election are the exception:
+    the new primary may be the only one that has them yet, so the next one must also have reached `lineage.floor`.
+
+    `elect` and `record` begin at level 3. Below it, `appoint` stands for `elect`, and the lineage stays empty.
     """
 
     epoch: int = 0
@@ -37,6 +42,44 @@ class Group(State):
 
     required: int = 0
     """The number of replicas that the primary must reach to take writes (`min-replicas-to-write`)."""
+
+    lineage: Lineage = Lineage()
+    """The histories of the primaries."""
+
+    serving: str = ""
+    """The last primary that was ready for clients. Empty below level 3."""
+
+    @property
+    def servers(self) -> list[str]:
+        """The addresses of all servers, sorted."""
+        return sorted({address for address in list(self.members.values()) if address})
+
+    @property
+    def announced(self) -> str:
+        """The server that clients are told to use."""
+        return self.serving or self.primary
+
+    @property
+    def replicas(self) -> list[str]:
+        """The addresses of all servers but the announced one."""
+        return [address for address in self.servers if address != self.announced]
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the announced server is the primary, so that no switch is in progress."""
+        return bool(self.primary) and not self.is_vacant and self.announced == self.primary
+
+    def counts(self, address: str, server: Server) -> bool:
+        """Returns whether the data of a server counts. It does not after a restart."""
+        return self.synced.get(address) == server.run_id
+
+    def is_held_back(self, address: str, server: Server) -> bool:
+        """Returns whether a server must not copy from the primary, because it may lose confirmed writes then."""
+        return not self.counts(address, server) and self.lineage.has_unseen_writes(address, server)
+
+    def is_interim(self, primary: Server) -> bool:
+        """Returns whether the primary was elected only to pass on its data, because its priority is 0."""
+        return primary.priority == 0 and self.announced != self.primary
 
     def _is_next(self, epoch: int) -> bool:
         if epoch != self.epoch:
@@ -71,6 +114,27 @@ class Group(State):
         self.heir = ""
         self.synced = {address: run_id}
         self.required = 0
+        return True
+
+    @command
+    def elect(self, epoch: int, address: str, synced: dict[str, str], lineage: Lineage) -> bool:
+        """Makes a server the primary. The data of all servers in `synced` counts from the start."""
+        serving = self.announced
+        if not Group.appoint(self, epoch, address, synced[address]):
+            return False
+        self.synced = dict(synced)
+        self.required = len(synced) // 2
+        self.lineage = lineage
+        self.serving = serving
+        return True
+
+    @command
+    def record(self, epoch: int, lineage: Lineage, serving: str) -> bool:
+        """Records the history that the primary writes, and which server clients should use."""
+        if not self._is_next(epoch):
+            return False
+        self.lineage = lineage
+        self.serving = serving
         return True
 
     @command

@@ -8,8 +8,9 @@ from ssl import SSLError
 from ..commands import ReplyError
 from ..node import Node
 from .connection import Connection
-from .decisions import NOWHERE, Orders, Report, orders
 from .group import Group
+from .orders import Orders, orders
+from .reports import NOWHERE, Report
 from .trouble import Trouble
 
 __all__ = ["Keeper"]
@@ -45,11 +46,15 @@ class Keeper:
                     _log.warning("the server %s took writes when it started: %s", self._address, _CORRECTION)
                 self._run_id = server.run_id
                 self._carried_out = -1
+            if server.is_loading:
+                return Report(self._carried_out, server)
             told = orders(group, self._address, server, is_new=self._carried_out < epoch)
             if epoch != group.epoch or (told and not await self._give(told, epoch)):
                 return Report(self._carried_out, server)
             if told:
                 server = await self._connection.ask()
+                if server.run_id != self._run_id:
+                    return Report(-1, server)
             self._carried_out = epoch
             self._trouble.end()
             return Report(epoch, server)

@@ -1,20 +1,16 @@
-"""SENTINEL for a governed group: clients ask any member for the primary, as they would ask a Sentinel."""
+"""The commands of a Sentinel for a governed group: clients ask any member for the primary."""
 
 from __future__ import annotations
 
-import asyncio
-import logging
-
-from ..commands import NO_LIST, OK, ReplyError, Value, text
-from ..messages import Publish
+from ..commands import NO_LIST, OK, ReplyError, StatusReply, Text, Value, text
+from ..errors import RaftError
 from ..server.command import Client, ClientCommand, commands
+from ..server.info import info_of
+from .advice import awaited
+from .election import choose_heir
 from .governor import Governor
 
-__all__ = ["announce_switches", "sentinel_commands"]
-
-_log = logging.getLogger("raftfast.governor")
-
-_LOOK_SECONDS = 0.1
+__all__ = ["sentinel_commands"]
 
 
 def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
@@ -31,21 +27,51 @@ def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
     def state(called: str, address: str, flags: str, **more: object) -> dict[str, str]:
         host, _, port = address.rpartition(":")
         server = governor.servers.get(address)
-        run_id = "" if server is None else server.run_id
-        fields = {"name": called, "ip": host, "port": port, "runid": run_id, "flags": flags, **more}
+        fields = {
+            "name": called,
+            "ip": host,
+            "port": port,
+            "runid": "" if server is None else server.run_id,
+            "flags": flags,
+            "down_after_milliseconds": round(governor.down_after * 1000),
+            "role_reported": flags.partition(",")[0] if server is None else "slave" if server.follows else "master",
+            **more,
+        }
         return {field.replace("_", "-"): str(value) for field, value in fields.items()}
 
-    def replicas() -> list[str]:
-        return [address for address in group.members.values() if address and address != group.primary]
+    def replica_state(address: str) -> dict[str, str]:
+        server = governor.servers.get(address)
+        host, _, port = (server.follows if server is not None and server.follows else "?:0").rpartition(":")
+        return state(
+            address,
+            address,
+            "slave,s_down" if server is None else "slave",
+            master_link_status="ok" if server is not None and server.is_linked else "err",
+            master_host=host,
+            master_port=port,
+            slave_priority=100 if server is None else server.priority,
+            slave_repl_offset=0 if server is None else server.offset,
+        )
 
     @command("connection")
     def sentinel_master(client: Client, master: bytes) -> Value:
         """Returns information about the primary."""
         check(master)
         members = len(group.members)
-        more = {"num_slaves": len(replicas()), "num_other_sentinels": members - 1, "quorum": members // 2 + 1}
-        flags = "master,s_down,o_down" if group.is_vacant else "master"
-        return state(name, group.primary, flags, **more, config_epoch=group.epoch)
+        return state(
+            name,
+            group.announced,
+            "master" if group.is_serving else "master,s_down,o_down",
+            config_epoch=group.epoch,
+            num_slaves=len(group.replicas),
+            num_other_sentinels=members - 1,
+            quorum=members // 2 + 1,
+        )
+
+    @command("connection")
+    def sentinel_primary(client: Client, master: bytes) -> Value:
+        """Returns information about the primary."""
+        return sentinel_master(client, master)
 
     @command("connection")
     def sentinel_masters(client: Client) -> Value:
@@ -53,26 +79,28 @@ def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
         return [sentinel_master(client, name.encode())] if group.primary else []
 
     @command("connection")
+    def sentinel_primaries(client: Client) -> Value:
+        """Returns a list with information about the primary."""
+        return sentinel_masters(client)
+
+    @command("connection")
     def sentinel_get_master_addr_by_name(client: Client, master: bytes) -> Value:
         """Returns the address of the primary, or null for another name, as Sentinels do."""
         if text(master) != name or not group.primary:
             return NO_LIST
-        host, _, port = group.primary.rpartition(":")
+        host, _, port = group.announced.rpartition(":")
         return [host, port]
+
+    @command("connection")
+    def sentinel_get_primary_addr_by_name(client: Client, master: bytes) -> Value:
+        """Returns the address of the primary, or null for another name, as Sentinels do."""
+        return sentinel_get_master_addr_by_name(client, master)
 
     @command("connection")
     def sentinel_replicas(client: Client, master: bytes) -> Value:
         """Returns information about the replicas."""
         check(master)
-        found = []
-        for address in replicas():
-            server = governor.servers.get(address)
-            if server is None:
-                found.append(state(address, address, "slave,s_down", master_link_status="err"))
-            else:
-                link = "ok" if server.is_linked else "err"
-                found.append(state(address, address, "slave", master_link_status=link, slave_repl_offset=server.offset))
-        return found
+        return [replica_state(address) for address in group.replicas]
 
     @command("connection")
     def sentinel_slaves(client: Client, master: bytes) -> Value:
@@ -90,35 +118,55 @@ def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
                 "ip": each.address.ip,
                 "port": str(each.address.port),
                 "runid": each.id,
-                "flags": "sentinel",
+                "flags": "sentinel,s_down" if each.failed else "sentinel",
             }
             for each in others
         ]
 
+    @command("connection")
+    def sentinel_myid(client: Client) -> Value:
+        """Returns the id of this member."""
+        return client.node.node_id
+
+    @command("connection")
+    async def sentinel_ckquorum(client: Client, master: bytes) -> Value:
+        """Checks that enough members are up to replace the primary."""
+        check(master)
+        try:
+            await client.node.barrier()
+        except (RaftError, TimeoutError):
+            raise ReplyError("NOQUORUM Not enough available Sentinels to reach the majority") from None
+        usable = sum(not each.failed for each in client.node.cluster.nodes.values())
+        return StatusReply(b"OK %d usable Sentinels. Quorum and failover authorization can be reached" % usable)
+
     @command("admin")
     async def sentinel_failover(client: Client, master: bytes) -> Value:
-        """Moves the primary to the replica with the most data, without losing a write."""
+        """Moves the primary to the replica with the best priority, without losing a write."""
         check(master)
-        servers = governor.servers
-        ready = [address for address in replicas() if address in group.synced and address in servers]
-        if not ready or group.is_vacant:
+        if reason := awaited(group, governor.reports, client.node.cluster.nodes):
+            raise ReplyError(f"NOGOODSLAVE No suitable replica to promote: waiting for {reason}")
+        if not group.is_serving:
+            raise ReplyError("INPROG Failover already in progress")
+        heir = choose_heir(group, governor.reports)
+        if not heir:
             raise ReplyError("NOGOODSLAVE No suitable replica to promote")
-        if not await group.depose(group.epoch, max(ready, key=lambda each: servers[each].offset)):
+        if not await group.depose(group.epoch, heir):
             raise ReplyError("INPROG Failover already in progress")
         return OK
 
+    @command("connection", "fast")
+    def role(client: Client) -> Value:
+        """Returns `sentinel` and the name of the group."""
+        return ["sentinel", [name]]
+
+    @command("connection")
+    def info(client: Client, *sections: bytes) -> Text:
+        """Returns information about this member and the group: [section ...]."""
+        lines: list[tuple[str, object]] = [("sentinel_masters", int(bool(group.primary))), ("sentinel_tilt", 0)]
+        if group.primary:
+            status = "ok" if group.is_serving else "odown"
+            counts = f"slaves={len(group.replicas)},sentinels={len(group.members)}"
+            lines.append(("master0", f"name={name},status={status},address={group.announced},{counts}"))
+        return info_of(client, sections, sentinel=lines)
+
     return found
-
-
-async def announce_switches(governor: Governor, name: str) -> None:
-    """Tells the log and this member's own subscribers when the primary changes. Jedis needs the message."""
-    before = ""
-    while True:
-        group = governor.group
-        if not group.is_vacant and group.primary != before:
-            _log.info("the primary is %s", group.primary)
-            if before:
-                words = " ".join([name, *before.rsplit(":", 1), *group.primary.rsplit(":", 1)])
-                governor.node.pubsub.receive(Publish(False, b"+switch-master", words.encode()))
-            before = group.primary
-        await asyncio.sleep(_LOOK_SECONDS)

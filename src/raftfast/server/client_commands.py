@@ -74,8 +74,8 @@ def hello(client: Client, protover: bytes | None = None, *options: bytes) -> Val
         "version": COMPATIBLE_VERSION,
         "proto": 3 if resp3 else 2,
         "id": client.id,
-        "mode": "cluster",
-        "role": role_of(client),
+        "mode": client.port.mode,
+        **({"role": role_of(client)} if client.port.mode == "cluster" else {}),
         "modules": [],
         **({"availability_zone": zone} if zone else {}),
     }

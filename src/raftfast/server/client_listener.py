@@ -21,6 +21,7 @@ from ..commands import Row, put
 from ..errors import ConfigError
 from ..net import Acceptor
 from ..node import Node
+from ..pubsub import PubSub
 from ..store import COMMANDS, KeyValueStore, encode_command
 from ..typed.lifetimes import sweep
 from . import (
@@ -51,7 +52,10 @@ _MAX_SWEPT_KEYS = 1000
 
 
 def command_table(*, with_store: bool, more: Iterable[Row] = ()) -> dict[bytes, Row]:
-    """Returns all commands of the client port by name, in upper case. `more` are those of another package."""
+    """Returns all commands of the client port by name, in upper case. `more` are those of another package.
+
+    They replace the commands of the same name.
+    """
     own = [
         acl_commands,
         backup_commands,
@@ -65,7 +69,7 @@ def command_table(*, with_store: bool, more: Iterable[Row] = ()) -> dict[bytes, 
         server_commands,
         transaction,
     ]
-    rows = [*more, *(row for module in own for row in module.COMMANDS)]
+    rows = [row for module in own for row in module.COMMANDS]
     # Some commands of the store exist only in the log; `transaction` and `scripts` have those that clients send.
     table = {name: row for name, row in COMMANDS.items() if with_store and row.group != "log"}
     if with_store:
@@ -73,7 +77,7 @@ def command_table(*, with_store: bool, more: Iterable[Row] = ()) -> dict[bytes, 
         rows += one_shard_commands.COMMANDS + sentinel_commands.COMMANDS
     else:
         rows += slot_commands.COMMANDS + key_commands.WITHOUT_STORE
-    for row in sorted(rows, key=lambda row: row.name):
+    for row in sorted([*rows, *more], key=lambda row: row.name):
         put(table, row)
     return dict(sorted(table.items()))
 
@@ -265,6 +269,7 @@ async def serve(
     ssl: SSLContext | None = None,
     preferred_endpoint_type: str = "ip",
     more_commands: Iterable[Row] = (),
+    sentinel_events: PubSub | None = None,
 ) -> Server:
     """Opens the client port of `node` and returns the server. Close the server before the node.
 
@@ -283,7 +288,8 @@ async def serve(
         ssl: TLS settings. With them, the port accepts only TLS.
         preferred_endpoint_type: How cluster clients are told to reach a node: `ip`, `hostname`, or `unknown-endpoint`,
             which means the address that the client already uses.
-        more_commands: Commands beside those of every client port.
+        more_commands: Commands beside those of every client port, or in place of them.
+        sentinel_events: With it, the port calls itself a Sentinel. Clients subscribe there instead of at the node.
 
     Raises:
         OSError: The port can't be bound.
@@ -298,6 +304,7 @@ async def serve(
         commands=command_table(with_store=kv is not None, more=more_commands),
         users=users or users_of(),
         view=as_assigned if kv is None else as_one_shard,
+        sentinel_events=sentinel_events,
         acl_file=acl_file,
         settings_file=settings_file,
         insecure=insecure,

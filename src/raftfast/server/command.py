@@ -30,7 +30,7 @@ from ..errors import (
     UnknownOutcome,
 )
 from ..node import Node
-from ..pubsub import KINDS, Receiver
+from ..pubsub import KINDS, PubSub, Receiver
 from ..store import KeyValueStore
 from .resp import Limits, Reply
 from .topology import Topology, View, as_assigned
@@ -76,6 +76,8 @@ class Port:
     """Returns the topology that clients see."""
     endpoint_type: str = "ip"
     """How clients are told to reach a node: one of `ENDPOINT_TYPES`."""
+    sentinel_events: PubSub | None = None
+    """Set if the port stands in for a Sentinel. Clients then subscribe there, and don't see the node's own messages."""
     acl_file: str = ""
     settings_file: str = ""
     """The file that CONFIG REWRITE writes. If it is empty, CONFIG REWRITE is refused."""
@@ -103,6 +105,16 @@ class Port:
     """The ScriptRunner, if there is a store; see `scripts`."""
     backup: object | None = None
     """The open backup, or a placeholder while it is being written; see `backup_commands`."""
+
+    @property
+    def pubsub(self) -> PubSub:
+        """Where clients subscribe and publish."""
+        return self.sentinel_events or self.node.pubsub
+
+    @property
+    def mode(self) -> str:
+        """The kind of server that HELLO and INFO name."""
+        return "cluster" if self.sentinel_events is None else "sentinel"
 
     def report(self, reason: str, address: str) -> None:
         """Logs that a client was refused or disconnected.

@@ -10,7 +10,7 @@ import platform
 import re
 import resource
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from ..commands import Text, Value, text
 from ..version import VERSION
@@ -18,7 +18,7 @@ from . import replication
 from .command import Client, commands
 from .pubsub_commands import pubsub_lines
 
-__all__ = ["COMMANDS"]
+__all__ = ["COMMANDS", "info_of"]
 
 COMPATIBLE_VERSION = "7.2.4"
 """The version of Redis whose protocol and texts clients can expect."""
@@ -34,8 +34,8 @@ def _server(client: Client) -> Lines:
         ("redis_version", COMPATIBLE_VERSION),
         ("server_name", "raftfast"),
         ("raftfast_version", VERSION),
-        ("redis_mode", "cluster"),
-        ("server_mode", "cluster"),
+        ("redis_mode", client.port.mode),
+        ("server_mode", client.port.mode),
         ("os", f"{platform.system()} {platform.release()} {platform.machine()}"),
         ("process_id", os.getpid()),
         ("run_id", client.port.run_id),
@@ -151,10 +151,19 @@ _SECTIONS: dict[str, Callable[[Client], Lines]] = {
 @command("dangerous")
 def info(client: Client, *sections: bytes) -> Value:
     """Returns information about this node: [section ...]."""
+    return info_of(client, sections)
+
+
+def info_of(client: Client, sections: Iterable[bytes], sentinel: Lines | None = None) -> Text:
+    """Returns the text of INFO. With the lines in `sentinel`, that section replaces those about data and cluster."""
+    known = _SECTIONS
+    if sentinel is not None:
+        known = {title: lines for title, lines in known.items() if title not in ("Replication", "Cluster", "Keyspace")}
+        known["Sentinel"] = lambda _: sentinel
     wanted = {text(section).lower() for section in sections}  # unknown sections have no lines
     is_all = not wanted or wanted & {"all", "everything", "default"}
     parts = []
-    for title, lines in _SECTIONS.items():
+    for title, lines in known.items():
         if is_all or title.lower() in wanted:
             parts.append(f"# {title}\r\n" + "".join(f"{field}:{value}\r\n" for field, value in lines(client)))
     return Text("\r\n".join(parts))

@@ -54,7 +54,7 @@ def _subscribe(
 ) -> Encoded:
     """Subscribes a client to all given names, or to none if a limit would be exceeded. Raises ReplyError then."""
     mine = client.subscribed[kind]
-    pubsub = client.node.pubsub
+    pubsub = client.port.pubsub
     new = set(names) - mine.keys()
     _check(client, kind, new)
     notices = []
@@ -77,7 +77,7 @@ def _check(client: Client, kind: bytes, new: set[bytes]) -> None:
         return
     for name in new:
         check_pattern(name)
-    pubsub = client.node.pubsub
+    pubsub = client.port.pubsub
     added = sum(len(name) for name in new if name not in pubsub.subscribers[kind])
     if pubsub.pattern_bytes + added > MOST_PATTERN_BYTES:
         raise ReplyError(f"ERR the patterns of all clients of this node may have at most {MOST_PATTERN_BYTES} bytes")
@@ -97,7 +97,7 @@ def _unsubscribe(client: Client, kind: bytes, names: tuple[bytes, ...]) -> Encod
 def _unsubscribe_one(client: Client, kind: bytes, name: bytes) -> None:
     del client.subscribed[kind][name]
     client.subscription_bytes -= _memory_of(name)
-    client.node.pubsub.unsubscribe(kind, name, client.tell)
+    client.port.pubsub.unsubscribe(kind, name, client.tell)
 
 
 def unsubscribe_all(client: Client) -> None:
@@ -179,7 +179,7 @@ def spublish(client: Client, channel: Key, message: bytes) -> Reply:
 
 
 def _publish(client: Client, message: Publish) -> Reply:
-    pubsub = client.node.pubsub
+    pubsub = client.port.pubsub
     if pubsub.pattern_bytes * (len(message.channel) + 16) < _STEP and not pubsub.is_behind:
         return pubsub.publish(message)
 
@@ -212,7 +212,7 @@ def pubsub_shardchannels(client: Client, pattern: bytes = b"*") -> Reply:
 def _channels(client: Client, kind: bytes, pattern: bytes) -> Reply:
     check_pattern(pattern)
     fits = glob(pattern)
-    names = list(client.node.pubsub.subscribers[kind])
+    names = list(client.port.pubsub.subscribers[kind])
     starts = range(0, len(names), _NAMES_AT_ONCE)
     return gathered([*filter(fits, names[start : start + _NAMES_AT_ONCE])] for start in starts)
 
@@ -230,19 +230,19 @@ def pubsub_shardnumsub(client: Client, *channels: bytes) -> Value:
 
 
 def _counts(client: Client, kind: bytes, names: tuple[bytes, ...]) -> Value:
-    subscribers = client.node.pubsub.subscribers[kind]
+    subscribers = client.port.pubsub.subscribers[kind]
     return [each for name in names for each in (name, len(subscribers.get(name, ())))]
 
 
 @command("pubsub")
 def pubsub_numpat(client: Client) -> Value:
     """Returns the number of patterns that have subscribers."""
-    return len(client.node.pubsub.subscribers[PATTERNS])
+    return len(client.port.pubsub.subscribers[PATTERNS])
 
 
 def pubsub_lines(client: Client) -> list[tuple[str, object]]:
     """Returns the Pub/Sub fields of INFO stats."""
-    subscribers = client.node.pubsub.subscribers
+    subscribers = client.port.pubsub.subscribers
     return [
         ("pubsub_channels", len(subscribers[CHANNELS])),
         ("pubsub_patterns", len(subscribers[PATTERNS])),

@@ -101,8 +101,10 @@ def sentinel_get_master_addr_by_name(client: Client, master: bytes) -> Value:
 @command("connection")
 def sentinel_replicas(client: Client, master: bytes) -> Value:
     """Returns information about the other members."""
-    replicas = client.topology.replicas_of(_primary(client, master).id)
-    return [_state(client, each, "slave", master_link_status="ok") for each in replicas]
+    primary = _primary(client, master)
+    host, port = _place(client, primary)
+    link = {"master_link_status": "ok", "master_host": host, "master_port": port}
+    return [_state(client, each, "slave", **link) for each in client.topology.replicas_of(primary.id)]
 
 
 @command("connection")

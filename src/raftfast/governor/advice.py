@@ -1,0 +1,47 @@
+"""What an operator should know about a governed group: what it waits for, what puts it at risk, and what to do."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+
+from .election import answering, choose, choose_first, choose_heir
+from .group import Group
+from .reports import Report
+
+__all__ = ["awaited", "concerns"]
+
+
+def awaited(group: Group, reports: Mapping[str, Report], members: Collection[str]) -> str:
+    """Returns what a group without a primary waits for. Empty if it has a primary, or is about to get one."""
+    if not group.primary:
+        return choose_first(group, reports, members).awaited
+    if group.is_vacant:
+        return "" if group.heir else choose(group, reports).awaited
+    primary = answering(group, reports).get(group.primary)
+    if primary is not None and group.is_interim(primary):
+        return f"a replica that can take over from {group.primary}, which has the data but `replica-priority 0`"
+    return ""
+
+
+def concerns(group: Group, reports: Mapping[str, Report], members: Collection[str]) -> Iterator[str]:
+    """Yields a line for the log about each thing that is wrong. Each is normal for a moment during a switch."""
+    if reason := awaited(group, reports, members):
+        yield f"no primary{'' if group.primary else ' yet'}: waiting for {reason}"
+    if not group.primary or group.is_vacant:
+        return
+    if group.synced.keys() == {group.primary} and len(group.servers) > 1:
+        yield f"only the primary {group.primary} has all data: no server can replace it until a replica has caught up"
+    servers = answering(group, reports)
+    for address, server in servers.items():
+        if server.cannot_save:
+            is_stuck = address == group.primary and not choose_heir(group, reports)
+            yield f"the server {address} can't write to its disk{', and no replica can take over' if is_stuck else ''}"
+        if address == group.primary or group.primary not in servers or server.is_linked or server.is_syncing:
+            continue
+        if server.follows == group.primary:
+            yield f"the replica {address} can't link to {group.primary}: see its log, and check `masterauth`"
+        elif group.is_held_back(address, server):
+            yield (
+                f"the server {address} is kept apart, because it may have confirmed writes that the primary lacks. "
+                f"Save what you need of its data, then send it `REPLICAOF {' '.join(group.primary.rsplit(':', 1))}`"
+            )

@@ -1,0 +1,84 @@
+"""What the servers say of themselves, and how the members pass it on to each other."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, fields
+
+__all__ = ["MAX_LAG", "NOWHERE", "Report", "Server", "decode_report", "encode_report"]
+
+NOWHERE = "127.0.0.1:1"
+"""An address that refuses every connection. A server that follows it takes no writes and gets no data."""
+
+MAX_LAG = 2
+"""`min-replicas-max-lag` in seconds: a replica that has been silent for longer does not count."""
+
+
+@dataclass(frozen=True, slots=True)
+class Server:
+    """What a server says of itself."""
+
+    run_id: str
+    follows: str = ""
+    """The address of its primary. Empty if it is a primary itself."""
+    is_linked: bool = False
+    """Whether it is a replica that has a copy and hears its primary."""
+    history: str = ""
+    """The replication id. Servers with the same one differ only in `offset`, which is how far they have copied."""
+    offset: int = 0
+    keys: int = 0
+    replicas: int = 0
+    """The number of its replicas that have confirmed data within `MAX_LAG`."""
+    settings: Mapping[str, str] | None = None
+    """The settings that the members may change."""
+    parent: str = ""
+    """The history that `history` continues. Empty if the server knows of none."""
+    fork: int = 0
+    """The offset up to which both histories are the same."""
+    is_loading: bool = False
+    """Whether it is loading data. Its history and keys are not final then, and it takes no orders."""
+    is_syncing: bool = False
+    """Whether it is receiving a full copy from its primary."""
+    cannot_save: bool = False
+    """Whether it refuses writes because it can't write to its disk."""
+    priority: int = 100
+    """`replica-priority`: a lower number is preferred, and 0 means that it must not become the primary."""
+    appendfsync: str = ""
+    """When it syncs its append-only file. Empty if it has none."""
+
+    @property
+    def is_fit(self) -> bool:
+        """Whether it may serve clients as the next primary."""
+        return self.priority > 0 and not self.cannot_save
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """What a member says of its server."""
+
+    epoch: int
+    """The latest epoch whose orders the server has carried out."""
+    server: Server | None
+    """None if the server does not answer."""
+    is_gone: bool = False
+    """Whether the server's port refuses connections, so that no process is left that could take writes."""
+    is_visited: bool = False
+    """Whether the leader has asked the server itself, because the process beside it is down."""
+
+
+def encode_report(address: str, report: Report) -> bytes:
+    """Returns the message that tells the other members about the server at `address`."""
+    return json.dumps([address, asdict(report)]).encode()
+
+
+def decode_report(message: bytes) -> tuple[str, Report]:
+    """Returns the address and the report in a message. The sender's release may know more fields, or fewer.
+
+    Raises LookupError, TypeError or ValueError if the message is no report.
+    """
+    address, raw = json.loads(message)
+    server = raw["server"]
+    if server is not None:
+        server = Server(**{each.name: server[each.name] for each in fields(Server) if each.name in server})
+    return address, Report(raw["epoch"], server, raw["is_gone"])

@@ -1,0 +1,225 @@
+"""Searches the decisions of a governed group for lost writes, with simulated servers.
+
+    python tests/governor/search.py --runs 2000
+
+A *strike* begins a switch, and causes one more fault right after its n-th step, which is a decision or an order. The
+search goes through all strikes in an order that the seed defines. A *storm* causes random faults at random times.
+
+No server may ever have to give up a confirmed write, or one that it has received as a replica.
+The group must recover by itself if only one server has lost its
+memory. Otherwise it may ask for an operator, who then does what the log says.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import itertools
+import logging
+import random
+from collections import Counter
+from functools import partial
+from typing import NamedTuple
+
+from simulated_group import World, simulate
+from simulated_server import SimulatedServer
+
+from raftfast.governor.advice import concerns
+
+SIZES = (2, 3, 5)
+FILES = ("nothing", "snapshot", "everysec", "always")
+CAUSES = ("switch", "kill", "restart", "cut", "freeze", "disk")
+FAULTS = ("kill", "restart", "cut", "freeze", "hang", "stop", "separate", "promote", "disk")
+MAX_STEPS = 14
+
+
+class Faults:
+    """Causes faults that end by themselves, and repairs the group as an operator would."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.killed = 0
+        self.over_at = 0.0
+        self.outcomes: Counter[str] = Counter()
+        for server in world.servers.values():
+            server.lag = world.chance.choice((0.0, 0.0, 0.3))
+            server.load_seconds = world.chance.choice((0.0, 0.0, 2.0))
+        if len(world.servers) > 2 and world.chance.random() < 0.2:
+            list(world.servers.values())[-1].priority = 0
+
+    def cause(self, fault: str, server: SimulatedServer) -> None:
+        world = self.world
+        seconds = 0.0 if fault == "restart" else world.chance.choice((0.1, 0.5, 1, 2, 4, 8, 12))
+        self.over_at = max(self.over_at, world.time() + seconds)
+        process = world.processes[server.number]
+        match fault:
+            case "kill" | "restart" if server.is_alive:
+                self.killed += 1
+                server.kill()
+                world.later(seconds, server.start)
+            case "hang":
+                self._set(process, "hangs", seconds)
+            case "freeze":
+                self._set(server, "is_frozen", seconds)
+                if world.chance.random() < 0.5:
+                    self._set(process, "hangs", seconds)
+            case "cut":
+                self._separate(server.number, [each.number for each in world.processes], seconds)
+            case "separate":
+                self._separate(server.number, [world.chance.choice(world.processes).number], seconds)
+            case "stop" if process.running is not None:
+                process.stop()
+                world.later(seconds, process.start)
+            case "promote" if server.works:
+                self.outcomes["promoted by hand"] += 1
+                server.obey(("REPLICAOF", "NO", "ONE"))
+            case "disk":
+                self._set(server, "cannot_save", seconds)
+            case "switch":
+                world.switch(world.chance.choice(world.replicas))
+
+    def _set(self, target: object, flag: str, seconds: float) -> None:
+        setattr(target, flag, True)
+        self.world.later(seconds, setattr, target, flag, False)
+
+    def _separate(self, one: int, others: list[int], seconds: float) -> None:
+        pairs = [frozenset((one, other)) for other in others if other != one]
+        self.world.closed.update(pairs)
+        self.world.later(seconds, self.world.closed.difference_update, pairs)
+
+    async def recover(self) -> None:
+        """Waits until the group is whole again, and checks its data."""
+        world = self.world
+        while world.time() < self.over_at:
+            await asyncio.sleep(self.over_at - world.time() + 0.01)
+        for _ in range(3):
+            if await world.until(world.is_settled, 15):
+                break
+            self._operate()
+        await world.settle()
+        if self.killed <= 1:
+            assert world.confirmed <= world.primary.writes, "a confirmed write is lost"
+        world.confirmed &= world.primary.writes
+        self.killed = 0
+
+    def _operate(self) -> None:
+        world = self.world
+        governor = world.processes[world.leader].governor
+        advice = " ".join(concerns(world.log[-1], governor.reports, world.log[-1].members))
+        if "can't be compared" in advice:
+            assert self.killed > 1 or world.level < 3, advice
+            self.outcomes["an operator chose the data"] += 1
+            chosen = max(world.servers.values(), key=lambda each: len(each.writes & world.confirmed))
+            for server in world.servers.values():
+                if server is not chosen:
+                    server.snapshot = None
+                    server.start()
+        for server in world.replicas:
+            if f"{server.address} is kept apart" in advice:
+                self.outcomes["a server was kept apart"] += 1
+                if server.writes & world.confirmed - world.primary.writes:
+                    self.outcomes["it had a confirmed write"] += 1
+                    world.confirmed -= server.writes - world.primary.writes
+                server.received.clear()
+                server.obey(("REPLICAOF", *world.primary.address.split(":")))
+
+
+class Strike(NamedTuple):
+    servers: int
+    files: str
+    cause: str
+    """Why the primary changes."""
+    step: int
+    fault: str
+    target: int
+    """The server that the fault hits: 0 is the old primary, 1 the latest one, and the others are the rest."""
+
+
+def strikes(seed: int) -> list[Strike]:
+    """Returns all strikes, shuffled."""
+    every = itertools.product(SIZES, FILES, CAUSES, range(1, MAX_STEPS + 1), FAULTS, range(3))
+    found = [strike for strike in map(Strike._make, every) if strike.target < strike.servers]
+    random.Random(seed).shuffle(found)
+    return found
+
+
+def run_strike(strike: Strike, seed: int, level: int = 3) -> Counter[str]:
+    """Runs one strike. Raises AssertionError if the group breaks a promise. Returns what was remarkable."""
+    outcomes: Counter[str] = Counter()
+
+    async def story(world: World) -> None:
+        faults = Faults(world)
+        faults.outcomes = outcomes
+        await world.settle()
+        await asyncio.sleep(1 + world.chance.random())
+        old = world.primary
+        steps = itertools.count(1)
+
+        def on_step() -> None:
+            if next(steps) == strike.step:
+                others = [each for each in world.replicas if each is not old]
+                new = world.primary if world.primary is not old else world.chance.choice(others)
+                faults.cause(strike.fault, (old, new, world.chance.choice(others or [new]))[strike.target])
+                outcomes["struck"] += 1
+
+        world.on_step = on_step
+        faults.cause(strike.cause, old)
+        await asyncio.sleep(1)
+        await world.until(lambda: world.time() > faults.over_at and world.is_settled(), 25)
+        world.on_step = lambda: None
+        await faults.recover()
+
+    world = simulate(story, seed, strike.servers, strike.files, level)
+    assert "promoted by hand" in outcomes or len(world.both_wrote) < 25, "two servers took writes for over a second"
+    return outcomes
+
+
+def run_storm(servers: int, files: str, seed: int, level: int = 3, rounds: int = 4) -> Counter[str]:
+    """Runs rounds of up to five overlapping faults. Raises and returns what `run_strike` does."""
+    outcomes: Counter[str] = Counter()
+
+    async def story(world: World) -> None:
+        faults = Faults(world)
+        faults.outcomes = outcomes
+        chance = world.chance
+        await world.settle()
+        for _ in range(rounds):
+            for _ in range(chance.randint(1, 5)):
+                await asyncio.sleep(chance.choice((0.0, 0.1, 0.3, 1.0, 3.0)) * chance.random())
+                server = world.primary if chance.random() < 0.5 else chance.choice(list(world.servers.values()))
+                faults.cause(chance.choice((*FAULTS, "switch")), server)
+            await asyncio.sleep(1)
+            await faults.recover()
+        assert world.confirmed
+
+    world = simulate(story, seed, servers, files, level)
+    assert "promoted by hand" in outcomes or len(world.both_wrote) < 25, "two servers took writes for over a second"
+    return outcomes
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--runs", type=int, default=300, help="number of strikes, and a quarter as many storms")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--level", type=int, default=3, help="2 stands for a group in which a process is not updated")
+    arguments = parser.parse_args()
+    logging.disable()
+    outcomes: Counter[str] = Counter()
+    for number, strike in enumerate(strikes(arguments.seed)[: arguments.runs]):
+        seed = arguments.seed * 100_000 + number
+        runs = [partial(run_strike, strike, seed, arguments.level)]
+        if number % 4 == 0:
+            runs.append(partial(run_storm, strike.servers, strike.files, seed, arguments.level))
+        for run in runs:
+            try:
+                outcomes += run()
+                outcomes["passed"] += 1
+            except AssertionError as error:
+                outcomes["FAILED"] += 1
+                print(f"{run.func.__name__}{run.args}: {str(error)[:200]}", flush=True)
+    print(dict(outcomes))
+    return int("FAILED" in outcomes)
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

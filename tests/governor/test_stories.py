@@ -1,0 +1,249 @@
+"""What a group does in particular situations, with simulated servers."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from simulated_group import World, simulate
+from simulated_server import SimulatedServer
+
+from raftfast.errors import Rejected
+from raftfast.governor import Group
+
+
+async def is_replaced(world: World, old: SimulatedServer, seconds: float = 10) -> bool:
+    """Waits until another server has taken a write."""
+    return await world.until(lambda: world.primary is not old and world.written in world.primary.unconfirmed, seconds)
+
+
+async def fill(world: World) -> None:
+    """Gives each server a snapshot, and then writes that it lacks."""
+    await world.settle()
+    world.has_snapshots = False
+    for server in world.servers.values():
+        server.save()
+    await asyncio.sleep(2)
+
+
+@pytest.mark.parametrize("servers", [2, 3, 5])
+def test_new_primary_that_crashes_after_its_first_confirmed_write_is_replaced(servers: int) -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        new = world.replicas[0]
+        world.switch(new)
+        await world.until(lambda: not new.follows)
+        before = world.written
+        assert await world.until(lambda: max(world.confirmed) > before)
+        new.kill()
+        assert await is_replaced(world, new)
+        new.start()
+        await world.settle()
+        assert world.confirmed <= world.primary.writes
+
+    simulate(story, servers=servers)
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_replicas_that_always_lag_count_and_take_over(level: int) -> None:
+    async def story(world: World) -> None:
+        for server in world.servers.values():
+            server.lag = 0.4
+        assert await world.until(world.is_settled, 10)
+        old = world.primary
+        old.kill()
+        assert await is_replaced(world, old)
+
+    simulate(story, level=level)
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_group_waits_for_servers_that_load_a_newer_snapshot(level: int, caplog: pytest.LogCaptureFixture) -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        for server in world.replicas:
+            server.save()
+            server.load_seconds = 8
+        for server in world.servers.values():
+            server.start()
+        assert await is_replaced(world, old, 15)
+
+    simulate(story, level=level)
+    assert "waiting for the data that 10.0.0.1:6379 is loading and the data that 10.0.0.2:6379" in caplog.text
+
+
+def test_new_primary_is_not_replaced_by_a_replica_that_has_not_caught_up() -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        new, slow = world.replicas
+        slow.lag = 1.5
+        await asyncio.sleep(3)
+        old.start()
+        await world.until(lambda: world.primary is new)
+        new.is_frozen = True
+        assert not await world.until(lambda: world.primary is not new, 20)
+        new.is_frozen = False
+        await world.settle()
+
+    simulate(story)
+
+
+def test_replica_that_is_promoted_by_hand_loses_to_one_with_more_confirmed_writes() -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        promoted, other = world.replicas
+        world.processes[promoted.number].hangs = True
+        await asyncio.sleep(0.1)
+        promoted.obey(("REPLICAOF", "NO", "ONE"))
+        for _ in range(100):
+            promoted.write()
+        await asyncio.sleep(0.5)
+        old.kill()
+        world.processes[promoted.number].hangs = False
+        assert await is_replaced(world, old)
+        assert world.primary is other
+
+    simulate(story)
+
+
+def test_server_that_returns_with_writes_that_no_election_saw_is_kept_apart(caplog: pytest.LogCaptureFixture) -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        ahead, *others = world.replicas
+        for server in others:
+            server.lag = 1
+        await asyncio.sleep(2)
+        ahead.is_frozen = True
+        old.kill()
+        assert await is_replaced(world, old)
+        own = ahead.writes - world.primary.writes
+        ahead.is_frozen = False
+        old.start()
+        assert not await world.until(world.is_settled, 10)
+        assert own
+        assert own <= ahead.writes
+        host, port = world.primary.address.split(":")
+        assert f"then send it `REPLICAOF {host} {port}`" in caplog.text
+        ahead.received.clear()
+        ahead.obey(("REPLICAOF", host, port))
+        await world.settle()
+
+    simulate(story, servers=5)
+
+
+@pytest.mark.parametrize(("files", "needs_operator"), [("always", False), ("everysec", True), ("snapshot", False)])
+def test_two_of_three_servers_restart(files: str, needs_operator: bool, caplog: pytest.LogCaptureFixture) -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        restarted = (world.primary, world.replicas[0])
+        for server in restarted:
+            server.kill()
+            server.start()
+        await asyncio.sleep(10)
+        assert ("move its data files away" in caplog.text) is needs_operator
+        if needs_operator:
+            for server in restarted:
+                server.snapshot = None
+                server.start()
+        await world.settle()
+
+    simulate(story, files=files)
+
+
+def test_old_primary_takes_no_writes_if_the_other_processes_hang_after_a_planned_switch() -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        new = world.replicas[0]
+        world.switch(new)
+        await world.until(lambda: not new.follows)
+        for process in world.processes:
+            process.hangs = True
+        written = set(world.servers["10.0.0.0:6379"].writes)
+        await asyncio.sleep(30)
+        assert world.servers["10.0.0.0:6379"].writes == written
+
+    simulate(story)
+
+
+@pytest.mark.parametrize("fault", ["cannot_save", "priority"])
+@pytest.mark.parametrize("is_ahead", [False, True])
+def test_unfit_replica_serves_no_clients_but_passes_on_its_data(fault: str, is_ahead: bool) -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        unfit, fit = world.replicas
+        setattr(unfit, fault, fault == "cannot_save")
+        (fit if is_ahead else unfit).lag = 0.5
+        await asyncio.sleep(2)
+        old.kill()
+        written = world.written
+        await world.until(lambda: world.written > written)
+        assert world.primary is fit
+        assert world.confirmed <= fit.writes
+        assert any(group.primary == unfit.address for group in world.log) is is_ahead
+
+    world = simulate(story)
+    assert fault == "cannot_save" or all(group.announced != "10.0.0.1:6379" for group in world.log)
+
+
+def test_primary_that_cannot_save_hands_over_to_the_replica_with_the_best_priority() -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        preferred = world.replicas[1]
+        preferred.priority = 10
+        await asyncio.sleep(1)
+        old.cannot_save = True
+        assert await is_replaced(world, old)
+        assert world.primary is preferred
+        assert old.writes <= preferred.writes
+
+    simulate(story)
+
+
+@pytest.mark.parametrize(("down_after", "stays"), [(0.5, False), (30, True)])
+def test_busy_primary_stays_for_the_time_that_is_set(down_after: float, stays: bool) -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        for process in world.processes:
+            process.governor.down_after = down_after
+        old.is_frozen = True
+        assert await is_replaced(world, old, 20) is not stays
+
+    simulate(story)
+
+
+def test_log_names_a_lone_primary_and_a_replica_that_cannot_link(caplog: pytest.LogCaptureFixture) -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        assert not caplog.records
+        world.replicas[0].copy = lambda: None  # type: ignore[method-assign]
+        await asyncio.sleep(20)
+
+    simulate(story, servers=2)
+    assert caplog.text.count("the replica 10.0.0.1:6379 can't link to 10.0.0.0:6379") == 3, "once for each process"
+    assert caplog.text.count("only the primary 10.0.0.0:6379 has all data") == 3
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_failover_needs_no_command_that_another_member_lacks(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """At level 3, the commands are rejected until all members have published them."""
+
+    def reject(*_arguments: object) -> None:
+        assert level == 3
+        raise Rejected("a member lacks the command")
+
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        old.kill()
+        assert await is_replaced(world, old)
+
+    monkeypatch.setattr(Group.elect, "function", reject)
+    monkeypatch.setattr(Group.record, "function", reject)
+    simulate(story, level=level)
