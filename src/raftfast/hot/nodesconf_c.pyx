@@ -516,4 +516,5 @@ def dump(conf: NodesConf) -> bytes:
     Cost: linear in the file.
     Source: NODESCONF A, 1.1 and 1.9.
     """
-    return written(conf, crc64, format_node_line, log_lines)
+    checked = nodes_text(conf.nodes) if isinstance(conf, NodesConf) else None
+    return written(conf, crc64, format_node_line, log_lines, checked)

@@ -370,16 +370,35 @@ def _opened_by_myself(nodes: tuple[NodeRecord, ...]) -> tuple[NodeRecord, ...]:
     )
 
 
-def written(conf: NodesConf, crc64: Crc64, node_line: NodeLine, log_lines: LogLines) -> bytes:
-    """Returns the file for `conf`. See `dump`."""
+def written(
+    conf: NodesConf, crc64: Crc64, node_line: NodeLine, log_lines: LogLines, checked: bytes | None = None
+) -> bytes:
+    """Returns the file for `conf`. See `dump`. `checked` has its node lines if the caller has made and checked them."""
     if not isinstance(conf, NodesConf):
         raise TypeError(f"dump needs a NodesConf, not {type(conf).__name__}")
     if (conf.nodes, conf.vars, conf.entries) == ((), {}, ()):
         return b""  # the file of a new node, which `parse` reads as an empty NodesConf
     check = Reader(b"", crc64)
-    by_id = {node.id: node for node in conf.nodes}
+    check.has_myself = checked is not None
+    text = checked or _node_lines(conf.nodes, node_line, check)
+    if conf.vars:
+        text += vars_line(conf.vars) + b"\n"
+        check.add_vars(dict(conf.vars))
+    for index, term, line in conf.entries:
+        _check_entry(check, index, term, line)
+    check.finish(settled=checked is not None)
+    if check.current_term is None:
+        return text
+    text += b"crc %016x\n" % crc64(text, 0)
+    if not conf.entries:
+        return text
+    return text + log_lines(conf.entries[0][0], [line for _, _, line in conf.entries])
+
+
+def _node_lines(nodes: tuple[NodeRecord, ...], node_line: NodeLine, check: Reader) -> bytes:
+    by_id = {node.id: node for node in nodes}
     lines = []
-    for node in sorted(_opened_by_myself(conf.nodes), key=lambda node: node.id):
+    for node in sorted(_opened_by_myself(nodes), key=lambda node: node.id):
         if not _NOT_JOINED.isdisjoint(node.flags):
             if "myself" not in node.flags:
                 continue
@@ -389,19 +408,7 @@ def written(conf: NodesConf, crc64: Crc64, node_line: NodeLine, log_lines: LogLi
             node = replace(node, epoch=primary.epoch)
         lines.append(node_line(node))
         check.add_node(node, 0)
-    if conf.vars:
-        lines.append(vars_line(conf.vars))
-        check.add_vars(dict(conf.vars))
-    for index, term, line in conf.entries:
-        _check_entry(check, index, term, line)
-    check.finish()
-    text = b"".join(line + b"\n" for line in lines)
-    if check.current_term is None:
-        return text
-    text += b"crc %016x\n" % crc64(text, 0)
-    if not conf.entries:
-        return text
-    return text + log_lines(conf.entries[0][0], [line for _, _, line in conf.entries])
+    return b"".join(line + b"\n" for line in lines)
 
 
 def _check_entry(check: Reader, index: int, term: int, line: bytes) -> None:

@@ -1,120 +1,274 @@
 # Writes node lines that have the usual form, which needs fewer checks.
 #
 # Included by nodesconf_c.pyx. No errors are raised here. For an unusual or invalid record the result is None, and the
-# rules in nodesconf_lines, which both twins share, decide.
+# rules in nodesconf_lines and nodesconf_file, which both twins share, decide.
+#
+# Each `write_` function checks a value and appends it. If it returns False, the text is of no further use.
+
+from cpython.mem cimport PyMem_Realloc
+
+cdef extern from "Python.h":
+    bint is_ascii "PyUnicode_IS_ASCII"(object text)
 
 cdef dict FLAGS_TEXT = {}  # flags of a record → column; a cache of up to 256
+cdef tuple WRITTEN_AUX_NAMES = ("availability-zone", "tls-port", "nodename", "shard-id")
+cdef object UNSET = object()
+
+cdef struct Text:
+    char *start  # NULL, or `capacity` bytes, which the creator frees
+    Py_ssize_t size
+    Py_ssize_t capacity
 
 
-cdef object flags_text(object flags):
-    """Returns the flags column, or None if the shared rules must check the flags."""
-    if type(flags) is not tuple:
-        return None
-    for flag in <tuple>flags:
-        if type(flag) is not str:  # an object that only compares equal to a str must not match
-            return None
-    cdef object text
-    try:
-        text = FLAGS_TEXT.get(flags)
-        if text is None:
-            text = _flags_column(flags)
-            if len(FLAGS_TEXT) < 256:
-                FLAGS_TEXT[flags] = text
-    except (ParseError, TypeError):
-        return None
-    return text
+cdef inline char *reserve(Text *text, Py_ssize_t size) except NULL:
+    """Makes room for `size` more bytes, and returns where they go."""
+    cdef char *grown
+    if text.capacity - text.size <= size:
+        grown = <char *>PyMem_Realloc(text.start, 2 * (text.size + size) + 256)
+        if grown == NULL:
+            raise MemoryError
+        text.start = grown
+        text.capacity = 2 * (text.size + size) + 256
+    return text.start + text.size
 
 
-cdef bint is_all(object text, unsigned char kind, Cursor *run) except -1:
-    """Returns whether `text` is a str with only characters of `kind`. `run` then points into `text`."""
-    cdef Py_ssize_t size
-    cdef Cursor rest, taken
-    if type(text) is not str or not text.isascii():
-        return False
-    rest.at = <const unsigned char *>PyUnicode_AsUTF8AndSize(text, &size)
-    rest.end = rest.at + size
-    run[0] = rest
-    return take_run(&rest, kind, &taken) == size
+cdef inline int append(Text *text, const char *data, Py_ssize_t size) except -1:
+    memcpy(reserve(text, size), data, size)
+    text.size += size
+    return 0
 
 
-cdef inline bint is_number(object number, uint64_t most) except -1:
-    """Returns whether `number` is an int (not a bool) from 0 to `most`."""
+cdef inline int append_number(Text *text, uint64_t number) except -1:
+    cdef char *to = reserve(text, 20)
+    text.size += put_decimal(to, number)
+    return 0
+
+
+cdef inline object field(object node, Py_ssize_t place):
+    """Returns a field of an object whose type is exactly NodeRecord."""
+    cdef PyObject *value = field_of(node, place)
+    return UNSET if value == NULL else <object>value
+
+
+cdef inline bint read_number(object number, uint64_t most, uint64_t *value) except -1:
+    """Returns whether `number` is an int (not a bool) from 0 to `most`. Numbers from 2**63 on are unusual."""
     if type(number) is not int:
         return False
     cdef int overflow = 0
-    cdef long long value = PyLong_AsLongLongAndOverflow(number, &overflow)
-    if overflow != 0:
-        return overflow > 0 and most == UINT64_MAX and number <= UINT64_MAX
-    return value >= 0 and <uint64_t>value <= most
+    cdef long long signed_value = PyLong_AsLongLongAndOverflow(number, &overflow)
+    value[0] = <uint64_t>signed_value
+    return overflow == 0 and signed_value >= 0 and value[0] <= most
+
+
+cdef inline bint write_number(Text *text, char before, object number, uint64_t most) except -1:
+    cdef uint64_t value
+    if not read_number(number, most, &value):
+        return False
+    append(text, &before, 1)
+    append_number(text, value)
+    return True
+
+
+cdef inline bint read_ascii(object word, Cursor *c) except -1:
+    """Returns whether `word` is a str with only ASCII characters. `c` then points into it."""
+    if type(word) is not str or not is_ascii(word):
+        return False
+    c.at = <const unsigned char *>PyUnicode_DATA(<PyObject *>word)
+    c.end = c.at + len(<str>word)
+    return True
+
+
+cdef inline bint write_word(Text *text, object word, unsigned char kind, Py_ssize_t max_size) except -1:
+    cdef Cursor c, run
+    if not read_ascii(word, &c) or take_run(&c, kind, &run) > max_size or c.at != c.end:
+        return False
+    append(text, <const char *>run.at, run.end - run.at)
+    return True
+
+
+cdef inline bint write_id(Text *text, object word) except -1:
+    cdef Cursor c, run
+    if not read_ascii(word, &c) or not take_id(&c, &run) or c.at != c.end:
+        return False
+    append(text, <const char *>run.at, ID_BYTES)
+    return True
+
+
+cdef bint write_aux(Text *text, object aux) except -1:
+    """Writes the aux fields, each after a comma."""
+    cdef Py_ssize_t start, count = 0
+    cdef Cursor c
+    cdef Aux taken
+    if type(aux) is not dict:
+        return False
+    for name in WRITTEN_AUX_NAMES:
+        value = (<dict>aux).get(name)
+        if value is None:
+            continue
+        append(text, b",", 1)
+        start = text.size
+        write_word(text, name, AUX, MAX_LINE_BYTES)
+        append(text, b"=", 1)
+        if not write_word(text, value, AUX, MAX_LINE_BYTES):
+            return False
+        c.at = <const unsigned char *>text.start + start
+        c.end = <const unsigned char *>text.start + text.size
+        if not take_aux_field(&c, &taken) or c.at != c.end:
+            return False
+        count += 1
+    return count == len(<dict>aux)
+
+
+cdef bint write_flags(Text *text, object flags) except -1:
+    if type(flags) is not tuple:
+        return False
+    for flag in <tuple>flags:
+        if type(flag) is not str:  # an object that only compares equal to a str must not match
+            return False
+    cdef bytes column = FLAGS_TEXT.get(flags)
+    if column is None:
+        try:
+            column = f" {_flags_column(flags)} ".encode()
+        except ParseError:
+            return False
+        if len(FLAGS_TEXT) < 256:
+            FLAGS_TEXT[flags] = column
+    append(text, PyBytes_AS_STRING(column), PyBytes_GET_SIZE(column))
+    return True
+
+
+cdef bint write_slots(Text *text, object slots, char *owned) except -1:
+    """Writes slots that are ascending and merged. Unless `owned` is NULL, they must be free there, and are marked."""
+    cdef uint64_t first, last, least = 0
+    if type(slots) is not tuple:
+        return False
+    for pair in <tuple>slots:
+        if type(pair) is not tuple or len(<tuple>pair) != 2:
+            return False
+        if not read_number((<tuple>pair)[0], LAST_SLOT, &first) or not read_number((<tuple>pair)[1], LAST_SLOT, &last):
+            return False
+        if first < least or last < first:
+            return False
+        if owned != NULL:
+            if memchr(owned + first, 1, last - first + 1) != NULL:
+                return False
+            memset(owned + first, 1, last - first + 1)
+        append(text, b" ", 1)
+        append_number(text, first)
+        if last != first:
+            append(text, b"-", 1)
+            append_number(text, last)
+        least = last + 2
+    return True
 
 
 cdef inline bint is_empty(object pairs):
     return type(pairs) is tuple and len(<tuple>pairs) == 0
 
 
-cdef object aux_text(dict aux):
-    """Returns the aux fields, each after a comma, or None if one of them is unusual."""
-    cdef Py_ssize_t left = len(aux)
-    cdef str text = "", item
-    cdef object name, value
-    cdef Cursor run
-    cdef Aux field
-    for name in ("availability-zone", "tls-port", "nodename", "shard-id"):
-        value = aux.get(name) if left else None
-        if value is None:
-            continue
-        if not is_all(value, AUX, &run):
-            return None
-        item = f"{name}={value}"
-        is_all(item, AUX, &run)
-        if not take_aux_field(&run, &field) or run.at != run.end:
-            return None
-        text += f",{item}"
-        left -= 1
-    return text if left == 0 else None
+cdef bint write_address(Text *text, object node) except -1:
+    append(text, b" ", 1)
+    if not (
+        write_word(text, field(node, IP_PLACE), FIELD, MAX_IP_BYTES)
+        and write_number(text, c":", field(node, PORT_PLACE), LAST_PORT)
+        and write_number(text, c"@", field(node, CPORT_PLACE), LAST_PORT)
+    ):
+        return False
+    append(text, b",", 1)
+    return (
+        write_word(text, field(node, HOSTNAME_PLACE), FIELD, MAX_HOSTNAME_BYTES)
+        and write_aux(text, field(node, AUX_PLACE))
+    )
 
 
-cdef object slots_text(object slots):
-    """Returns the owned slots, each after a blank, or None if they are not ascending and merged."""
-    cdef Py_ssize_t least = 0
-    cdef str text = ""
-    if type(slots) is not tuple:
-        return None
-    for pair in <tuple>slots:
-        if type(pair) is not tuple or len(pair) != 2:
-            return None
-        first, last = pair
-        if not is_number(first, LAST_SLOT) or not is_number(last, LAST_SLOT) or first < least or last < first:
-            return None
-        text += f" {first}" if first == last else f" {first}-{last}"
-        least = last + 2
-    return text
+cdef bint write_node(Text *text, object node, object epoch, char *owned) except -1:
+    """Writes the line of a NodeRecord with this epoch, without a line end. For `owned`, see `write_slots`."""
+    cdef Py_ssize_t start = text.size
+    if not (
+        is_empty(field(node, MIGRATING_PLACE)) and is_empty(field(node, IMPORTING_PLACE))
+        and write_id(text, field(node, ID_PLACE)) and write_address(text, node)
+        and write_flags(text, field(node, FLAGS_PLACE))
+    ):
+        return False
+    primary_id = field(node, PRIMARY_PLACE)
+    if primary_id is None:
+        append(text, b"-", 1)
+    elif not write_id(text, primary_id):
+        return False
+    if not (
+        write_number(text, c" ", field(node, PING_PLACE), UINT64_MAX)
+        and write_number(text, c" ", field(node, PONG_PLACE), UINT64_MAX)
+        and write_number(text, c" ", epoch, UINT64_MAX)
+    ):
+        return False
+    connected = field(node, CONNECTED_PLACE)
+    if connected is True:
+        append(text, b" connected", 10)
+    elif connected is False:
+        append(text, b" disconnected", 13)
+    else:
+        return False
+    return write_slots(text, field(node, SLOTS_PLACE), owned) and text.size - start <= MAX_LINE_BYTES
 
 
 cdef object node_text(object node):
-    """Returns the line of a usual record, or None for any other record, valid or not."""
-    cdef Cursor run
-    cdef object aux = node.aux, primary = node.primary_id
-    if (
-        not is_all(node.id, ID, &run) or run.end - run.at != 40
-        or not is_all(node.ip, FIELD, &run) or run.end - run.at > MAX_IP_BYTES
-        or not is_all(node.hostname, FIELD, &run) or run.end - run.at > MAX_HOSTNAME_BYTES
-        or not (is_number(node.port, 65535) and is_number(node.cport, 65535))
-        or not (is_number(node.ping_sent, UINT64_MAX) and is_number(node.pong_recv, UINT64_MAX))
-        or not is_number(node.epoch, UINT64_MAX) or type(aux) is not dict
-        or not is_empty(node.migrating) or not is_empty(node.importing)
-    ):
+    """Returns the line of a usual record, or None for any other object."""
+    cdef Text text = Text(NULL, 0, 0)
+    try:
+        if type(node) is NodeRecord and write_node(&text, node, field(node, EPOCH_PLACE), NULL):
+            return PyBytes_FromStringAndSize(text.start, text.size)
         return None
-    if primary is None:
-        primary = "-"
-    elif not is_all(primary, ID, &run) or run.end - run.at != 40:
+    finally:
+        PyMem_Free(text.start)
+
+
+cdef bint write_nodes(Text *text, dict by_id) except -1:
+    """Writes the lines of a file by ascending id. Checks what `Reader` would: `myself`, slots and primaries."""
+    cdef char owned[2 * MAX_RANGES]  # one for each slot
+    cdef Py_ssize_t myself_count = 0
+    cdef uint64_t own_epoch
+    memset(owned, 0, sizeof(owned))
+    for node_id in sorted(by_id):
+        node = by_id[node_id]
+        flags = field(node, FLAGS_PLACE)
+        epoch = field(node, EPOCH_PLACE)
+        primary_id = field(node, PRIMARY_PLACE)
+        if type(flags) is not tuple or not read_number(epoch, UINT64_MAX, &own_epoch):
+            return False
+        if primary_id is not None:
+            primary = by_id.get(primary_id) if type(primary_id) is str else None
+            if primary is None:
+                return False
+            if has_flag(flags, "slave"):
+                epoch = field(primary, EPOCH_PLACE)
+        if has_flag(flags, "meet") or has_flag(flags, "handshake") or not write_node(text, node, epoch, owned):
+            return False
+        append(text, b"\n", 1)
+        myself_count += has_flag(flags, "myself")
+    return myself_count == 1
+
+
+cdef inline bint has_flag(object flags, str name) except -1:
+    for flag in <tuple>flags:
+        if type(flag) is str and <str>flag == name:
+            return True
+    return False
+
+
+cdef object nodes_text(object nodes):
+    """Returns the node lines of a file, or None unless all records are usual and fit together."""
+    cdef dict by_id = {}
+    cdef Text text = Text(NULL, 0, 0)
+    if type(nodes) is not tuple:
         return None
-    fields, flags, slots = aux_text(aux), flags_text(node.flags), slots_text(node.slots)
-    if fields is None or flags is None or slots is None:
+    for node in <tuple>nodes:
+        node_id = field(node, ID_PLACE) if type(node) is NodeRecord else None
+        if type(node_id) is not str:
+            return None
+        by_id[node_id] = node
+    try:
+        if len(by_id) == len(<tuple>nodes) and write_nodes(&text, by_id):
+            return PyBytes_FromStringAndSize(text.start, text.size)
         return None
-    link = "connected" if node.connected else "disconnected"
-    line = (
-        f"{node.id} {node.ip}:{node.port}@{node.cport},{node.hostname}{fields} {flags} {primary} {node.ping_sent} "
-        f"{node.pong_recv} {node.epoch} {link}{slots}"
-    )
-    return line.encode("ascii") if len(line) <= MAX_LINE_BYTES else None
+    finally:
+        PyMem_Free(text.start)
