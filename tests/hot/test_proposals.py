@@ -27,7 +27,6 @@ def test_batch_becomes_a_proposal_with_the_next_sequence_number(batch: ModuleTyp
     assert proposal.token is made
     assert proposal.client is client
     assert proposal.is_open
-    assert not proposal.asked_to_forget
     assert client.outstanding == {1, 2}
 
 

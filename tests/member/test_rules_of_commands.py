@@ -10,14 +10,12 @@ from typing import Any
 import pytest
 from wiring import Token
 
-from raftfast.cluster.entries import NodeFail
 from raftfast.cluster.sessions import Sessions
 from raftfast.config import Config
 from raftfast.errors import (
     Busy,
     CommandFailed,
     Dropped,
-    Expired,
     NodeClosed,
     RaftError,
     Rejected,
@@ -27,8 +25,6 @@ from raftfast.errors import (
 from raftfast.hot import batch
 from raftfast.replica.orders import Answer
 from raftfast.replica.proposals import ClientSession, Proposals
-
-ENTRY = NodeFail("f" * 40).encode()
 
 
 class Table:
@@ -67,10 +63,8 @@ class Table:
         """Applies the entries. The answer to each command is the command itself."""
         for entry in entries:
             found = batch.unpack(b"1 " + entry)
-            if found is None:
-                self.proposals.complete(entry, None, None)
-            else:
-                self.proposals.complete(found[0], found[3] or None, None)
+            assert found is not None
+            self.proposals.complete(found[0], found[3] or None, None)
 
 
 def bodies(entries: Iterable[bytes]) -> list[Any]:
@@ -108,22 +102,6 @@ def test_entry_that_is_applied_before_it_is_sent_again_is_not_sent_again() -> No
     table.decide(*sent)
     assert token.result == b"x"
     assert table.leaving(2) == []
-
-
-def test_equal_proposals_are_answered_and_expire_in_their_order() -> None:
-    """PROTOCOL 6.1: a newer one does not keep others from expiring. PROTOCOL 6.2: all are sent in their order."""
-    table = Table()
-    tokens = [Token() for _ in range(3)]
-    for token, entry in zip(tokens, (ENTRY, b"NOOP", ENTRY), strict=True):
-        table.proposals.add_entry(entry, token, table.now)
-        table.now += 1.0
-    assert table.leaving() == [ENTRY, b"NOOP", ENTRY]
-    table.decide(ENTRY)
-    assert [token.answered for token in tokens] == [True, False, False]
-    table.proposals.expire(table.config.proposal_timeout + 1.5)
-    assert [token.answered for token in tokens] == [True, True, False]
-    table.proposals.expire(table.config.proposal_timeout + 2.0)
-    assert type(tokens[2].error) is Expired
 
 
 # ---------------------------------------------------------------------- limits
@@ -236,12 +214,11 @@ def test_proposals_of_all_kinds_are_sent_in_the_order_of_the_calls() -> None:
     """So the calls of one caller keep their order."""
     table, client = Table(), ClientSession("c" * 40)
     table.submit(b"1", b"2")
-    table.proposals.add_entry(ENTRY, None, table.now)
     table.submit(b"3")
     table.proposals.add_session(client, 0, b"", Token(), table.now)
     table.submit(b"4")
     table.proposals.add_session(client, 1, b"own", Token(), table.now)
-    assert bodies(table.leaving()) == [[], [b"1", b"2"], ENTRY, [b"3"], [], [b"4"], [b"own"]]
+    assert bodies(table.leaving()) == [[], [b"1", b"2", b"3"], [], [b"4"], [b"own"]]
 
 
 def test_commands_that_were_never_sent_fail_as_without_effect() -> None:
@@ -307,10 +284,7 @@ class Life:
             self.call(lambda: self.tokens.extend(table.submit(b"%d" % len(self.tokens))))
         elif kind == 4:
             self.tokens += table.wait(*[b"\n"] * self.source.randint(1, 5))
-        elif kind == 5:
-            entry = b"NODE_FAIL %040x" % self.source.randrange(3)
-            self.call(lambda: proposals.add_entry(entry, self.token(), table.now))
-        elif kind == 6:
+        elif kind in (5, 6):
             sequence = self.client.take_sequence()
             add = lambda now: proposals.add_session(self.client, sequence, b"own", self.token(), now)  # noqa: E731
             self.call(lambda: proposals.enter(Token(), 1, 11, add, table.now, wait=False))

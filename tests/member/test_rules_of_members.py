@@ -353,7 +353,7 @@ def test_joiner_of_one_cluster_accepts_nothing_from_another() -> None:
     a.meet(c)
     world.until(lambda: c.member.raft.standing is Standing.JOINER)
     # The other cluster has invited the same node once, before it gave up waiting for it.
-    b.member.proposals.add_wanted(NodeJoin(c.id, c.member.identity.text, False).encode(), world.now)
+    b.member.changes.add_wanted(NodeJoin(c.id, c.member.identity.text, False).encode(), world.now)
     world.settle()
     assert {a.id, b.id} <= c.member.links.inbound.keys()
     world.release()
@@ -468,7 +468,7 @@ def test_refusal_of_a_command_that_was_sent_twice_is_an_unknown_outcome() -> Non
     for _ in range(2):
         b.member.proposals.send_all_again()
         world.settle()
-    b.member.proposals.refused(message.entry, Rejected("no"), b.member.state)
+    b.member.proposals.refused(message.entry, Rejected("no"))
     world.settle()
     assert isinstance(token.error, UnknownOutcome)
     assert token.error.may_take_effect
@@ -553,7 +553,7 @@ def test_single_node_closes_the_link_of_a_leader() -> None:
     world.settle()
     a.propose(b"x")
     world.settle()
-    a.member.proposals.add_wanted(NodeJoin(c.id, c.member.identity.text, False).encode(), world.now)
+    a.member.changes.add_wanted(NodeJoin(c.id, c.member.identity.text, False).encode(), world.now)
     world.settle()
     assert any(isinstance(message, AppendEntries) for _, _, message in world.passed)
     assert a.id not in c.member.links.inbound

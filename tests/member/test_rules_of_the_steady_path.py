@@ -129,16 +129,15 @@ def test_waiting_caller_gets_room_when_the_pending_command_expires() -> None:
 
 
 @pytest.mark.parametrize("name", ["a", "b"])
-def test_calls_of_one_caller_keep_their_order(name: str) -> None:
+def test_cluster_change_follows_the_commands_that_were_accepted_before(name: str) -> None:
     world = steady()
     host = world[name]
     last = host.member.raft.log.last_index
     host.propose(b"before")
-    host.entry(slots(host))
-    host.propose(b"behind")
-    world.run(0.1)
-    lines = host.member.raft.log.lines(last + 1, last + 4)
-    assert [line.rsplit(b" ", 1)[1] for line in lines] == [b"before", b"7", b"behind"]
+    world.done(host.barrier())  # each call that changes the cluster begins like this
+    world.done(host.entry(slots(host)))
+    lines = host.member.raft.log.lines(last + 1, last + 3)
+    assert [line.rsplit(b" ", 1)[1] for line in lines] == [b"before", b"7"]
 
 
 # ------------------------------------------------------------------ when members learn of commits

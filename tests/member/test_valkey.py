@@ -12,10 +12,10 @@ import pytest
 from valkey_member import Mixed, Valkey
 from wiring import Commands
 
-from raftfast.cluster.entries import DelVoter, Entry, Failover, NodeForget, SetReplicaOf, SlotChange
+from raftfast.cluster.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
 from raftfast.consensus import Standing
 from raftfast.errors import Conflict, MeetError, NotLinearizable, Rejected
-from raftfast.messages import AppendEntries, InstallSnapshot, Propose, Unchanged
+from raftfast.messages import AppendEntries, InstallSnapshot, Module, Propose, Unchanged
 
 
 def valkey(world: Mixed, name: str) -> Valkey:
@@ -183,7 +183,7 @@ def test_request_to_forget_a_valkey_leader_succeeds_under_the_next_leader() -> N
 def test_proposal_that_the_leader_already_has_succeeds_once_it_is_applied() -> None:
     world = Mixed("ab")
     world.form("ab")
-    world.held = lambda sender, to, message: isinstance(message, Propose)
+    world.held = lambda sender, to, message: isinstance(message, (Module, Propose))
     b, entry = world["b"], slots(world, "a", 1)
     token = b.entry(entry)
     world.run(0.1)
@@ -263,13 +263,57 @@ def test_valkey_members_confirm_reads_of_a_raftfast_leader() -> None:
     assert isinstance(token.error, NotLinearizable)
 
 
-def test_read_under_a_valkey_leader_fails_immediately() -> None:
-    world = Mixed("VWa")
-    world.form("VWa")
-    token = world["a"].barrier()
-    world.run(0.1)
-    assert isinstance(token.error, NotLinearizable)
-    assert "Valkey" in str(token.error)
+@pytest.mark.parametrize("newest", [False, True])
+def test_read_under_a_valkey_leader_sees_what_was_committed_and_changes_nothing(newest: bool) -> None:
+    world = Mixed("Vab", newest=newest)
+    world.form("Vab")
+    a, b = world["a"], world["b"]
+    world.done(a.entry(NodeInfo(a.id, a.member.identity.info_text, True)))
+    world.held = lambda sender, to, message: to is a and isinstance(message, AppendEntries)
+    world.done(b.barrier())
+    world.done(b.entry(slots(world, "b", 1)))
+    read = a.barrier()
+    world.run(0.2)
+    assert not read.answered
+    world.release()
+    world.done(read)
+    assert a.member.state.owner_of(1) == b.id
+    assert a.member.state.nodes[a.id].nofailover
+
+
+def test_read_under_a_valkey_leader_does_not_undo_a_flag_that_is_being_set() -> None:
+    world = Mixed("Vab")
+    world.form("Vab")
+    a = world["a"]
+    tokens = [a.entry(NodeInfo(a.id, a.member.identity.info_text, True)), a.barrier()]
+    for token in tokens:
+        world.done(token)
+    assert a.member.state.nodes[a.id].nofailover
+
+
+def test_valkey_leader_gets_no_second_copy_on_a_new_link() -> None:
+    world = Mixed("Vab")
+    world.form("Vab")
+    a, b, leader = world["a"], world["b"], world["V"]
+    world.held = lambda sender, to, message: to is a and isinstance(message, AppendEntries)
+    late = a.entry(slots(world, "a", 1))
+    world.until(lambda: b.member.state.owner_of(1) == a.id)
+    world.done(b.entry(SlotChange(a.id, 0, b.id, 0, ((1, 1),))))
+    world.cut(a.member.links.outbound[leader.id].link)
+    world.run(0.2)
+    world.release()
+    world.done(late)
+    world.run(0.5)
+    assert world.agree()[b.id][-1] == [1]
+
+
+@pytest.mark.parametrize("newest", [False, True])
+def test_valkey_voter_takes_over_without_waiting_for_leases(newest: bool) -> None:
+    world = Mixed("abV", newest=newest)
+    world.form("abV")
+    world.run(1.0)
+    world["a"].member.transfer(world["V"].id, world.now)
+    world.until(lambda: world.leads("V"), 0.2)
 
 
 # ---------------------------------------------------------------------- joining

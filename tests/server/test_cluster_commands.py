@@ -67,7 +67,6 @@ EXACT = [
         f"CLUSTER REPLICATE {OTHER}\r\n".encode(),
         b"-ERR To set a master the node must be empty and without assigned slots.\r\n",
     ),
-    (b"CLUSTER REPLICATE NO ONE\r\n", b"+OK\r\n"),
     (f"CLUSTER SETSLOT 16384 NODE {ME}\r\n".encode(), INVALID_SLOT),
     (f"CLUSTER SETSLOT 100 MIGRATING {ME}\r\n".encode(), b"-ERR I'm not the owner of hash slot 100\r\n"),
     (f"CLUSTER SETSLOT 5 IMPORTING {OTHER}\r\n".encode(), b"-ERR I'm already the owner of hash slot 5\r\n"),
@@ -90,8 +89,7 @@ EXACT = [
         b"-ERR unknown subcommand or wrong number of arguments for 'MEET'. Try CLUSTER HELP.\r\n",
     ),
     (f"CLUSTER FORGET {ME}\r\n".encode(), b"-ERR I tried hard but I can't forget myself...\r\n"),
-    (f"CLUSTER FORGET {NEW}\r\n".encode(), b"+OK\r\n"),
-    (b"CLUSTER FORGET x\r\n", b"+OK\r\n"),
+    (b"CLUSTER FORGET host:7000\r\n", b"+OK\r\n"),
     (b"CLUSTER ADDVOTER x\r\n", b"-ERR invalid node id\r\n"),
     (f"CLUSTER DELVOTER {NEW}\r\n".encode(), b"-ERR invalid node id\r\n"),
     (b"CLUSTER RAFT ADD-VOTER x\r\n", b"-ERR invalid node id\r\n"),
@@ -151,6 +149,17 @@ def test_cluster_commands_that_change_something_call_the_node():
             ("add_voter", OTHER),
             ("del_slots", mine),
         ]
+
+    run(body, *THREE)
+
+
+def test_cluster_commands_do_not_succeed_by_a_state_that_may_be_old():
+    async def body(site: Site) -> None:
+        raw = await site.connect()
+        await raw.ask(f"CLUSTER REPLICATE NO ONE\r\nCLUSTER FORGET {NEW}\r\n".encode(), b"+OK\r\n" * 2)
+        assert site.node.calls == [("replicate", None), ("forget", NEW)]
+        await raw.ask(b"CLUSTER FLUSHSLOTS\r\n", b"+OK\r\n")
+        assert site.node.barriers == 1
 
     run(body, *THREE)
 

@@ -18,7 +18,6 @@ from raftfast.hot import RaftLog, nodesconf
 from raftfast.member import Identity, Member, Origin, Phase
 from raftfast.messages import AppendEntries, Hi, PreVoteRequest, Vote, VoteRequest
 from raftfast.records import Address, HardState, NodeRecord, NodesConf
-from raftfast.replica.proposals import Proposals
 from raftfast.testing import Registers
 from raftfast.testing.invariants import ClusterTruth
 from raftfast.testing.oracles import ShardOracle
@@ -132,13 +131,13 @@ def test_late_vote_does_not_count_as_an_answer_to_append_entries() -> None:
 
 def test_entries_that_the_node_itself_proposes_are_not_refused_as_busy() -> None:
     """The error would end the node's own heartbeat."""
-    table = Proposals(SETTINGS, new_id, lambda answer: None, lambda: None)
+    member = alone()
     for number in range(2):
-        table.add_entry(NodeFail(f"{number:040x}").encode(), object(), 0.0)
+        member.propose_entry(NodeFail(f"{number:040x}"), object(), 0.0)
     with pytest.raises(Busy):
-        table.add_entry(NodeFail(ME).encode(), object(), 0.0)
-    table.add_entry(NodeFail(ME).encode(), None, 0.0)
-    assert table.intake.count == 3
+        member.propose_entry(NodeFail(FOUNDER), object(), 0.0)
+    member.changes.add_wanted(NodeFail(FOUNDER).encode(), 0.0)
+    assert member.proposals.intake.count == 3
 
 
 def test_forgotten_node_reports_that_sent_commands_may_take_effect() -> None:

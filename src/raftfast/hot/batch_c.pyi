@@ -81,7 +81,6 @@ class Proposal:
     client: ClientSession | None
     sent_term: int
     sent_count: int
-    asked_to_forget: bool
     @property
     def key(self) -> bytes: ...
     @property

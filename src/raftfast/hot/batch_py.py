@@ -326,7 +326,6 @@ class Proposal:
     """One entry of this node. It is frozen: a repeated send carries the same bytes."""
 
     __slots__ = (
-        "asked_to_forget",
         "client",
         "count",
         "deadline",
@@ -359,8 +358,6 @@ class Proposal:
         self.sent_term = 0
         """The term in which the entry was last sent; 0 if it was never sent."""
         self.sent_count = 0
-        self.asked_to_forget = False
-        """Whether the leader refused it, and got FORGET_VOTER instead."""
         self.is_open = True
         """Whether the outcome is still open."""
 

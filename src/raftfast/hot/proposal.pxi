@@ -75,7 +75,6 @@ cdef class Proposal:
     cdef readonly double taken_at
     cdef public uint64_t sent_term
     cdef public uint64_t sent_count
-    cdef public bint asked_to_forget
     cdef readonly bint is_open
 
     def __init__(self, bytes key not None, bytes entry not None, token, double deadline):

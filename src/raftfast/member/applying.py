@@ -19,6 +19,7 @@ from ..hot import batch as hot_batch
 from ..membership.lifecycle import Lifecycle
 from ..membership.peers import Peers
 from ..replica.barriers import Barriers
+from ..replica.changes import PendingChanges
 from ..replica.context import Context
 from ..replica.proposals import Proposals
 
@@ -35,6 +36,7 @@ class Applier:
     _context: Context
     _peers: Peers
     _proposals: Proposals
+    _changes: PendingChanges
     _barriers: Barriers
     _lifecycle: Lifecycle
     _look_at: int = sys.maxsize
@@ -148,7 +150,7 @@ class Applier:
             self._lifecycle.follow(index, entry, verdict.kind, now)
         else:
             self._correct_voters(index, raw)
-        self._proposals.complete(raw, None, verdict.error)
+        self._changes.complete(raw, verdict.error)
 
     def _correct_voters(self, index: int, raw: bytes) -> None:
         """Restores the current voters if an entry that has no effect had changed them (PROTOCOL 8).

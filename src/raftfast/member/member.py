@@ -6,12 +6,15 @@ to the parts that need it. The rules are in the other files of this folder, in `
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
+from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from .. import messages as m
-from ..cluster.entries import Entry, NodeForget
+from ..cluster.entries import Entry, NodeForget, carries_commands
 from ..cluster.sessions import Sessions
 from ..cluster.state import ClusterState
 from ..config import Config
@@ -25,6 +28,7 @@ from ..membership.peers import Peers
 from ..membership.roles import Roles
 from ..records import Address
 from ..replica.barriers import Barriers, RemoteRead
+from ..replica.changes import GUARDED, Guarded, PendingChanges
 from ..replica.context import Context
 from ..replica.links import LinkInfo, Links
 from ..replica.orders import Orders, SnapshotName, StoreJob
@@ -75,17 +79,18 @@ class Member(Context):
         self._seen_role = self.raft.role
         self.links = Links(self, self)
         self.proposals = Proposals(config, new_id, self.answers.append, self._refuse_command)
-        self.peers = Peers(self, self.links, self.proposals)
+        self.changes = PendingChanges(self, self.links, self.proposals)
+        self.peers = Peers(self, self.links, self.changes)
         self.barriers = Barriers(config, self.answers.append, self._refuse_read)
         self.snapshot_sender = SnapshotSender(self, self.links)
         self.snapshot_receiver = SnapshotReceiver(self, self.links)
         drops = (self.peers.reread, self.snapshot_receiver.give_up, self.snapshot_sender.reset)
-        self.lifecycle = Lifecycle(self, self.links, self.peers, self.proposals, drops, new_id, self.fail_waiting)
-        self.meetings = Meetings(self, self.links, self.peers, self.proposals, self.lifecycle)
+        self.lifecycle = Lifecycle(self, self.links, self.peers, self.changes, drops, new_id, self.fail_waiting)
+        self.meetings = Meetings(self, self.links, self.peers, self.proposals, self.changes, self.lifecycle)
         self.founding = Founding(self, self.links, self.peers, self.lifecycle)
-        self._leader = LeaderWork(self, self.links, self.proposals)
-        self.roles = Roles(self, self.links)
-        self.applier = Applier(self, self.peers, self.proposals, self.barriers, self.lifecycle)
+        self._leader = LeaderWork(self, self.links, self.proposals, self.changes)
+        self.roles = Roles(self, self.links, self.changes)
+        self.applier = Applier(self, self.peers, self.proposals, self.changes, self.barriers, self.lifecycle)
         if origin.is_fresh:
             self.lifecycle.begin(origin.claimed_slots, now)
 
@@ -99,7 +104,7 @@ class Member(Context):
     def leader(self) -> LeaderWork:
         """The tasks of this node's current leadership."""
         if self._leader.leadership is not self.raft.leadership:
-            self._leader = LeaderWork(self, self.links, self.proposals)
+            self._leader = LeaderWork(self, self.links, self.proposals, self.changes)
         return self._leader
 
     @property
@@ -212,6 +217,12 @@ class Member(Context):
         self.raft.receive(info.node_id or "", message, self.now, info.link)
         self.lifecycle.follow_cluster_of(info)
 
+    def _on_vote_request(self, info: LinkInfo, message: m.VoteRequest) -> None:
+        """Lets a Valkey voter pass leases. It can't say `transfer`, and asks only after a pre-vote or a TIMEOUT_NOW."""
+        if info.is_valkey and info.node_id in self.raft.voters:
+            message = replace(message, transfer=True)
+        self._on_raft(info, message)
+
     def _on_snapshot(self, info: LinkInfo, message: m.Message) -> None:
         self.snapshot_receiver.receive(info, message, self.now)
         self.lifecycle.follow_cluster_of(info)
@@ -221,7 +232,9 @@ class Member(Context):
         self.snapshot_sender.on_ack(info.node_id or "", message)
 
     def _on_propose(self, info: LinkInfo, message: m.Propose) -> None:
-        if info.node_id in self.peers:  # also if only the log names it: a restarted leader has applied nothing yet
+        if message.entry == info.guarded_entry:
+            info.guarded_entry = b""
+        elif info.node_id in self.peers:  # also if only the log names it: a restarted leader has applied nothing yet
             self.leader.on_propose(info.link, message.entry, self.now)
         else:
             self.count("proposals_of_strangers")
@@ -229,18 +242,26 @@ class Member(Context):
     def _on_forget_voter(self, info: LinkInfo, message: m.ForgetVoter) -> None:
         self._on_propose(info, m.Propose(NodeForget(message.node_id, message.shard_epoch).encode()))
 
+    def _on_guarded(self, info: LinkInfo, message: m.Module) -> None:
+        guarded = Guarded.decode(message)
+        if guarded is None or info.outbound or info.node_id not in self.peers:
+            self.count("messages_ignored_module")
+            return
+        info.guarded_entry = guarded.entry
+        self.leader.on_guarded(info.link, guarded, self.now)
+
     def _on_reject(self, info: LinkInfo, message: m.Reject) -> None:
         if info.node_id != self.raft.leader_id:
             return
-        forget = self.proposals.take_forget_voter(message, self.state) if info.is_valkey else None
-        if forget is not None:
-            self.links.send(info, forget, self.now)
-        else:
-            self.proposals.leader_refused(message, self.state)
+        if not carries_commands(message.entry):
+            self.changes.on_reject(info, message, self.now)
+        elif message.reason != "transfer":
+            reason = "its disk is nearly full" if message.reason == "full" else message.reason
+            self.proposals.refused(message.entry, Rejected(f"the leader refused the proposal: {reason}"))
 
     def _on_unchanged(self, info: LinkInfo, message: m.Unchanged) -> None:
         if info.node_id == self.raft.leader_id:
-            self.proposals.unchanged.append((message.index, message.entry))
+            self.changes.on_unchanged(message.entry, message.index)
 
     def _on_read_index(self, info: LinkInfo, message: m.ReadIndex) -> None:
         if info.node_id in self.state.nodes and message.number:  # number 0 only tests the link
@@ -290,7 +311,10 @@ class Member(Context):
         self.publish_came(message)
 
     def _on_module(self, info: LinkInfo, message: m.Module) -> None:
-        self.module_came(info.link, info.node_id or "", message)
+        if message.module_id == GUARDED:
+            self._on_guarded(info, message)
+        else:
+            self.module_came(info.link, info.node_id or "", message)
 
     # ------------------------------------------------------------------ inputs: time and storage
 
@@ -306,6 +330,7 @@ class Member(Context):
         self.meetings.tick(now)
         self.peers.tick(now)
         self.proposals.expire(now)
+        self.changes.expire(now)
         self.barriers.expire(now)
         self.leader.tick(now)
         self.roles.tick(now)
@@ -334,11 +359,13 @@ class Member(Context):
     # ------------------------------------------------------------------ inputs: requests
     # Commands and reads come in through `proposals.intake.submit` and `barriers.intake.submit`.
 
-    def propose_entry(self, entry: Entry, token: Any, now: float) -> None:
-        """Proposes a cluster entry. `token` is answered with None. Raises Busy."""
+    def propose_entry(self, entry: Entry, token: Any, now: float, send_by: float = math.inf) -> None:
+        """Proposes a cluster entry that does not leave after `send_by`. `token` is answered with None. Raises Busy."""
         self.enter(now)
         self.refuse_if_unable()
-        self.proposals.add_entry(entry.encode(), token, now)
+        raw = entry.encode()
+        self.proposals.check_room(1, len(raw))
+        self.changes.add(raw, partial(self.answer, token, None), now, send_by)
 
     def refuse_if_closed(self) -> None:
         """Raises the error of `close` if the node has ended."""
@@ -410,6 +437,7 @@ class Member(Context):
     def fail_waiting(self, error: Callable[[bool], Exception], reason: str) -> None:
         """Answers all waiting callers with an error; see `close`. `reason` is the text for pending MEETs."""
         self.proposals.fail_all(error)
+        self.changes.fail_all(error)
         self.barriers.fail_all(error(False))
         self.meetings.fail_all(reason)
         for _, _, token in self.awaited:
@@ -433,9 +461,10 @@ class Member(Context):
         if state is None:
             return
         self.installed_state(state, sessions)
+        self.changes.on_snapshot()
         self.lifecycle.look_for_itself(now)
         self.lifecycle.propose_own_address(now)
-        self.proposals.settle(sessions, state)
+        self.proposals.settle(sessions)
         self.snapshot_receiver.go_on(now)
 
     def installed_state(self, state: ClusterState, sessions: Sessions) -> None:
@@ -460,6 +489,8 @@ class Member(Context):
             self.founding.look(now)
         if self.raft.leadership is not None:
             self.leader.release_waiting(now)
+        if self.changes:
+            self._send_changes(now)
         self._send_proposals(now)
         if self.barriers.waiting or len(self.barriers.intake):
             self._ask_reads(now)
@@ -510,21 +541,26 @@ class Member(Context):
             update.ticket, update.store_from, lines, image, keep_above, update.hard_state, update.truncate_from, reset
         )
 
+    def _send_changes(self, now: float) -> None:
+        self.changes.complete_unchanged()
+        if self.raft.accepts_proposals:
+            entries = self.changes.take_own(now)
+            if not self.raft.log.last_index:
+                entries = self.lifecycle.change_alone(entries, now)
+            self.leader.append_changes(entries, now)
+        elif not self.raft.is_leader and self.phase.is_inside and (info := self.leader_link) is not None:
+            self.changes.forward(info, now)
+
     def _send_proposals(self, now: float) -> None:
         proposals = self.proposals
         raft = self.raft
-        if proposals.unchanged:
-            proposals.complete_unchanged(raft.last_applied)
         if raft.leader_id is not None and self.phase.is_inside:
             proposals.heard_from(raft.current_term, raft.leader_id)
         proposals.admit_waiting(now)
         if not proposals.anything_to_send:
             return
         if raft.accepts_proposals:
-            entries = proposals.take_unsent(raft.current_term, now)
-            if not raft.log.last_index:
-                entries = self.lifecycle.change_alone(entries, now)
-            self.leader.append_own(entries, now)
+            self.leader.append_commands(proposals.take_unsent(raft.current_term, now), now)
             proposals.intake.is_held = proposals.intake.is_held or self.leader.is_overfull
             self.orders.busy |= proposals.anything_to_send
         elif not raft.is_leader and self.phase.is_inside and (info := self.leader_link) is not None:
@@ -544,8 +580,14 @@ class Member(Context):
         elif raft.leader_id in self.links.outbound and self.phase.is_inside:
             if self._leader_answers_reads:
                 self.links.send_to(raft.leader_id, m.ReadIndex(barriers.ask()), now)
-            else:
-                barriers.fail_waiting("the leader is a Valkey server, which confirms no reads of other members")
+            elif self.changes.may_mark:  # a Valkey leader confirms reads through its log
+                self.changes.add_marker(partial(self._on_read_marker, barriers.ask()), now)
+
+    def _on_read_marker(self, number: int, error: Exception | None) -> None:
+        if error is None:
+            self.barriers.confirmed(number, self.raft.last_applied)
+        else:
+            self.barriers.refused(number, self.now + self.config.heartbeat_interval)
 
     @property
     def _leader_answers_reads(self) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Set
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import groupby
+from itertools import takewhile
 
 from ..cluster.entries import (
     MAX_TERMLESS_BYTES,
@@ -28,6 +28,7 @@ from ..consensus.voters import is_majority
 from ..errors import Conflict, EntryError, Rejected
 from ..hot import batch as hot_batch
 from ..messages import Reject
+from ..replica.changes import Guarded, PendingChanges
 from ..replica.context import Context
 from ..replica.links import Links
 from ..replica.phase import Phase
@@ -43,6 +44,8 @@ class _Request:
 
     raw: bytes
     link: int | None
+    since: int | None = None
+    """If set, the entry is not appended if this leader has appended an equal one after that index."""
     round: int | None = None
     """For a voter change: the round that a majority of the new voters must answer, once it was asked for."""
 
@@ -53,10 +56,15 @@ class LeaderWork:
     Each leadership has its own object, so it starts with an empty queue. Proposers send their entries again.
     """
 
-    def __init__(self, context: Context, links: Links, proposals: Proposals) -> None:
+    def __init__(self, context: Context, links: Links, proposals: Proposals, changes: PendingChanges) -> None:
         self._context = context
         self._links = links
         self._proposals = proposals
+        self._changes = changes
+        self._appended: dict[bytes, tuple[int, float]] = {}
+        """The cluster entries that this leader has appended lately, the oldest first, each with its index and time."""
+        self._appended_floor = 0
+        """The highest index that was dropped from `_appended`."""
         self._waiting: list[_Request] = []
         """Proposals that must wait, because this leader is handing over or another voter change is under way."""
         self._waiting_bytes = 0
@@ -76,24 +84,33 @@ class LeaderWork:
 
     # ------------------------------------------------------------------ proposals
 
-    def append_own(self, entries: list[bytes], now: float) -> None:
-        """Appends this node's own proposals in order."""
-        for are_commands, group in groupby(entries, carries_commands):
-            if are_commands and self._context.phase is Phase.ALONE:
-                self._raise_level(now)  # not earlier, see `Context.next_level`
-            if are_commands and self._context.raft.accepts_proposals and not self.has_foreign_member:
-                self._context.raft.propose(list(group), now)
-                continue
-            for raw in group:
-                self._take(_Request(raw, None), now)
+    def append_commands(self, entries: list[bytes], now: float) -> None:
+        """Appends entries with this node's own commands, in order."""
+        if entries and self._context.phase is Phase.ALONE:
+            self._raise_level(now)  # not earlier, see `Context.next_level`
+        if entries and self._context.raft.accepts_proposals and not self.has_foreign_member:
+            self._context.raft.propose(entries, now)
+            return
+        for raw in entries:
+            self._take(_Request(raw, None), now)
 
-    def on_propose(self, link: int, raw: bytes, now: float) -> None:
+    def append_changes(self, entries: list[bytes], now: float) -> None:
+        """Appends this node's own cluster entries, in order."""
+        for raw in entries:
+            self._take(_Request(raw, None, self._context.raft.last_applied), now)
+
+    def on_guarded(self, link: int, guarded: Guarded, now: float) -> None:
+        """Takes a cluster entry that must be appended at most once. Its proposer sends it again in a later term."""
+        if guarded.term == self._context.raft.current_term:
+            self.on_propose(link, guarded.entry, now, guarded.since)
+
+    def on_propose(self, link: int, raw: bytes, now: float, since: int | None = None) -> None:
         """Takes a proposal that a member forwards."""
         raft = self._context.raft
         if not raft.is_leader:
             self._context.count("proposals_not_leading")
             return
-        request = _Request(raw, link)
+        request = _Request(raw, link, since)
         config = self._context.config
         opens = opens_client(raw)  # always accepted, because the client's later commands have no effect without it
         if self._proposals.no_room and carries_commands(raw) and not opens and not self._makes_room(raw):
@@ -159,7 +176,11 @@ class LeaderWork:
         if carries_commands(request.raw):
             self._check_commands(request.raw)
             return self._append(request, now)
+        if self._may_be_in_log(request):
+            return True  # the proposer learns the outcome from that entry
         entry = parse_entry(request.raw)
+        if isinstance(entry, Failover) and self._may_have_resumed(entry.primary_id, request):
+            raise Conflict("the primary may accept writes again")
         if isinstance(entry, Level):
             raise Rejected("the leader itself raises the level")
         if entry.since > self._whole_log_state().level:
@@ -180,6 +201,28 @@ class LeaderWork:
         is_done = entry.node_id in raft.voters and self._change_voters(change, request, now)
         # a leader that forgets itself hands over, and the next leader does the rest
         return is_done and entry.node_id == context.node_id
+
+    def _may_be_in_log(self, request: _Request) -> bool:
+        """Returns whether the log may have an equal entry that the proposer had not applied (PROTOCOL 6.2).
+
+        It answers the proposer's caller. A second one would take effect after that answer. **(stricter)**
+        """
+        index, _ = self._appended.get(request.raw, (self._appended_floor, 0.0))
+        return request.since is not None and index > request.since
+
+    def _may_have_resumed(self, primary_id: str, request: _Request) -> bool:
+        """Returns whether the primary has put a marker into the log since the FAILOVER was sent (PROTOCOL 10)."""
+        prefix = b"NODE_INFO " + primary_id.encode()
+        since = request.since
+        return since is not None and any(
+            at > since and raw.startswith(prefix) for raw, (at, _) in self._appended.items()
+        )
+
+    def _forget_appended(self, now: float) -> None:
+        """Drops the entries of `_appended` that are so old that their callers have given up."""
+        limit = now - self._context.config.proposal_timeout
+        for raw in list(takewhile(lambda raw: self._appended[raw][1] < limit, self._appended)):
+            self._appended_floor, _ = self._appended.pop(raw)
 
     def _check(self, state: ClusterState, entry: Entry) -> None:
         """Raises Rejected or Conflict if the entry would be refused in `state`.
@@ -222,6 +265,9 @@ class LeaderWork:
         """
         raft = self._context.raft
         index = raft.propose([request.raw], now)
+        if not carries_commands(request.raw):
+            self._appended.pop(request.raw, None)
+            self._appended[request.raw] = (index, now)
         info = self._links.infos.get(request.link) if request.link is not None else None
         if info is not None and raft.leadership is not None:
             raft.leadership.awaits(info.node_id or "", index)
@@ -249,7 +295,7 @@ class LeaderWork:
 
     def _refuse(self, request: _Request, error: Rejected, reason: str = "rejected") -> None:
         if request.link is None:
-            self._proposals.refused(request.raw, error, self._context.state)
+            (self._proposals if carries_commands(request.raw) else self._changes).refused(request.raw, error)
         else:
             reason = "conflict" if isinstance(error, Conflict) else reason
             entry = b" ".join(request.raw.split(b" ", 2)[:2]) if carries_commands(request.raw) else request.raw
@@ -371,6 +417,7 @@ class LeaderWork:
         if leadership is None or leadership.heartbeat_at == self._beat_at or not context.phase.is_inside:
             return
         self._beat_at = leadership.heartbeat_at
+        self._forget_appended(now)
         if context.raft.accepts_proposals:
             self.release_waiting(now)  # what still waits after this concerns voters
         if not context.raft.accepts_proposals:  # a released request may have started a transfer
@@ -387,12 +434,12 @@ class LeaderWork:
         live = leadership.live(now)
         for entry in failure_entries(view, live, config.node_timeout):
             node_id = entry.encode().split(b" ")[1]
-            if not any(map(self._proposals.has, (b"NODE_FAIL " + node_id, b"NODE_RECOVER " + node_id))):
-                self._proposals.add_as_leader(entry.encode(), now)
+            if b"NODE_FAIL " + node_id not in self._changes and b"NODE_RECOVER " + node_id not in self._changes:
+                self._changes.add_as_leader(entry.encode(), now)
         heard = leadership.repl_offsets(context.moved_at) | {context.node_id: context.raft.repl_offset}
         for replica, primary in failovers(view, live, heard, context.repl_offsets):
             epoch = state.shard_epoch(primary.shard_id)
-            self._proposals.add_as_leader(Failover(replica.id, primary.id, primary.shard_id, epoch).encode(), now)
+            self._changes.add_as_leader(Failover(replica.id, primary.id, primary.shard_id, epoch).encode(), now)
         is_free = not (self._waiting or context.raft.voter_change_pending)
         change = voter_entry(view, config.max_voters, config.replace_timeout) if is_free else None
         if self._wanted is None or self._wanted[0] != change:
@@ -401,7 +448,7 @@ class LeaderWork:
         for gone in nodes_to_forget(view, config.max_voters, config.replace_timeout):
             forget = NodeForget(gone, state.shard_epoch(state.nodes[gone].shard_id))
             if state.check(forget).success:
-                self._proposals.add_as_leader(forget.encode(), now)
+                self._changes.add_as_leader(forget.encode(), now)
 
     def _try_wanted(self, now: float) -> None:
         """Appends the voter change of the policy if it is due. A refused one is tried again at the next heartbeat."""

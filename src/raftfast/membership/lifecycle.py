@@ -32,11 +32,11 @@ from ..errors import ClusterReset, Forgotten, Replaced
 from ..hot import nodesconf
 from ..messages import AddMe, Removed
 from ..records import Address, OpenSlots, is_loopback
+from ..replica.changes import PendingChanges
 from ..replica.context import Context
 from ..replica.links import LinkInfo, Links
 from ..replica.origin import Identity
 from ..replica.phase import Phase
-from ..replica.proposals import Proposals
 from .peers import Peers
 from .steps import Step, Trigger, step_at
 
@@ -67,7 +67,7 @@ class Lifecycle:
     _context: Context
     _links: Links
     _peers: Peers
-    _proposals: Proposals
+    _changes: PendingChanges
     _drops: Iterable[Callable[[], None]]
     """Called when the log was replaced by an empty one."""
     _new_id: Callable[[], str]
@@ -124,7 +124,7 @@ class Lifecycle:
             if verdict.success:
                 self.follow(0, entry, verdict.kind, now)
             self._context.raft.store_state()
-            self._context.when_stored(partial(self._proposals.complete, raw, None, verdict.error))
+            self._context.when_stored(partial(self._changes.complete, raw, verdict.error))
         return []
 
     def reset(self, token: Any, now: float) -> None:
@@ -247,7 +247,7 @@ class Lifecycle:
             epochs = state.shard_epoch(mine.shard_id), state.shard_epoch(target)
             for moves, node_id in enumerate((*state.replicas_of(mine.id), mine.id)):  # each move raises both epochs
                 entry = SetReplicaOf(node_id, mine.shard_id, epochs[0] + moves, target_id, target, epochs[1] + moves)
-                self._proposals.add_wanted(entry.encode(), now)
+                self._changes.add_wanted(entry.encode(), now)
 
     def _moved(self, node_id: str, index: int) -> None:
         """Forgets the replication offset of a member that the entry at `index` has moved to another shard."""
@@ -280,7 +280,7 @@ class Lifecycle:
         context.claimed_slots = ranges_of(claimed & ~context.state.assigned_bits())
         if context.claimed_slots:
             epoch = context.state.shard_epoch(mine.shard_id)
-            self._proposals.add_wanted(SlotChange(None, 0, mine.id, epoch, context.claimed_slots).encode(), now)
+            self._changes.add_wanted(SlotChange(None, 0, mine.id, epoch, context.claimed_slots).encode(), now)
         else:
             context.orders.wants_rewrite = True
         if claimed & ~mine.slot_bits & context.state.assigned_bits():
@@ -309,7 +309,8 @@ class Lifecycle:
             context.identity = replace(context.identity, address=context.identity.address.named(mine.name))
         if mine is not None and mine.address != context.identity.address and context.phase.is_inside:
             entry = NodeInfo(context.node_id, context.identity.info_text, mine.nofailover)
-            self._proposals.add_wanted(entry.encode(), now)
+            if replace(entry, nofailover=not mine.nofailover).encode() not in self._changes:  # it would undo that flag
+                self._changes.add_wanted(entry.encode(), now)
 
     # ------------------------------------------------------------------ forgotten
 

@@ -13,6 +13,7 @@ from zlib import crc32
 
 from ..errors import MeetError
 from ..messages import AddMe, Meet, MeetRejected, Message, Welcome
+from ..replica.changes import PendingChanges
 from ..replica.context import Context
 from ..replica.links import MEET_TARGET, LinkInfo, Links
 from ..replica.phase import Phase
@@ -65,6 +66,7 @@ class Meetings:
     _links: Links
     _peers: Peers
     _proposals: Proposals
+    _changes: PendingChanges
     _lifecycle: Lifecycle
     asked: dict[str, _Asked] = field(default_factory=dict)
     kept: list[tuple[LinkInfo, Message]] = field(default_factory=list)
@@ -267,7 +269,9 @@ class Meetings:
     def _may_have_begun(self) -> bool:
         """Whether a pending entry may show that this node is no longer fresh."""
         raft = self._context.raft
-        is_busy = raft.last_applied < raft.log.last_index or self._proposals.anything_to_send
+        is_busy = (
+            raft.last_applied < raft.log.last_index or self._proposals.anything_to_send or self._changes.has_unsent
+        )
         return self._context.phase is Phase.ALONE and is_busy
 
     def _invite(self, info: LinkInfo, message: Message, now: float) -> None:
@@ -280,7 +284,7 @@ class Meetings:
             return
         if isinstance(message, Meet):
             self._links.send(info, Welcome(), now)
-        self._proposals.add_wanted(join.encode(), now)
+        self._changes.add_wanted(join.encode(), now)
 
     def _refuse(self, info: LinkInfo, message: Message) -> None:
         if isinstance(message, Meet):

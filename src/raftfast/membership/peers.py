@@ -11,11 +11,11 @@ from ..errors import EntryError
 from ..hot import nodesconf
 from ..messages import AppendEntries, AppendEntriesAck, InstallSnapshot, Message, Removed
 from ..records import Address
+from ..replica.changes import PendingChanges
 from ..replica.context import Context
 from ..replica.links import NO_CLUSTER, LinkInfo, Links
 from ..replica.origin import place_of
 from ..replica.phase import Phase
-from ..replica.proposals import Proposals
 
 __all__ = ["Peers"]
 
@@ -30,10 +30,10 @@ class Peers:
     and address.
     """
 
-    def __init__(self, context: Context, links: Links, proposals: Proposals) -> None:
+    def __init__(self, context: Context, links: Links, changes: PendingChanges) -> None:
         self._context = context
         self._links = links
-        self._proposals = proposals
+        self._changes = changes
         self.tail: dict[str, tuple[int, Address]] = {}
         self.moved = True
         """Whether members or addresses have changed since the last `follow`."""
@@ -102,7 +102,7 @@ class Peers:
             if info.founders and info.cluster == "joining" and is_due and info.node_id not in self:
                 join = self.invitation(info)
                 if join is not None and nodesconf.parse_address(join.address).name:
-                    self._proposals.add_wanted(join.encode(), now)
+                    self._changes.add_wanted(join.encode(), now)
 
     # ------------------------------------------------------------------ the rest of the log
 
@@ -170,7 +170,7 @@ class Peers:
                 other_addresses[node_id] = self._told_elsewhere.get(node_id, next_time)
                 if now >= other_addresses[node_id]:
                     other_addresses[node_id] = next_time
-                    self._proposals.add_wanted(entry.encode(), now)
+                    self._changes.add_wanted(entry.encode(), now)
         self._told_elsewhere = other_addresses
 
     def _look_for_moved(self, now: float) -> None:

@@ -7,10 +7,14 @@ changes is decided elsewhere: see `cluster.state`.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+from functools import partial
+
 from ..cluster.members import ClusterMember
 from ..consensus.leading import Leadership
 from ..messages import FailoverPaused, FailoverPrepare, ReplOffsets
 from ..records import OpenSlots
+from ..replica.changes import PendingChanges
 from ..replica.context import Context
 from ..replica.links import LinkInfo, Links
 
@@ -28,7 +32,10 @@ class DataPlane:
         return 0
 
     def pause_writes(self, seconds: float) -> None:
-        """Called when a replica is about to replace this primary. Accept no writes for `seconds`, or until `follow`."""
+        """Called when a replica is about to replace this primary. Accept no writes for `seconds`, or until `follow`.
+
+        It is called again before that time is over if the failover may still take effect.
+        """
 
     def lead(self, myself: ClusterMember) -> None:
         """Called when this node is a primary, and again when `myself.slots` changes."""
@@ -37,11 +44,21 @@ class DataPlane:
         """Called when this node is a replica, and again when `primary` or its address changes."""
 
 
+@dataclass(slots=True, eq=False)
+class _Pause:
+    """A pause of this primary's writes: when it ends, and whether the marker that may end it is under way."""
+
+    until: float
+    is_marking: bool = False
+
+
 class Roles:
     """The connection between a member and its data plane."""
 
-    def __init__(self, context: Context, links: Links) -> None:
+    def __init__(self, context: Context, links: Links, changes: PendingChanges) -> None:
         self._context = context
+        self._changes = changes
+        self._pause: _Pause | None = None
         self._links = links
         self.data_plane = DataPlane()
         self._told: object = None
@@ -67,17 +84,20 @@ class Roles:
                 self.data_plane.lead(mine)
             else:
                 context.open_slots = OpenSlots()
+                self._pause = None
                 self.data_plane.follow(primary)
         context.raft.repl_offset = self.data_plane.offset()
 
     # ------------------------------------------------------------------ offsets
 
     def tick(self, now: float) -> None:
-        """Stores migrating slots that stay open for a while, and shares the offsets if this node leads.
+        """Extends a pause, stores migrating slots that stay open for a while, and shares the offsets as a leader.
 
         Thousands of slots may be migrated one by one, so not each change is stored.
         """
         context = self._context
+        if self._pause is not None:
+            self._extend_pause(self._pause, now)
         stays = context.open_slots == self._seen
         self._seen = context.open_slots
         if stays and context.open_slots != self._stored:
@@ -120,17 +140,43 @@ class Roles:
 
         Returns False if there is no link to the primary.
         """
+        info = self._links.outbound.get(self._context.state.primary_of(self._context.node_id) or "")
         self.paused_at = None
-        return self._links.send_to(self._context.state.primary_of(self._context.node_id) or "", FailoverPrepare(), now)
+        if info is not None and "pause" not in info.waits:  # a second answer could be taken for that of a later request
+            self._links.send(info, FailoverPrepare(), now)
+        return info is not None
 
     def on_failover_prepare(self, info: LinkInfo) -> None:
         """Pauses writes for a replica that is about to take over, and tells it the final offset."""
         context = self._context
         if context.state.primary_of(info.node_id or "") == context.node_id:
+            self._pause = _Pause(context.now + 2 * context.config.node_timeout)
             self.data_plane.pause_writes(2 * context.config.node_timeout)
             offset = self.data_plane.offset()
             self._links.send(info, FailoverPaused(offset), context.now)
             self._links.send(info, ReplOffsets(((context.node_id, offset),)), context.now)  # for raftfast 0.1
+
+    def _extend_pause(self, pause: _Pause, now: float) -> None:
+        """Keeps writes paused until the replica's FAILOVER can't take effect any more (PROTOCOL 10). **(stricter)**
+
+        The replica sends it within T, but a slow link or an election may delay it for any time. So this node puts a
+        marker into the log. The FAILOVER is applied before the marker, or the leader refuses it.
+        """
+        timeout = self._context.config.node_timeout
+        if not self._context.phase.is_inside:
+            self._pause = None
+        elif now >= pause.until - timeout / 2:
+            if not pause.is_marking and self._changes.may_mark:
+                pause.is_marking = True
+                self._changes.add_marker(partial(self._on_marker, pause), now)
+            if now >= pause.until - timeout / 4:
+                pause.until = now + timeout / 2
+                self.data_plane.pause_writes(timeout / 2)
+
+    def _on_marker(self, pause: _Pause, error: Exception | None) -> None:
+        pause.is_marking = False
+        if error is None and self._pause is pause:
+            self._pause = None
 
     def on_paused(self, info: LinkInfo, offset: int | None) -> None:
         """Takes the primary's answer to `ask_for_pause`."""

@@ -1,19 +1,22 @@
 """The methods of a node that change cluster metadata: slots, replicas, members, voters and labels.
 
-The entries and the leader decide whether a change is valid.
+A call first catches up with the leader, and then makes its entries from the applied state. After a conflict it begins
+again (PROTOCOL 6.5). The entries and the leader decide whether a change is valid.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable
+import math
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from copy import copy
 from dataclasses import replace
-from functools import partial, wraps
+from functools import wraps
 from typing import Any, Concatenate, ParamSpec
 
 from ..cluster.entries import AddVoter, DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
 from ..cluster.members import ClusterMember, ranges_of
-from ..errors import Conflict, Dropped, RaftError, Rejected
+from ..errors import ClusterReset, Conflict, Dropped, NotLinearizable, RaftError, Rejected
 from ..runtime.engine import Engine
 from ..runtime.opening import new_id
 from .arguments import check_length, checked_labels, checked_text, labelled, labels_of, slot_bits
@@ -30,8 +33,9 @@ _POLL_INTERVAL = 0.005
 class ValkeyCluster:
     """The calls that run a cluster of Valkey-compatible servers: slots, primaries, replicas and labels.
 
-    They return once this node has applied the change. They raise `Rejected` if the change is not possible, and the
-    errors of `Node.submit`.
+    They see every change that was confirmed before, on any member, and take effect at most once. They return once this
+    node has applied the change. They raise `Rejected` if the change is not possible, and the errors of `Node.submit`.
+    If a call has several steps and a later one fails, the error has `may_take_effect`.
     """
 
     def __init__(self, running: Callable[[], Engine]) -> None:
@@ -42,37 +46,29 @@ class ValkeyCluster:
 
     async def add_slots(self, slots: Iterable[int]) -> None:
         """Assigns unowned slots to this node, all or none. Raises Rejected if another node owns one of them."""
-        engine = self._running()
+        call = _Call(self._running())
         bits = slot_bits(slots)
-        member = engine.member
+        member = call.member
 
-        def entry() -> Entry | None:
+        async def attempt() -> None:
             state = member.state
-            mine = state.nodes.get(member.node_id)
-            shard = mine.shard_id if mine is not None else member.identity.shard_id
             wanted = bits & ~state.bits_of(member.node_id)
             busy = ranges_of(wanted & state.assigned_bits())
             if busy:
                 raise Rejected(f"Slot {busy[0][0]} is already busy")
-            return SlotChange(None, 0, member.node_id, state.shard_epoch(shard), ranges_of(wanted)) if wanted else None
+            if wanted:
+                epoch = call.epoch_of(member.node_id)
+                await call.propose(SlotChange(None, 0, member.node_id, epoch, ranges_of(wanted)))
 
-        await _change(engine, entry)
+        await call.run(attempt)
 
     async def del_slots(self, slots: Iterable[int]) -> None:
         """Removes slots from their owners, in one step per owner. Raises Rejected if a slot has no owner."""
-        engine = self._running()
-        bits = slot_bits(slots)
-        free = ranges_of(bits & ~engine.member.state.assigned_bits())
-        if free:
-            raise Rejected(f"Slot {free[0][0]} is already unassigned")
-        await _move(engine, bits, None)
+        await _move(_Call(self._running()), slot_bits(slots), None)
 
     async def move_slots(self, slots: Iterable[int], to: str) -> None:
         """Moves slots to the primary with the id `to`, in one step per owner. The slots may be unowned."""
-        engine = self._running()
-        bits = slot_bits(slots)
-        _known(engine, to)
-        await _move(engine, bits, to)
+        await _move(_Call(self._running()), slot_bits(slots), checked_text("node_id", to))
 
     async def open_slot(self, slot: int, *, to: str | None = None, source: str | None = None) -> None:
         """Marks a slot as migrating to the node `to`, or as importing from the node `source`.
@@ -98,46 +94,58 @@ class ValkeyCluster:
         Its own replicas move to that primary first. If `primary_id` is a replica by now, its primary is meant. Raises
         Rejected if this node has slots.
         """
-        engine = self._running()
-        shard_id = new_id()
+        call = _Call(self._running())
+        member = call.member
         if primary_id is not None:
-            _known(engine, primary_id)
+            checked_text("node_id", primary_id)
 
-        def entry(node_id: str) -> Entry | None:
-            state = engine.member.state
-            moving = _known(engine, node_id)
-            to = None if primary_id is None else state.primary_of(primary_id) or primary_id
-            if moving.primary_id == to:
-                return None
-            target = shard_id if to is None else state.shard_of(to) or ""
-            epochs = state.shard_epoch(moving.shard_id), state.shard_epoch(target)
-            return SetReplicaOf(moving.id, moving.shard_id, epochs[0], to, target, epochs[1])
+        async def move(node_id: str) -> None:
+            state = member.state
+            moving = call.known(node_id)
+            to = None if primary_id is None else call.known(primary_id).primary_id or primary_id
+            if moving.primary_id != to:
+                target = new_id() if to is None else call.known(to).shard_id
+                epochs = state.shard_epoch(moving.shard_id), state.shard_epoch(target)
+                await call.propose(SetReplicaOf(moving.id, moving.shard_id, epochs[0], to, target, epochs[1]))
 
-        mine = _myself(engine)
-        replicas = [] if primary_id is None or mine.slot_bits else engine.member.state.replicas_of(mine.id)
-        for node_id in (*replicas, mine.id):
-            await _change(engine, partial(entry, node_id))
+        async def attempt() -> None:
+            mine = call.known(member.node_id)
+            replicas = [] if primary_id is None or mine.slot_bits else member.state.replicas_of(mine.id)
+            for node_id in replicas:
+                if member.state.primary_of(node_id) == mine.id:  # another call may have moved it meanwhile
+                    await move(node_id)
+            await move(mine.id)
+
+        await call.run(attempt)
 
     async def failover(self, *, force: bool = False) -> None:
         """Makes this replica the primary. The old primary pauses its writes until this node has received them all.
 
         With `force`, does not contact the primary. Use it if the primary is down: writes that this node lacks are lost.
-        Raises Dropped if the primary does not answer, or this node does not catch up, within a node timeout.
+        If another replica takes over first, that one is asked to pause, also with `force`. Raises Dropped if the
+        primary does not answer, or this node does not catch up, within a node timeout.
         """
-        engine = self._running()
-        if _myself(engine).primary_id is None:
-            raise Rejected("no primary to fail over")
-        if not force:
-            await _catch_up(engine)
+        call = _Call(self._running())
+        member = call.member
+        first_primary = member.state.primary_of(member.node_id)
 
-        def entry() -> Entry | None:
-            mine = _myself(engine)
+        async def attempt() -> None:
+            nonlocal first_primary
+            mine = call.known(member.node_id)
+            first_primary = first_primary or mine.primary_id
+            if first_primary is None:
+                raise Rejected("no primary to fail over")
             if mine.primary_id is None:
-                return None
-            epoch = engine.member.state.shard_epoch(mine.shard_id)
-            return Failover(mine.id, mine.primary_id, mine.shard_id, epoch)
+                return  # the leader has chosen this node meanwhile
+            entry = Failover(mine.id, mine.primary_id, mine.shard_id, call.epoch_of(mine.id))
+            if force and mine.primary_id == first_primary:
+                await call.propose(entry)
+            else:
+                deadline = call.loop.time() + member.config.node_timeout
+                await _wait_for_writes(call, entry, deadline)
+                await call.propose(entry, deadline)
 
-        await _change(engine, entry)
+        await call.run(attempt)
 
     # ------------------------------------------------------------------ labels
 
@@ -156,7 +164,7 @@ class ValkeyCluster:
         None keeps a label, and an empty text removes it. With `nofailover`, this node never replaces its primary by
         itself. Raises ConfigError for an invalid label; nothing has changed then.
         """
-        engine = self._running()
+        call = _Call(self._running())
         given = {
             "hostname": hostname,
             "human_nodename": human_nodename,
@@ -164,29 +172,31 @@ class ValkeyCluster:
             "client_ipv4": client_ipv4,
             "client_ipv6": client_ipv6,
         }
-        member = engine.member
+        member = call.member
         labels = checked_labels(member.names, given)
-        before = labels_of(member.identity.address)
-        address = labelled(member.identity.address, labels)
-        check_length(address, member.names)
-        member.identity = replace(member.identity, address=address)
+        check_length(labelled(member.identity.address, labels), member.names)
 
-        def entry() -> Entry | None:
-            mine = member.state.nodes.get(member.node_id)
-            if mine is None:
-                return None
-            stays = mine.nofailover if nofailover is None else nofailover
-            if (mine.address, mine.nofailover) == (address, stays):
-                return None
-            return NodeInfo(member.node_id, member.identity.info_text, stays)
+        def set_labels(new: Mapping[str, str]) -> None:
+            member.identity = replace(member.identity, address=labelled(member.identity.address, new))
 
-        try:
-            await _change(engine, entry)
-        except RaftError as error:
-            if not error.may_take_effect:  # the change failed for good, so announce the old labels again
-                address = labelled(member.identity.address, {label: before[label] for label in labels})
-                member.identity = replace(member.identity, address=address)
-            raise
+        async def attempt() -> None:
+            mine = call.known(member.node_id)
+            before = labels_of(member.identity.address)
+            set_labels(labels)
+            flag = mine.nofailover if nofailover is None else nofailover
+            try:
+                if (mine.address, mine.nofailover) != (member.identity.address, flag):
+                    await call.propose(NodeInfo(mine.id, member.identity.info_text, flag))
+            except RaftError as error:
+                if not error.may_take_effect:  # the change failed for good, so announce the old labels again
+                    set_labels({label: before[label] for label in labels})
+                raise
+
+        member.refuse_if_unable()
+        if member.node_id in member.state.nodes:
+            await call.run(attempt)
+        else:
+            set_labels(labels)  # the node proposes them itself once it is a member
 
 
 _P = ParamSpec("_P")
@@ -207,8 +217,8 @@ def _as_before(
 class Changes:
     """The methods of a node that change who is a member and who votes.
 
-    They return once this node has applied the change. They raise `Rejected` if the change is not possible, and the
-    errors of `Node.submit`.
+    They see every change that was confirmed before, on any member, and take effect at most once. They return once this
+    node has applied the change. They raise `Rejected` if the change is not possible, and the errors of `Node.submit`.
     """
 
     def _running(self) -> Engine:
@@ -233,99 +243,161 @@ class Changes:
 
         Raises Rejected for an unknown name, and for a member that can't be removed.
         """
-        engine = self._running()
+        call = _Call(self._running())
+        member = call.member
         is_name = ":" in checked_text("node", node)
-        nodes = engine.member.state.nodes.values()
-        ids = [each.id for each in nodes if each.place == node] if is_name else [node]
-        if engine.member.node_id in ids:
-            raise Rejected("a node can't forget itself")
-        if not ids:
-            raise Rejected(f"no member is called {node}: the members are {', '.join(members_of(engine.member))}")
+        ids = [] if is_name else [node]
 
-        def entry(node_id: str) -> Entry | None:
-            state = engine.member.state
-            member = state.nodes.get(node_id)
-            return None if member is None else NodeForget(node_id, state.shard_epoch(member.shard_id))
+        async def attempt() -> None:
+            if not ids:  # two if one node is replacing another of the same name
+                ids.extend(each.id for each in member.state.nodes.values() if each.place == node)
+            if member.node_id in ids:
+                raise Rejected("a node can't forget itself")
+            if not ids:
+                raise Rejected(f"no member is called {node}: the members are {', '.join(members_of(member))}")
+            for node_id in ids:
+                if node_id in member.state.nodes:
+                    await call.propose(NodeForget(node_id, call.epoch_of(node_id)))
 
-        for node_id in ids:  # two if one node is replacing another of the same name
-            await _change(engine, partial(entry, node_id))
+        await call.run(attempt)
 
     async def add_voter(self, node_id: str) -> None:
         """Makes a learner a voter. Raises Rejected if the node is unknown or has not caught up."""
-        await _change(self._running(), lambda: AddVoter(checked_text("node_id", node_id)))
+        call = _Call(self._running())
+        checked_text("node_id", node_id)
+
+        async def attempt() -> None:
+            if not call.known(node_id).voter:
+                await call.propose(AddVoter(node_id))
+
+        await call.run(attempt)
 
     async def del_voter(self, node_id: str) -> None:
         """Makes a voter a learner. Raises Rejected if the node is the last voter."""
-        await _change(self._running(), lambda: DelVoter(checked_text("node_id", node_id)))
+        call = _Call(self._running())
+        checked_text("node_id", node_id)
+
+        async def attempt() -> None:
+            if call.member.is_voter(node_id):
+                await call.propose(DelVoter(node_id))
+
+        await call.run(attempt)
 
 
-def _myself(engine: Engine) -> ClusterMember:
-    """Returns this node's member record. Raises Rejected if the node is not a member."""
-    return _known(engine, engine.member.node_id)
+class _Call:
+    """One call that changes the cluster."""
 
+    def __init__(self, engine: Engine) -> None:
+        self.member = engine.member
+        self.loop = engine.loop
+        self.schedule = engine.schedule
+        self._turn = engine.turn
+        self._node_id = engine.member.node_id
+        self._has_changed = False
 
-def _known(engine: Engine, node_id: str) -> ClusterMember:
-    member = engine.member.state.nodes.get(checked_text("node_id", node_id))
-    if member is None:
-        raise Rejected(f"node {node_id} is not known")
-    return member
+    @property
+    def has_valkey_leader(self) -> bool:
+        """Whether a Valkey server leads."""
+        return self.member.raft.leader_id in self.member.links.valkey_ids
 
+    def known(self, node_id: str) -> ClusterMember:
+        """Returns a member of the applied state. Raises Rejected if there is none with this id."""
+        member = self.member.state.nodes.get(node_id)
+        if member is None:
+            raise Rejected(f"node {node_id} is not known")
+        return member
 
-async def _change(engine: Engine, make: Callable[[], Entry | None]) -> None:
-    """Proposes the entry that `make` builds from the applied state.
+    def epoch_of(self, node_id: str | None) -> int:
+        """Returns the epoch of a member's shard, or 0 for None."""
+        return 0 if node_id is None else self.member.state.shard_epoch(self.known(node_id).shard_id)
 
-    Repeats this after a conflict, up to ten times (PROTOCOL 6.5).
-    """
-    member = engine.member
-    loop = engine.loop
-    for attempt in range(_CONFLICT_RETRIES + 1):
-        member.refuse_if_unable()
-        entry = make()
-        if entry is None:
-            return
-        future = loop.create_future()
-        applied = member.raft.last_applied
-        member.propose_entry(entry, future, loop.time())
-        engine.schedule()
+    async def run(self, attempt: Callable[[], Awaitable[None]]) -> None:
+        """Catches up and runs `attempt`. Repeats both after a conflict, up to ten times (PROTOCOL 6.5)."""
+        try:
+            for retries_left in range(_CONFLICT_RETRIES, -1, -1):
+                await self._catch_up()
+                applied = self.member.raft.last_applied
+                try:
+                    return await attempt()
+                except Conflict:
+                    if not retries_left:
+                        raise
+                await self._wait_for_entry_after(applied)  # the cause may not be committed yet
+        except RaftError as error:
+            if self._has_changed and not error.may_take_effect:
+                raise copy(error).once_sent(True) from None  # other callers may have got the same object
+            raise
+
+    async def propose(self, entry: Entry, send_by: float = math.inf) -> None:
+        """Proposes an entry, and waits until this node has applied it. It does not leave after `send_by`."""
+        self.check_node()
+        future = self.loop.create_future()
+        self.member.propose_entry(entry, future, self.loop.time(), send_by)
+        self.schedule()
+        await future
+        self._has_changed = True
+
+    def check_node(self) -> None:
+        """Raises an error if the node was closed, forgotten or reset since the call began."""
+        self.member.refuse_if_unable()
+        if self.member.node_id != self._node_id:
+            raise ClusterReset("cluster reset")
+
+    async def _catch_up(self) -> None:
+        """Waits until this node has applied everything that is committed now. **(stricter)**"""
+        future = self.loop.create_future()
+        self.member.barriers.intake.submit(b"", future)
+        self.schedule()
         try:
             await future
-            return
-        except Conflict:
-            if attempt == _CONFLICT_RETRIES:
-                raise
-        deadline = loop.time() + member.config.proposal_timeout
-        while member.raft.last_applied == applied and loop.time() < deadline:
-            await engine.turn()
-            member.refuse_if_closed()
+        except NotLinearizable:
+            raise Dropped("no leader was found in time; the change was never sent") from None
+        self.check_node()
+
+    async def _wait_for_entry_after(self, index: int) -> None:
+        deadline = self.loop.time() + self.member.config.proposal_timeout
+        while self.member.raft.last_applied == index and self.loop.time() < deadline:
+            await self._turn()
+            self.check_node()
 
 
-async def _move(engine: Engine, bits: int, to: str | None) -> None:
+async def _move(call: _Call, bits: int, to: str | None) -> None:
     """Moves slots to `to`, or makes them unowned with None. Takes one step per current owner."""
-    state = engine.member.state
-    owners: list[str | None] = [node_id for node_id in sorted(state.nodes) if node_id != to]
-    for owner in owners if to is None else [*owners, None]:
+    member = call.member
+    left = bits
 
-        def entry(owner: str | None = owner) -> Entry | None:
-            state = engine.member.state
-            theirs = ~state.assigned_bits() if owner is None else state.bits_of(owner)
-            if not bits & theirs:
-                return None
-            epochs = [state.shard_epoch(state.shard_of(node_id or "") or "") for node_id in (owner, to)]
-            return SlotChange(owner, epochs[0], to, epochs[1], ranges_of(bits & theirs))
+    async def attempt() -> None:
+        nonlocal left
+        if to is not None:
+            call.known(to)
+        elif free := ranges_of(left & ~member.state.assigned_bits()):
+            raise Rejected(f"Slot {free[0][0]} is already unassigned")
+        while left:
+            state = member.state
+            owner = state.owner_of((left & -left).bit_length() - 1)
+            step = left & (~state.assigned_bits() if owner is None else state.bits_of(owner))
+            # A Valkey leader decides itself whether the move is needed, as it does for its own members.
+            if owner != to or (to is not None and call.has_valkey_leader):
+                await call.propose(SlotChange(owner, call.epoch_of(owner), to, call.epoch_of(to), ranges_of(step)))
+            left &= ~step
 
-        await _change(engine, entry)
+    await call.run(attempt)
 
 
-async def _catch_up(engine: Engine) -> None:
-    """Waits until this replica has all writes of its primary, which pauses new ones."""
-    member = engine.member
-    loop = engine.loop
-    if not member.roles.ask_for_pause(loop.time()):
+async def _wait_for_writes(call: _Call, entry: Failover, deadline: float) -> None:
+    """Asks the primary to pause, and waits until this replica has all its writes.
+
+    Raises Dropped at `deadline`, and Conflict if the shard changes meanwhile.
+    """
+    member = call.member
+    roles = member.roles
+    if not roles.ask_for_pause(call.loop.time()):
         raise Dropped("no link to primary")
-    engine.schedule()
-    deadline = loop.time() + member.config.node_timeout
-    while member.roles.paused_at is None or member.roles.data_plane.offset() < member.roles.paused_at:
-        if loop.time() > deadline:
+    call.schedule()
+    while roles.paused_at is None or roles.data_plane.offset() < roles.paused_at:
+        if member.state.shard_epoch(entry.shard_id) != entry.shard_epoch:
+            raise Conflict("the shard has changed during the failover")
+        if call.loop.time() > deadline:
             raise Dropped("manual failover timed out")
         await asyncio.sleep(_POLL_INTERVAL)
-        member.refuse_if_closed()
+        call.check_node()

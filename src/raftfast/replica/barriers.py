@@ -95,13 +95,6 @@ class Barriers:
                 self._answer((read.token, [index] * read.token.count, None))
         self.confirmed_reads = still
 
-    def fail_waiting(self, why: str) -> None:
-        """Answers the reads that wait to be sent with an error."""
-        waiting = self.waiting
-        self.waiting = []
-        for read in waiting:
-            self._answer((read.token, None, NotLinearizable(why)))
-
     def refused(self, number: int, not_before: float = 0.0) -> None:
         """Puts the reads of `number` back in the queue. They are sent under another number, after `not_before`."""
         if number in self._asked:

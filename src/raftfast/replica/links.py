@@ -54,6 +54,7 @@ class LinkInfo:
     - `partial_bytes` had arrived of an incomplete frame at the last tick. `frame_began_at` is when it was first seen.
     - `is_proven` and `refused_index` are for leaders of other makes that this node does not know; see `peers`.
     - `early` has the messages that came before HELLO, and `early_bytes` their size.
+    - `guarded_entry` is the last entry that came with a guard. The PROPOSE that repeats it is skipped (PROTOCOL 6.2).
     """
 
     link: int
@@ -75,6 +76,7 @@ class LinkInfo:
     refused_index: int = 0
     early: list[Message] = field(default_factory=list)
     early_bytes: int = 0
+    guarded_entry: bytes = b""
 
     def restart_waits(self, now: float) -> None:
         """Gives all answers that are due their full time again."""

@@ -1,7 +1,7 @@
-"""This node's proposals: each gets an identity, is sent, is sent again if necessary, and is answered.
+"""This node's commands: each proposal gets an identity, is sent, is sent again if necessary, and is answered.
 
 Commands enter through `intake`, which joins them into batches. Here a batch is one proposal, and so is a command of a
-user's session or a cluster entry. Work per command is done in `hot/batch`, never in this file.
+user's session. Work per command is done in `hot/batch`, never in this file. Cluster entries are in `changes`.
 """
 
 from __future__ import annotations
@@ -10,13 +10,10 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Any
 
-from ..cluster.entries import NodeForget, carries_commands, parse_entry
 from ..cluster.sessions import Duplicate, Sessions
-from ..cluster.state import ClusterState, Kind
 from ..config import Config
-from ..errors import Busy, Conflict, Dropped, Expired, RaftError, Rejected, StorageError, UnknownOutcome
+from ..errors import Busy, Dropped, Expired, RaftError, Rejected, StorageError, UnknownOutcome
 from ..hot import batch as hot_batch
-from ..messages import ForgetVoter, Reject
 from .orders import Answer
 
 __all__ = ["ClientSession", "Proposal", "Proposals"]
@@ -30,11 +27,11 @@ Proposal = hot_batch.Proposal
 
 
 class Proposals:
-    """All outstanding proposals of this node.
+    """All outstanding commands of this node.
 
     Invariants:
     1. open proposals in `unsent` are outstanding, in the order in which they are sent;
-    2. `intake` counts the commands and bytes of everything outstanding, including its own batches;
+    2. `intake` counts the commands and bytes of everything outstanding, including its own batches and `changes`;
     3. entries are sent in the order of the calls.
     """
 
@@ -58,12 +55,8 @@ class Proposals:
         self.waiting: OrderedDict[Any, tuple[int, int, Callable[[float], object]]] = OrderedDict()
         """Callers that wait for room."""
         self._sent_in = (0, "")
-        self.unchanged: list[tuple[int, bytes]] = []
-        """Entries that already held at an index of the leader's log. They succeed when that index is applied here."""
         self._taken: deque[hot_batch.Batch] = deque()
         self.unsent: list[Proposal] = []
-        self._of_leadership: list[Proposal] = []
-        """Open proposals that this node made because it led."""
         self.intake = hot_batch.Intake(
             self._refuse_or_take,
             config.max_pending,
@@ -98,7 +91,6 @@ class Proposals:
             if proposal.is_open:
                 proposal.sent_term = term
                 proposal.sent_count += 1
-                proposal.asked_to_forget = False
                 entries.append(proposal.entry)
                 nbytes += len(proposal.entry)
         return entries
@@ -172,10 +164,11 @@ class Proposals:
         self._refuse()
         if self.waiting:
             raise Busy(f"{len(self.waiting)} callers are already waiting for room")
-        self._room_for(count, nbytes)
+        self.check_room(count, nbytes)
         self.intake.is_held = False
 
-    def _room_for(self, count: int, nbytes: int) -> None:
+    def check_room(self, count: int, nbytes: int) -> None:
+        """Raises Busy if this many more commands and bytes would exceed the limits."""
         intake = self.intake
         if intake.count and count > intake.most_count - intake.count:
             raise Busy(f"{intake.count} proposals are pending")
@@ -213,7 +206,7 @@ class Proposals:
             if not token.done():
                 try:
                     self._refuse()
-                    self._room_for(count, nbytes)
+                    self.check_room(count, nbytes)
                 except Busy:
                     break
                 except RaftError as error:
@@ -231,7 +224,7 @@ class Proposals:
         size = hot_batch.measure(command)
         if self.is_full:
             raise StorageError(self._no_room)
-        self._room_for(1, size)
+        self.check_room(1, size)
         self.intake.take_in(token, (command,), size)
 
     def take_in(self, token: Any, commands: list[bytes], size: int, now: float, *, as_list: bool) -> None:
@@ -256,28 +249,6 @@ class Proposals:
         else:
             self._add(self._opening(client, token, now), now)
 
-    def add_entry(self, entry: bytes, token: Any, now: float) -> None:
-        """Adds a cluster entry. Raises Busy if a caller waits for it and there is no room. The node's own entries
-        always fit."""
-        if token is not None:
-            self._room_for(1, len(entry))
-        self._add(self._alone(entry, entry, token, now), now)
-
-    def add_wanted(self, entry: bytes, now: float) -> None:
-        """Adds a cluster entry that the node itself wants, unless the same entry is already pending."""
-        if not self.has(entry):
-            self.add_entry(entry, None, now)
-
-    def add_as_leader(self, entry: bytes, now: float) -> None:
-        """Adds a cluster entry that this node wants because it leads, unless the same entry is already pending.
-
-        It is dropped when the next leadership begins, because the cluster may have recovered since.
-        """
-        if not self.has(entry):
-            proposal = self._alone(entry, entry, None, now)
-            self._of_leadership = [*(each for each in self._of_leadership if each.is_open), proposal]
-            self._add(proposal, now)
-
     def _add(self, proposal: Proposal, now: float) -> None:
         """Adds a proposal after everything that was accepted earlier."""
         self._pack(now)
@@ -294,10 +265,6 @@ class Proposals:
         newer = term > self._sent_in[0]
         self._sent_in = (term, leader_id)
         if newer:
-            for proposal in self._of_leadership:
-                if proposal.is_open:
-                    self.pending.end(proposal)
-            self._of_leadership = []
             self.unsent = [proposal for proposal in self.pending if proposal.sent_term < term]
 
     def send_all_again(self) -> None:
@@ -310,51 +277,15 @@ class Proposals:
         """Returns all outstanding proposals that have an identity, in order."""
         return list(self.pending)
 
-    def has(self, key: bytes) -> bool:
-        return bool(self.pending.under(key))
-
-    def leader_refused(self, message: Reject, state: ClusterState) -> None:
-        """Handles a REJECT from the leader. It has no reason, so the text is taken from our own state if possible.
-
-        After `transfer` the proposal stays, because the next leader gets it.
-        """
-        raw = message.entry
-        if message.reason != "transfer" and self.has(_key_of(raw)):
-            reason = "" if carries_commands(raw) else state.check(parse_entry(raw)).reason
-            if message.reason == "full":
-                reason = "its disk is nearly full"
-            error = Conflict if message.reason == "conflict" else Rejected
-            self.refused(raw, error(f"the leader refused the proposal: {reason or message.reason}"), state)
-
-    def take_forget_voter(self, message: Reject, state: ClusterState) -> ForgetVoter | None:
-        """Returns the message that replaces a refused NODE_FORGET of a voter, once for each time that it was proposed.
-
-        The newest of Valkey's leaders refuse the entry, and older ones do not know the message.
-        """
-        for proposal in self.pending.under(message.entry):
-            entry = None if proposal.asked_to_forget else parse_entry(message.entry)
-            if isinstance(entry, NodeForget) and message.reason == "rejected" and entry.node_id in state.voters():
-                proposal.asked_to_forget = True
-                return ForgetVoter(entry.node_id, entry.shard_epoch)
-        return None
-
-    def complete_unchanged(self, last_applied: int) -> None:
-        """Answers the proposals in `unchanged` whose index this node has applied."""
-        due = [entry for index, entry in self.unchanged if index <= last_applied]
-        self.unchanged = [each for each in self.unchanged if each[0] > last_applied]
-        for entry in due:
-            self.complete(entry, None, None)
-
-    def refused(self, raw: bytes, error: Rejected, state: ClusterState) -> None:
+    def refused(self, entry: bytes, error: Rejected) -> None:
         """Handles a refusal by a leader. An entry that was sent twice may still be in the log (PROTOCOL 6.4)."""
-        key = _key_of(raw)
-        outcome: Exception | None = error
+        key = entry.partition(b" ")[2].partition(b" ")[0]
         if any(proposal.sent_count > 1 for proposal in self.pending.under(key)):
-            if carries_commands(raw):
-                outcome = UnknownOutcome("the proposal was refused, but an earlier copy may have been applied")
-            elif state.check(parse_entry(raw)).kind is Kind.HOLDS:
-                outcome = None
-        self.complete(key, None, outcome)
+            self.complete(
+                key, None, UnknownOutcome("the proposal was refused, but an earlier copy may have been applied")
+            )
+        else:
+            self.complete(key, None, error)
 
     def complete_duplicate(self, key: bytes, known: Duplicate) -> None:
         """Finishes the proposal of `key`, which was already applied, with what is left of its result."""
@@ -363,16 +294,13 @@ class Proposals:
             lost = UnknownOutcome("the command was applied, but its result is no longer kept")
             self.complete(key, result, None if known.kept else lost)
 
-    def settle(self, sessions: Sessions, state: ClusterState) -> None:
+    def settle(self, sessions: Sessions) -> None:
         """Finishes the proposals that an installed snapshot covers, and sends the others again (PROTOCOL 7)."""
         for proposal in self.outstanding():
-            if carries_commands(proposal.entry):
-                client_id, _, sequence = proposal.key.partition(b":")
-                look = sessions.look(client_id.decode(), int(sequence))
-                if isinstance(look, Duplicate):
-                    self.complete_duplicate(proposal.key, look)
-            elif proposal.sent_count and state.check(parse_entry(proposal.entry)).kind is Kind.HOLDS:
-                self.complete(proposal.key, None, None)
+            client_id, _, sequence = proposal.key.partition(b":")
+            look = sessions.look(client_id.decode(), int(sequence))
+            if isinstance(look, Duplicate):
+                self.complete_duplicate(proposal.key, look)
         self.send_all_again()
 
     def expire(self, now: float) -> None:
@@ -412,8 +340,3 @@ class Proposals:
         for proposal in list(self.pending):
             self._fail(proposal, error(proposal.sent_count > 0))
         self.pending.clients = []
-
-
-def _key_of(entry: bytes) -> bytes:
-    """Returns the key of an entry: `<client-id>:<sequence>`, or the bytes of a cluster entry."""
-    return entry.partition(b" ")[2].partition(b" ")[0] if carries_commands(entry) else entry

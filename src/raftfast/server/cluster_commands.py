@@ -131,7 +131,7 @@ async def cluster_forget(client: Client, node_id: bytes) -> Value:
     myself = node.cluster.nodes.get(node.node_id)
     if myself is not None and myself.primary_id == wanted:
         raise ReplyError("ERR Can't forget my master!")
-    if wanted in node.cluster.nodes:  # an unknown id is a success, because tools send FORGET to every node
+    if ":" not in wanted:  # not a name; an unknown id is a success, because tools send FORGET to every node
         await node.forget(wanted)
     return OK
 

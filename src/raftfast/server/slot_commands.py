@@ -102,6 +102,7 @@ async def cluster_delslotsrange(client: Client, start_slot: bytes, end_slot: byt
 @command("admin")
 async def cluster_flushslots(client: Client) -> Value:
     """Removes all slots from this node."""
+    await client.node.barrier()  # another member may have confirmed a move to this node
     ranges = client.node.cluster.slots_of(client.node.node_id)
     owned = [slot for first, last in ranges for slot in range(first, last + 1)]
     if owned:
@@ -141,8 +142,7 @@ async def cluster_replicate(client: Client, node_id: bytes, *rest: bytes) -> Val
     node = client.node
     cluster = client.node.cluster
     if [word.upper() for word in (node_id, *rest)] == [b"NO", b"ONE"]:
-        if not cluster.is_primary(node.node_id):
-            await node.valkey.replicate(None)
+        await node.valkey.replicate(None)
         return OK
     if rest:
         raise ReplyError("ERR unknown subcommand or wrong number of arguments for 'REPLICATE'. Try CLUSTER HELP.")
