@@ -6,12 +6,14 @@ Each group is one task. Each row of a group is named for the implementation that
 from __future__ import annotations
 
 import importlib
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 import pytest
 
 from cases import THOUSAND_NODES, VERBS, append_entries, plain_nodes
+from raftfast.typed.encoding import Form
 
 pytestmark = pytest.mark.benchmark(max_time=0.5)
 
@@ -27,6 +29,35 @@ def test_leaf(benchmark: Any, verb: str, twin: str) -> None:
     benchmark.group = verb
     benchmark.name = twin
     benchmark(make(importlib.import_module(f"raftfast.hot.{leaf}_{'c' if twin == 'compiled' else 'py'}")))
+
+
+@dataclass
+class User:
+    name: str
+    email: str
+    age: int
+    score: float
+    active: bool
+
+
+@pytest.mark.parametrize("verb", ["write", "read", "copy"])
+@pytest.mark.parametrize("name", ["compiled", "pure", "msgspec"])
+def test_values(benchmark: Any, verb: str, name: str) -> None:
+    """msgspec writes the same JSON here, but does not check types when it writes. It copies by writing and reading."""
+    hint = dict[str, User]
+    users = {f"user:{n:07}": User(f"Ann {n:07}", f"ann{n:07}@example.org", n % 90, n / 8, True) for n in range(1000)}
+    if name == "msgspec":
+        msgspec = pytest.importorskip("msgspec")
+        write = msgspec.json.Encoder().encode
+        read = msgspec.json.Decoder(hint).decode
+        calls = {"write": write, "read": read, "copy": lambda value: read(write(value))}
+    else:
+        form = Form(hint, twin=importlib.import_module(f"raftfast.hot.codec_{'c' if name == 'compiled' else 'py'}"))
+        calls = {"write": form.write, "read": form.decode, "copy": form.copy}
+    benchmark.group = f"{verb} a dict of 1000 dataclasses"
+    benchmark.name = name
+    result = benchmark(calls[verb], Form(hint).write(users).encode() if verb == "read" else users)
+    assert (calls["read"](result) if verb == "write" else result) == users
 
 
 @pytest.mark.parametrize("group", [DECODE, ENCODE])

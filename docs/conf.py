@@ -26,6 +26,7 @@ NAVIGATION = {
     "Writing a service": [
         "docs/tutorial",
         "docs/embedding",
+        "docs/values",
         "docs/updating",
         "docs/testing",
         "docs/limits",

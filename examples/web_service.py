@@ -6,17 +6,17 @@ RAFTFAST_DIR=web-1 RAFTFAST_LISTEN=127.0.0.1:7001 uvicorn web_service:app --port
 curl -X PUT localhost:8001/users/ann -H 'content-type: application/json' -d '{"age": 7}'; curl localhost:8002/users/ann
 """
 
-from dataclasses import dataclass
-
 from fastapi import FastAPI, HTTPException, Request
 from fastapi.responses import JSONResponse
+from pydantic import BaseModel, Field
 
 import raftfast
 
 
-@dataclass
-class User:
-    age: int
+class User(BaseModel):
+    """The body of a request, and the value that is stored."""
+
+    age: int = Field(ge=0)
 
 
 node = raftfast.Node.from_env()

@@ -16,9 +16,11 @@ ROOT = Path(__file__).resolve().parents[1]
 VECTORS = ROOT / "tests" / "vectors"
 sys.path[:0] = [str(ROOT / "tests" / "hot")]
 
+from codec_cases import CASES, ODD_TEXTS  # noqa: E402
 from nodesconf_cases import resealed  # noqa: E402
 
-from raftfast.hot import batch_c, batch_py, log_c, log_py, nodesconf_c, nodesconf_py, wire_c, wire_py  # noqa: E402
+from raftfast.hot import batch_c, batch_py, codec_c, codec_py, log_c, log_py, nodesconf_c, nodesconf_py, wire_c, wire_py  # noqa: E402
+from raftfast.typed.encoding import MAX_STORED_DEPTH, Form, Unreadable, packed  # noqa: E402
 
 TOP = (1 << 64) - 1
 
@@ -55,7 +57,7 @@ def both(modules: tuple[Any, Any], verb: str, *arguments: Any) -> Any:
     return same(one, other)
 
 
-# The codec. The first byte selects how the rest is used.
+# The codec of messages. The first byte selects how the rest is used.
 
 WIRE = (wire_c, wire_py)
 
@@ -257,7 +259,45 @@ def _file(data: bytes) -> None:
     same(both(CONF, "dump", again), written)
 
 
-TARGETS: dict[str, Callable[[bytes], None]] = {"batch": batch, "wire": wire, "log": log, "nodesconf": nodesconf}
+# The codec of values. The first byte selects the type, and the second the size of pieces.
+
+FORMS = [(Form(hint, twin=codec_c), Form(hint, twin=codec_py)) for hint, _ in CASES]
+
+
+def codec(data: bytes) -> None:
+    forms = FORMS[sum(data[:1]) % len(FORMS)]
+    size = 1 + sum(data[1:2]) % 64
+    text = data[2:]
+    for step in range(3):
+        both((codec_c, codec_py), "cut", text, size // 8, len(text) - size % 3, step)
+    results = [_written_again(form, form.decode, text) for form in forms]
+    results += [_written_again(form, form.decode, text.decode("latin-1")) for form in forms]
+    equal(results[0], results[1])
+    equal(results[2], results[3])
+    in_pieces = [_written_again(form, form.decode_pieces, [text], size) for form in forms]
+    equal(*in_pieces)
+    if isinstance(results[0], bytes):  # what was read can be stored, and stays the same
+        for form in forms:
+            value = form.decode_pieces([results[0]], size)
+            equal(b"".join(form.pieces(form.copy(value), size=size)), results[0])
+
+
+def _written_again(form: Form, read: Callable[..., Any], *arguments: Any) -> Any:
+    """Returns the text of the value that is read, or the type and text of the error. Only two types are allowed."""
+    try:
+        value = read(*arguments)
+    except (ValueError, Unreadable) as error:
+        return type(error), str(error)
+    return packed(form.codec.write(value, MAX_STORED_DEPTH))
+
+
+TARGETS: dict[str, Callable[[bytes], None]] = {
+    "batch": batch,
+    "codec": codec,
+    "wire": wire,
+    "log": log,
+    "nodesconf": nodesconf,
+}
 
 
 def seeds(leaf: str) -> Iterator[bytes]:
@@ -276,6 +316,10 @@ def seeds(leaf: str) -> Iterator[bytes]:
             b"BATCH %b " % key + rest for rest in (b"1,1 xy", b"0,0 ", b"2,0,1 a\\nb", b"10,1 0123456789x", b"1,1 x")
         )
         yield b"NOOP"
+    elif leaf == "codec":
+        for at, (_, value) in enumerate(CASES):
+            yield bytes([at, 5]) + packed(FORMS[at][1].write(value))
+            yield from (bytes([at, 40]) + text for text in ODD_TEXTS[at % 4 :: 4])
     elif leaf == "log":
         for first in range(4):
             yield bytes([first, *(1, 9, 2, 2), *(4, 3, 5, 3), *(6, 4, 0, 0), *(2, 200, 7, 4), *(9, 0, 9, 1)])

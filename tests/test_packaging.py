@@ -16,6 +16,7 @@ import sys
 import tarfile
 import tomllib
 import zipfile
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -274,7 +275,7 @@ def binary_of(site: Path, leaf: str) -> Path:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("leaf", "fault"),
-    list(zip(LEAVES, FAULTS, strict=True)),
+    list(zip(LEAVES, cycle(FAULTS))),
 )
 def test_broken_binary_is_an_import_error_and_no_silent_fallback(site, tmp_path, leaf, fault):
     """The system's loader maps more than half a binary has, so the process may be killed instead."""

@@ -26,7 +26,7 @@ unset RAFTFAST_NO_EXTENSIONS RAFTFAST_PURE_TESTS
 export RAFTFAST_CFLAGS='-O1 -g -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=undefined'
 CC=$compiler LDFLAGS='-fsanitize=address,undefined' "$python" setup.py -q build_ext --inplace
 
-for leaf in batch_c log_c wire_c nodesconf_c; do
+for leaf in batch_c codec_c log_c wire_c nodesconf_c; do
   grep -q __asan_report "src/raftfast/hot/$leaf".*.so || { echo "$leaf was built without the sanitizer" >&2; exit 1; }
 done
 

@@ -20,12 +20,14 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
+from codec_cases import CASES, ODD_TEXTS
 from nodesconf_cases import BAD_RECORDS, WRONG_TYPES
 from wire_cases import INVALID, VALID, message_of
 
 from raftfast import messages
-from raftfast.hot import batch_c, disk_c, lead_c, log_c, nodesconf_c, wire_c
+from raftfast.hot import batch_c, codec_c, disk_c, lead_c, log_c, nodesconf_c, wire_c
 from raftfast.records import NodeRecord, NodesConf
+from raftfast.typed.encoding import Form
 
 CALLS = 30_000
 SLOW_CALLS = 6_000
@@ -374,6 +376,18 @@ def _applied(number: int, command: bytes) -> Any:
     return command or None
 
 
+def codec() -> Iterable[tuple[str, list[Call], int]]:
+    # `datetime.isoformat` slowly fills a cache of the interpreter, which would look like a leak.
+    cases = [(Form(hint, twin=codec_c), value) for hint, value in CASES if "datetime.datetime" not in repr(hint)]
+    large = Form(list[str], twin=codec_c)
+    yield "write", calling(lambda case: case[0].write(case[1]), cases), SLOW_CALLS
+    yield "write, refused late", calling(large.write, [["x" * 5000, 1]]), SLOW_CALLS
+    yield "write, too large", calling(lambda value: large.codec.encode(value, 9, 900), [["x" * 5000] * 2]), SLOW_CALLS
+    yield "decode", [lambda form=form, text=form.write(value): form.decode(text) for form, value in cases], SLOW_CALLS  # noqa: B008
+    yield "decode, refused", calling(Form(Any, twin=codec_c).decode, ODD_TEXTS[:-1]), SLOW_CALLS
+    yield "copy", calling(lambda case: case[0].copy(case[1]), cases), SLOW_CALLS
+
+
 def disk() -> Iterable[tuple[str, list[Call], int]]:
     writer, file = disk_c.Writer(), os.memfd_create("written")
     yield "write", [lambda data=data: _written(writer, file, data) for data in LINES[:4]], CALLS // 5
@@ -411,7 +425,7 @@ def leaks() -> Iterable[tuple[str, list[Call], int]]:
 
 
 def main() -> None:
-    leaves = {each.__name__: each for each in (batch, disk, lead, leaks, log, nodesconf, wire)}
+    leaves = {each.__name__: each for each in (batch, codec, disk, lead, leaks, log, nodesconf, wire)}
     for name, calls, count in leaves[sys.argv[1]]():
         print(json.dumps({"case": name, **measure(calls, count)}), flush=True)
 

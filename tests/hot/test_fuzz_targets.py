@@ -14,7 +14,7 @@ import pytest
 from twins import IMPLEMENTATIONS
 
 pytestmark = pytest.mark.skipif(IMPLEMENTATIONS != ("c", "py"), reason="RAFTFAST_PURE_TESTS: there is one twin")
-LEAVES = ("batch", "wire", "log", "nodesconf")
+LEAVES = ("batch", "codec", "wire", "log", "nodesconf")
 SEED = 20_261_124
 
 

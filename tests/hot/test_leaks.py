@@ -44,7 +44,8 @@ def _leaks(found: dict[str, Any]) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("leaf", "least"), [("batch", 10), ("lead", 3), ("wire", 14), ("log", 20), ("nodesconf", 15), ("disk", 5)]
+    ("leaf", "least"),
+    [("batch", 10), ("codec", 6), ("lead", 3), ("wire", 14), ("log", 20), ("nodesconf", 15), ("disk", 5)],
 )
 def test_compiled_leaf_leaks_no_memory(leaf: str, least: int) -> None:
     measured = _measured(leaf)

@@ -43,7 +43,7 @@ cdef enum Kind:
 cdef int OMIT = _records.Rule.OMIT
 cdef int REQUIRE_DEFAULT = _records.Rule.REQUIRE_DEFAULT
 cdef int MARK_DEFAULT = _records.Rule.MARK_DEFAULT
-cdef object ABSENT = _records.ABSENT
+cdef object ABSENT = _shapes.ABSENT
 cdef object new_object = object.__new__
 cdef dict SCALARS = {type(None): NONE, bool: BOOL, int: INT, float: FLOAT, str: STR}
 
@@ -167,10 +167,7 @@ cdef object make_record(_Node node, list values, int depth):
 
 
 cdef inline object field_value(_Field field, object record, dict values):
-    value = getattr(record, field.name, ABSENT) if values is None else values.get(field.name, ABSENT)
-    if value is ABSENT:
-        raise _Unusual
-    return value
+    return getattr(record, field.name, ABSENT) if values is None else values.get(field.name, ABSENT)
 
 
 include "codec_write.pxi"

@@ -12,7 +12,9 @@ from . import codec_shapes as _shapes
 
 __all__ = ["Codec", "cut"]
 
-_TOKENS = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"|[][{},:"]', re.DOTALL)
+_STRING = rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
+_TOKENS = re.compile(rb'%b|[\[{](?:[^][{}"]++|%b)*+[]}]|[][{},:"]' % (_STRING, _STRING), re.DOTALL)
+"""Matches a string, a whole array or object that has no others inside, or a single sign."""
 
 
 @final
@@ -56,7 +58,7 @@ def cut(data: bytes, start: int, stop: int, step: int) -> int:
         token = match[0]
         if token == b'"':  # the string ends after `stop`
             break
-        if token in b"[{":
+        if token in (b"[", b"{"):
             depth += 1
         elif token in (b"]", b"}"):
             if not depth:

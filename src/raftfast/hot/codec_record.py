@@ -6,15 +6,26 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Any
 
-from .codec_shapes import Lacking, Malformed, Refused, Restore, Room, Shape, Unreadable, check_opened, must_be, quoted
+from .codec_shapes import (
+    ABSENT,
+    Lacking,
+    Malformed,
+    Refused,
+    Restore,
+    Room,
+    Shape,
+    Unreadable,
+    check_opened,
+    must_be,
+    quoted,
+)
 
-__all__ = ["ABSENT", "MARK", "Adapter", "Field", "Record", "Rule"]
-
-ABSENT: Any = object()
-"""The value of a field that a record does not have, such as a `NotRequired` key."""
+__all__ = ["MARK", "Adapter", "Field", "Record", "Rule"]
 
 MARK = "?"
 """Ends the stored name of a field that is at its default. A program that lacks the field may skip it."""
+
+_set = object.__setattr__
 
 
 class Rule(IntEnum):
@@ -61,7 +72,7 @@ class Adapter:
     def fill(self, record: Any, values: dict[str, Any]) -> Any:
         """Sets the fields of a record. Returns it, or another one if records are immutable."""
         for name, value in values.items():
-            object.__setattr__(record, name, value)
+            _set(record, name, value)
         return record
 
 
@@ -101,19 +112,18 @@ class Record(Shape):
         self._known = known
 
     def entries(self, record: Any) -> list[tuple[Field, Any]]:
-        """Returns the fields that a record has, with their values."""
+        """Returns the fields of a record with their values. That of a missing field is ABSENT."""
         if type(record) is not self.kind:
             raise Refused(must_be(self.kind.__name__, record))
+        fields = self.fields
+        if self.adapter.has_attributes:
+            return [(field, getattr(record, name, ABSENT)) for name, field in fields.items()]
         values = self.adapter.values(record)
-        for name, field in self.fields.items():
-            if values.get(name, ABSENT) is ABSENT and not field.is_optional:
-                refused = Refused("is missing")
-                refused.path.append(name)
-                raise refused
-        if not values.keys() <= self.fields.keys():
-            unknown = next(name for name in values if name not in self.fields)
-            raise Refused(f"has the key {unknown!r:.80}, which {self.name} lacks")
-        return [(self.fields[name], value) for name, value in values.items()]
+        for name in values:
+            if name not in fields:
+                raise Refused(f"has the key {name!r:.80}, which {self.name} lacks")
+        missing = [(field, ABSENT) for name, field in fields.items() if name not in values and not field.is_optional]
+        return [(fields[name], value) for name, value in values.items()] + missing
 
     def key_of(self, field: Field, text: str | None) -> str:
         """Returns the text in front of a field's value, or nothing if the field is left out.
@@ -158,12 +168,13 @@ class Record(Shape):
         check_opened(stored, dict, self.name, depth)
         values = {}
         for key, item in stored.items():
-            field = self.field_of(key)
+            field = self.fields.get(key) or self.field_of(key)
             if field is None:
                 self.skip(key, item)
                 continue
+            shape = field.shape
             try:
-                values[field.name] = field.shape.read(item, depth - 1)
+                values[field.name] = item if type(item) is shape.as_is else shape.read(item, depth - 1)
             except Malformed as error:
                 raise Malformed(f"has {self.name}.{key}, which {error}") from None
         return self.make(values, depth)
@@ -176,7 +187,8 @@ class Record(Shape):
                 if name not in values and not field.is_optional:
                     values[name] = field.missing()
             return values
-        values = {name: values[name] if name in values else field.missing() for name, field in self.fields.items()}
+        if list(values) != list(self.fields):
+            values = {name: values[name] if name in values else each.missing() for name, each in self.fields.items()}
         if self.constructs:
             return self.kind(**values)
         record = adapter.fill(adapter.new(), values)

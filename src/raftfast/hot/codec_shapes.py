@@ -17,6 +17,7 @@ from json.scanner import make_scanner
 from typing import Any, NamedTuple, TypeAlias
 
 __all__ = [
+    "ABSENT",
     "Choice",
     "Converted",
     "Fixed",
@@ -44,6 +45,9 @@ __all__ = [
 
 Restore: TypeAlias = Callable[[], Any]
 """Undoes all changes to a value, and returns it."""
+
+ABSENT: Any = object()
+"""The value of a field that is not set. No shape can write it."""
 
 quoted: Callable[[str], str] = encode_basestring
 
@@ -102,7 +106,9 @@ class Room:
         """Accounts for an array or object of `count` items."""
         if depth <= 0:
             raise TooDeep
-        self.spend(2 * count)
+        self.left -= 2 * count
+        if self.left < 0:
+            raise TooLarge
 
     def spend(self, count: int) -> None:
         """Accounts for `count` characters."""
@@ -132,7 +138,7 @@ def parsed(data: bytes | str) -> Any:
 
 def must_be(wanted: str, value: Any) -> str:
     """Returns the reason for a value of the wrong type."""
-    return f"must be {wanted}, not {type(value).__name__}"
+    return "is missing" if value is ABSENT else f"must be {wanted}, not {type(value).__name__}"
 
 
 def check_opened(stored: Any, kind: type, wanted: str, depth: int) -> None:
@@ -150,6 +156,8 @@ class Shape:
     """The name of the type. It also tells the alternatives of a union apart, so it is stored."""
     kinds: tuple[type, ...] = ()
     """The classes of the values that are read."""
+    as_is: type | None = None
+    """The class of parsed values that `read` returns as they are."""
 
     @cached_property
     def codecs(self) -> dict[Any, Any]:
@@ -181,24 +189,30 @@ class Scalar(Shape):
     def __init__(self, kind: type) -> None:
         self.kind = kind
         self.kinds = (kind,)
+        self.as_is = kind
         self.name = "None" if kind is type(None) else kind.__name__
         self._accepted = _ACCEPTED.get(kind, (kind,))
 
     def write(self, value: Any, depth: int, room: Room) -> str:
-        if not isinstance(value, self._accepted):
-            raise Refused(must_be(self.name, value))
-        if isinstance(value, str):
-            room.spend(str.__len__(value))
+        kind = type(value)
+        if kind is not self.kind:
+            if not isinstance(value, self._accepted):
+                raise Refused(must_be(self.name, value))
+            kind = next(each for each in (bool, int, float, str) if isinstance(value, each))
+        if kind is str:
+            room.left -= len(value)
+            if room.left < 0:
+                raise TooLarge
             return quoted(value)
-        if value is None or type(value) is bool:
-            return "null" if value is None else "true" if value else "false"
-        if isinstance(value, float):
+        if kind is int:
+            try:
+                return int.__repr__(value)
+            except ValueError:
+                raise Refused("has more digits than Python converts to text", ValueError) from None
+        if kind is float:
             text = float.__repr__(value)
             return _NOT_FINITE.get(text, text)
-        try:
-            return int.__repr__(value)
-        except ValueError:
-            raise Refused("has more digits than Python converts to text", ValueError) from None
+        return "null" if value is None else "true" if value else "false"
 
     def read(self, stored: Any, depth: int) -> Any:
         if not isinstance(stored, self._accepted):
@@ -261,7 +275,8 @@ class Choice(Shape):
             exact = (type(value), value)
             stored = self._exact[exact] if exact in self._exact else self._equal[value]
         except (KeyError, TypeError):
-            raise Refused(f"must be one of {self.name}, not {value!r:.80}", ValueError) from None
+            reason = "is missing" if value is ABSENT else f"must be one of {self.name}, not {value!r:.80}"
+            raise Refused(reason, ValueError) from None
         if self.known is not None and stored not in self.known:
             raise Lacking(f"{self.name}.{stored}" if self.head == "enum" else repr(value))
         return quoted(stored) if type(stored) is str else json.dumps(stored)

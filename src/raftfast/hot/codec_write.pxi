@@ -51,7 +51,11 @@ cdef inline int put(Output* out, const char* data, Py_ssize_t size) except -1:
 
 
 cdef inline int put_char(Output* out, char char_) except -1:
-    return put(out, &char_, 1)
+    if out.size == out.capacity:
+        grow(out, 1)
+    out.data[out.size] = char_
+    out.size += 1
+    return 0
 
 
 cdef inline int put_bytes(Output* out, bytes data) except -1:

@@ -36,6 +36,7 @@ class Update:
         """Whether all nodes run the new version."""
         self._commands = {False: commands_of(old), True: commands_of(new)}
         self._old_program = _program_of(old)
+        _router_of(new).own._inner.forms.check_additions(self._old_program)  # type: ignore[union-attr]
         self._new_program = with_recorded_defaults(_program_of(new), self._old_program)
 
     def new_machine(self) -> Router:

@@ -8,9 +8,11 @@ from __future__ import annotations
 import dataclasses
 import sys
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, NamedTuple, NotRequired, Required, get_origin, get_type_hints
 
-from ..hot.codec_record import ABSENT, Adapter
+from ..hot.codec_record import MARK, Adapter
+from ..hot.codec_shapes import ABSENT
 
 __all__ = ["Declared", "Description", "describe"]
 
@@ -44,31 +46,26 @@ class Description(NamedTuple):
     """Whether a field with the hint of an enum may hold the `value` of a member."""
 
 
-def describe(kind: type, names: dict[str, type]) -> Description | None:
+@lru_cache(maxsize=1024)
+def describe(kind: type, others: tuple[type, ...] = ()) -> Description | None:
     """Returns the description of a class, or None if its instances are no records.
 
-    `names` has classes that its hints may name, although they are not in its module.
+    Raises NameError if a hint names a class that is neither in its module nor in `others`.
     """
+    names = {other.__name__: other for other in others} or None
     if hasattr(kind, "__pydantic_post_init__") and hasattr(kind, "model_fields"):
         return _pydantic_model(kind)
     if dataclasses.is_dataclass(kind):
-        return _dataclass(kind, _hints(kind, names))
+        return _dataclass(kind, get_type_hints(kind, localns=names))
     if hasattr(kind, "__attrs_attrs__"):
-        return _attrs(kind, _hints(kind, names))
+        return _attrs(kind, get_type_hints(kind, localns=names))
     if hasattr(kind, "__struct_fields__"):
-        return _struct(kind, _hints(kind, names))
+        return _struct(kind, get_type_hints(kind, localns=names))
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-        return _named_tuple(kind, _hints(kind, names))
+        return _named_tuple(kind, get_type_hints(kind, localns=names))
     if issubclass(kind, dict) and hasattr(kind, "__optional_keys__"):
-        return _typed_dict(kind, _hints(kind, names, include_extras=True))
+        return _typed_dict(kind, get_type_hints(kind, localns=names, include_extras=True))
     return None
-
-
-def _hints(kind: type, names: dict[str, type], *, include_extras: bool = False) -> dict[str, Any]:
-    try:
-        return get_type_hints(kind, include_extras=include_extras)
-    except NameError:  # perhaps a function has defined the class, and it contains itself
-        return get_type_hints(kind, localns={**names, kind.__name__: kind}, include_extras=include_extras)
 
 
 def _hint_of(kind: type, hints: dict[str, Any], name: str, otherwise: Any = None) -> Any:
@@ -128,8 +125,11 @@ def _dataclass(kind: Any, hints: dict[str, Any]) -> Description:
 
 # -- pydantic ----------------------------------------------------------------------------------------------------------
 
-_FIELDS_SET = "__fields_set__"
-"""Stores which fields a caller has set, for `exclude_unset`. None means all of them."""
+_FIELDS_SET = "__fields_set__" + MARK
+"""Stores which fields a caller has set, for `exclude_unset`. None means all of them.
+
+Any reader may skip it, so that a model can take the place of a dataclass in an update.
+"""
 _EXTRA = "__extra__"
 
 

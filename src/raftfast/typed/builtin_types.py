@@ -206,6 +206,8 @@ class Hook(NamedTuple):
             raise
         except Exception as error:
             raise Refused(f"can't be stored: its hook raised {error!r}", ValueError) from error
+        if stored is None:
+            raise Refused("can't be stored: its hook encodes it as None, which stands for no value", ValueError)
         if differs or type(again) is not self.kind:
             raise Refused("can't be stored: its hook decodes another value than it has encoded", ValueError)
         return stored

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+import time
 import types
 import typing
 from collections import deque
@@ -14,8 +15,9 @@ from enum import Enum, Flag
 from functools import lru_cache
 from typing import Any, Literal, NamedTuple, TypeAlias, TypeVar, get_args, get_origin
 
-from ..hot.codec_record import ABSENT, Field, Record, Rule
+from ..hot.codec_record import MARK, Field, Record, Rule
 from ..hot.codec_shapes import (
+    ABSENT,
     Choice,
     Converted,
     Fixed,
@@ -42,8 +44,8 @@ MAX_DEPTH = 100
 MAX_STORED_DEPTH = 128
 """Maximum nesting in a snapshot. It is higher, so that a command can put any argument into a field."""
 
-_MAX_RECORDS = 5000
-"""Maximum number of records in a tree. Classes that all contain each other would give one without a practical end."""
+_MAX_RECORDS = 1000
+"""Maximum number of records in a recursive tree. Classes that all contain each other give one without an end."""
 
 Tree: TypeAlias = Any
 """A description of a type, which other versions of the program can read as JSON.
@@ -63,6 +65,9 @@ _NO_VALUE = {"": None}
 """The default of a `NotRequired` key in a tree."""
 
 _CONSTANT_FACTORIES = (list, dict, set, frozenset, tuple, deque, str, bytes, int, float, bool)
+_CLOCK_STEP = 1e-5
+"""Seconds between the two calls of a factory. Without a pause, `datetime.now` may give the same value twice."""
+
 _JSON = Json()
 _WRAPPERS = ("Required", "NotRequired", "ReadOnly", "Final")
 _PYDANTIC_TYPES = {
@@ -107,7 +112,10 @@ class _Default(NamedTuple):
 def _sample(factory: Callable[[], Any]) -> tuple[Any, Any]:
     """Calls a default factory twice, outside the caller's context. The results are ABSENT if it raises."""
     try:
-        return Context().run(lambda: (factory(), factory()))
+        first = Context().run(factory)
+        if factory not in _CONSTANT_FACTORIES:
+            time.sleep(_CLOCK_STEP)
+        return first, Context().run(factory)
     except Exception:
         return ABSENT, ABSENT
 
@@ -158,15 +166,19 @@ class Builder:
         here. Fields that a text lacks get the defaults of that tree.
         """
         self._dialect = dialect
+        self._is_recursive = False
         self._known: dict[Record, dict[str, list[Any]]] = {}
         self.records: dict[Record, Description] = {}
         """The records in the type, the innermost first."""
         self.uses_level = False
         """Whether the old dialect differs for this type."""
-        self.shape = self._build(hint, known, _Scope())
+        try:
+            self.shape = self._build(hint, known, _Scope())
+        except RecursionError:
+            raise TypeError("a type that contains itself is not supported, unless it is a record") from None
         for record, description in self.records.items():
             for declared in description.fields:
-                self._set_rule(record.fields[declared.name], declared, self._known[record])
+                self._set_rule(record, declared)
 
     # ------------------------------------------------------------------ shapes
 
@@ -264,11 +276,15 @@ class Builder:
         arguments = tuple(_substituted(each, scope) for each in get_args(hint))
         for outer, record in scope.outer:
             if outer == (kind, arguments):
+                self._is_recursive = True
                 return record
-        description = describe(kind, {outer.__name__: outer for (outer, _), _ in scope.outer})
+        try:
+            description = describe(kind)
+        except NameError:  # perhaps a function has defined these classes, and they contain each other
+            description = describe(kind, (kind, *(outer for (outer, _), _ in scope.outer)))
         if description is None:
             return None
-        if len(self._known) >= _MAX_RECORDS or len(scope.outer) >= MAX_DEPTH // 2:
+        if (self._is_recursive and len(self._known) >= _MAX_RECORDS) or len(scope.outer) >= MAX_DEPTH // 2:
             raise TypeError(f"{kind.__name__} is not supported: too many records contain each other")
         known = known if isinstance(known, dict) else {}
         self.uses_level |= description.was_constructed
@@ -297,7 +313,7 @@ class Builder:
         def missing() -> Any:
             if not stored:
                 default = _default_of(declared, shape)
-                is_dated = declared.factory is not None and date in shape.kinds and self._dialect.is_marked
+                is_dated = declared.factory is not None and type(default.value) is date  # `date.today` varies slowly
                 if (default.varies or is_dated) and self._dialect.is_marked:
                     raise Unreadable(f"lacks {name}, whose default_factory varies: give it a fixed default")
                 if default.varies and declared.factory is not None:
@@ -310,10 +326,15 @@ class Builder:
 
         return missing
 
-    def _set_rule(self, field: Field, declared: Declared, known: dict[str, list[Any]]) -> None:
+    def _set_rule(self, record: Record, declared: Declared) -> None:
+        field = record.fields[declared.name]
+        known = self._known[record]
         unwritten = self._dialect.unwritten
         is_unknown = bool(known) and field.name not in known
-        if is_unknown and unwritten is Unwritten.UNKNOWN:
+        if field.name.endswith(MARK) and not record.adapter.is_dict:  # no field of the user, and readers may skip it
+            self.uses_level = True
+            field.rule = Rule.OMIT if is_unknown or self._dialect.is_old else Rule.WRITE
+        elif is_unknown and unwritten is Unwritten.UNKNOWN:
             field.rule = Rule.OMIT
         elif is_unknown and unwritten is Unwritten.UNKNOWN_DEFAULTS:
             field.default = _text_of(field.shape, _default_of(declared, field.shape).value)

@@ -1,0 +1,94 @@
+"""Types with a value each, and odd texts, for the fuzzer and the search for leaks. They need no other package."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum, IntFlag
+from pathlib import Path
+from typing import Any, Literal, NamedTuple, NotRequired, TypedDict
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+
+class Colour(Enum):
+    RED = 1
+    GRÜN = 2
+
+
+class Right(IntFlag):
+    READ = 1
+    WRITE = 2
+
+
+@dataclass(frozen=True, slots=True)
+class Point:
+    x: int = 0
+    y: float = 0.5
+
+
+@dataclass
+class Branch:
+    name: str
+    branches: list[Branch] = field(default_factory=list)
+    point: Point | None = None
+
+
+@dataclass
+class Checked:
+    counts: list[int]
+
+    def __post_init__(self) -> None:
+        self.total = sum(self.counts)
+        self.counts.sort()
+
+
+class Pair(NamedTuple):
+    left: bool
+    right: None = None
+
+
+class Movie(TypedDict):
+    title: str
+    year: NotRequired[int]
+
+
+CASES: list[tuple[Any, Any]] = [
+    (Any, {"a": [1, -2.5, None, True, 'é"\\\n\t\ud800'], "": {}}),
+    (list[str], ["", "a", '"\\\n', "\0😀"]),
+    (list[int], [0, -1, 10**17, -(2**63), 2**64, True]),
+    (list[float], [0.0, -0.0, 0.001, 123456.789, 1 / 3, 1e16, 5e-324, float("inf"), 3]),
+    (dict[str, Point], {"a": Point(), "b": Point(1, 2.0)}),
+    (dict[Point, set[Colour]], {Point(): set(Colour), Point(1): set()}),
+    (Branch, Branch("a", [Branch("b", [], Point()), Branch("c")])),
+    (tuple[Checked, Pair, Movie], (Checked([1, 2]), Pair(True), {"year": 1, "title": "a"})),
+    (tuple[bytes, date, Decimal, UUID, Path], (b"\xff", date.max, Decimal("1.0E+9"), UUID(int=5), Path("a/b"))),
+    (
+        tuple[datetime, time, timedelta],
+        (datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")), time(1), timedelta(1)),
+    ),
+    (list[int | str | Point | list[int] | list[str] | None], [1, "a", Point(), [1], ["a"], None]),
+    (deque[Right], deque([Right.READ, Right(0), Right(7)], 5)),
+    (tuple[frozenset[Literal["a", 1]], ...], (frozenset({"a", 1}), frozenset())),
+]
+
+ODD_TEXTS = [
+    b"",
+    b'"',
+    b'["a\\',
+    b'["\\u00e9\\ud83d\\ude00\\/"]',
+    b'["\xff"]',
+    b"[-]",
+    b"[01]",
+    b"[1.]",
+    b"[1e5,NaN]",
+    b"[0.1234567890123456789012345678901234567890]",
+    b"[1,]",
+    b"[ 1 ]",
+    b"[nul]",
+    b'{"x":1,"x":2}',
+    b'{"y?":0.5,"z?":[1]}',
+    b"[" * 200 + b"]" * 200,
+]
