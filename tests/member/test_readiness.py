@@ -93,3 +93,17 @@ def test_nobody_is_ready_after_a_restart_of_all_before_it_has_applied_the_old_lo
         world.run(0.02)
         assert not any(member.raft.keeps_up for member in members)
     assert all(member.raft.is_led for member in members)
+
+
+def test_refused_append_entries_tell_the_commit_index_too() -> None:
+    """The member lacks only entries that are not committed, so it is not behind."""
+    world = Wiring("abc")
+    world.form("abc")
+    write(world, 1)
+    world.run(0.2)
+    raft = world["c"].member.raft
+    term = raft.current_term
+    heartbeat = AppendEntries(world["a"].id, term, raft.log.last_index + 1, term, raft.commit_index)
+    for _ in range(20):
+        raft.receive(world["a"].id, heartbeat, raft.now + T / 10)
+        assert raft.keeps_up

@@ -152,6 +152,10 @@ class Following(Elections):
         """
         self.verified_index = max(self.verified_index, end)
         self.commit_index = max(self.commit_index, min(leader_commit, end))
+        self._note_leader_commit(leader_commit)
+
+    def _note_leader_commit(self, leader_commit: int) -> None:
+        """Records the commit index of an AppendEntries, accepted or not. It tells how far this node is behind."""
         if leader_commit > self.leader_commit:
             self.leader_commit = leader_commit
         # A member that needs a snapshot is told 0, which says nothing about how far behind it is.
@@ -168,7 +172,7 @@ class Following(Elections):
             return
         if prev and not message.prev_log_term:
             # The leader no longer knows the term, so nothing can be compared: it must go back, or send a snapshot.
-            self._refuse_append(sender, prev - 1, link)
+            self._refuse_append(message, prev - 1, link)
             return
         end = prev + count
         has_new = False
@@ -177,7 +181,7 @@ class Following(Elections):
             # boundary's own term.
             if prev >= self.log.boundary_index and not self.log.matches(prev, message.prev_log_term):
                 self._check_uncommitted(message)
-                self._refuse_append(sender, self.log.hint(prev, message.prev_log_term), link)
+                self._refuse_append(message, self.log.hint(prev, message.prev_log_term), link)
                 return
             has_new = count > 0 and self._merge(prev, message)
         elif end == self.log.boundary_index and end:
@@ -201,10 +205,11 @@ class Following(Elections):
                 f"which is committed here with term {self.log.term_at(prev)}"
             )
 
-    def _refuse_append(self, sender: str, hint: int, link: int | None) -> None:
+    def _refuse_append(self, message: AppendEntries, hint: int, link: int | None) -> None:
         """Answers that the entry before the message's first one does not match, and where the leader may go on."""
         answer = AppendEntriesAck(self.current_term, False, hint, self.repl_offset, self._leader_round)
-        self._promise(sender, answer, link)
+        self._promise(message.leader_id, answer, link)
+        self._note_leader_commit(message.leader_commit)
 
     def _merge(self, prev: int, message: AppendEntries) -> bool:
         """Appends the new entries, and truncates only at a conflict (figure 3.1, AppendEntries 3 and 4).
