@@ -208,10 +208,12 @@ ROUND = {
     *(
         f"testing/{name}.py"
         for name in (
+            "catching_up",
             "founders",
             "network",
             "operators",
             "process",
+            "readiness",
             "storm",
             "updating",
             "worker",

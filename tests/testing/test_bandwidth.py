@@ -33,7 +33,7 @@ def test_large_entry_arrives_in_parts_and_takes_the_time_of_its_bytes() -> None:
     write = simulation.propose(leader, b"large " + b"x" * 20_000)
     simulation.run_for(1.0)
     assert write.state == "done"  # the other follower is fast
-    assert any(end.partial_bytes for end in slow.ends.values())
+    assert any(end.part_size for end in slow.ends.values())
     assert sum(end.unsent.size for end in leader.ends.values()) == pytest.approx(10_000, rel=0.1)
     simulation.run_for(0.9)
     assert not has_register(slow)

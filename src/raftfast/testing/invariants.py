@@ -31,6 +31,7 @@ from ..messages import (
 from .machine import Watch, split_command
 from .network import End
 from .oracles import BrokenInvariant, SessionOracle, ShardOracle
+from .readiness import ReadinessCheck
 from .second_process import Step
 from .simulated_disk import SimulatedDisk, term_of
 from .states import KnownStates, MachineLife, different_answers
@@ -163,6 +164,7 @@ class Checks:
         self._one_cluster = one_cluster
         self.truths: dict[str, ClusterTruth] = {}
         self.forgiven_criticals = ("the disk has stopped responding: stepping down as leader",)
+        self.readiness = ReadinessCheck()
         self._nodes = nodes
         self._seen: dict[int, _Seen] = {}
         self._max_sessions = max_sessions
@@ -287,11 +289,18 @@ class Checks:
                 f"commit {commit}, last {log.last_index}, durable {raft.durable_index}"
             )
         self._check_phase(node, member)
+        self.check_ready(node, member)
         if seen.turns % 32 == 0:
             self._check_whole(node, member)
             if applied != seen.verified:
                 seen.verified = applied
                 self._check_applied(node, member)
+
+    def check_ready(self, node: SimulatedNode, member: Member) -> None:
+        """Checks what `ready` says now. Nobody can ask a process that does not run."""
+        truth = self.truth_of(node)
+        if truth is not None and node.paused_until <= node.simulation.timeline.now:
+            self.readiness.check(node, member, truth.committed_in)
 
     def _check_phase(self, node: SimulatedNode, member: Member) -> None:
         """Checks that only members are named in their applied state, and that a founding node has no commits."""

@@ -46,7 +46,7 @@ class End:
 
     `key` is the dialled target, or None if the link was accepted. `origin` says in the trace where messages come from.
     If `swallows` is set, messages sent here are lost silently. `backlog` holds messages until a partition ends.
-    `unsent` holds the bytes that wait for a slow path. `partial_bytes` have arrived here of an incomplete frame.
+    `unsent` holds the bytes that wait for a slow path.
     """
 
     __slots__ = (
@@ -60,7 +60,7 @@ class End:
         "local_ip",
         "origin",
         "other",
-        "partial_bytes",
+        "part_size",
         "peer_ip",
         "site",
         "swallows",
@@ -81,13 +81,19 @@ class End:
         self.last_arrival = 0.0
         self.backlog: list[list[Message]] = []
         self.unsent = SendBuffer()
-        self.partial_bytes = 0
+        self.part_size = 0
+        """How many bytes of an incomplete frame the process has read here, in any thread."""
         self.is_sending = False
         """Whether a slow path serves this end now."""
         self.was_slow = False
         """Whether frames have left in parts. No message overtakes another then: it could land inside a frame."""
         self.close_reason: str | None = None
         """Why this end was closed, until its last bytes have left and the other node can be told."""
+
+    @property
+    def partial_bytes(self) -> int:
+        """How many bytes of an incomplete frame the event loop has read. It does not see those of a lent link."""
+        return 0 if self.site.has_lent(self) else self.part_size
 
     @property
     def pair(self) -> tuple[int, int]:
@@ -261,6 +267,11 @@ class Network:
             if pair in self._slow_paths:
                 self._slow_paths.pop(pair).rate = inf
 
+    def bandwidth(self, sender: SimulatedNode, receiver: SimulatedNode) -> float:
+        """Returns how many bytes a second get from one node to another; infinity if the path is not slow."""
+        path = self._slow_paths.get((sender.number, receiver.number))
+        return inf if path is None else path.rate
+
     def _buffer(self, end: End, messages: list[Message]) -> None:
         if end.closed:
             return
@@ -294,7 +305,7 @@ class Network:
 
     def unblock(self, pairs: Iterable[tuple[int, int]] | None = None) -> None:
         """Ends the blocking of these pairs, or of all. Delayed messages then arrive, or their link stays dead."""
-        ended = set(self.blocked if pairs is None else pairs)
+        ended = self.blocked.intersection(self.blocked if pairs is None else pairs)
         self.blocked -= ended
         for end in list(self.ends.values()):
             if (end.backlog or end.unsent.size) and end.pair in ended:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ..errors import NodeClosed, RaftError, Replaced
 from ..hot import Lane
-from ..member import Event, Identity, Member, Origin, Phase, StoreJob
+from ..member import Event, Identity, Member, Orders, Origin, Phase, StoreJob
 from ..messages import AppendEntries, Message
 from ..net.dialer import backoff_delay
 from ..records import Address
@@ -63,7 +63,7 @@ class _Member(Member):
 
 
 class _Driver(Driver):
-    """A driver that has storage jobs checked when they are queued, and committed entries before they are applied."""
+    """A driver that shows the checks its storage jobs, its messages, and committed entries before they are applied."""
 
     def __init__(self, node: SimulatedNode, member: Member, storage: Storage, room: Reserve) -> None:
         super().__init__(member, storage, room, node)
@@ -73,6 +73,23 @@ class _Driver(Driver):
         if isinstance(job, StoreJob):
             self._node.simulation.checks.job_ordered(self._node, job)
         super().queue(job)
+
+    def link_messages(self, link: Link, messages: list[Message]) -> None:
+        checks = self._node.simulation.checks
+        for message in messages:
+            checks.readiness.on_read(self._node, self.member, message)
+        super().link_messages(link, messages)
+        if self._path is not None:  # otherwise a turn follows
+            checks.check_ready(self._node, self.member)
+
+    def _took(self, message: AppendEntries | None, *, is_stored: bool = True) -> None:
+        self._node.simulation.checks.readiness.on_read(self._node, self.member, message)
+        super()._took(message, is_stored=is_stored)
+
+    def _carry_out(self, orders: Orders) -> None:
+        for _, message in orders.sends:
+            self._node.simulation.checks.readiness.on_sent(self.member, message)
+        super()._carry_out(orders)
 
     def _apply(self, now: float) -> bool:
         self._node.simulation.checks.committed(self._node, self.member)  # now, because applying may trim the log
@@ -512,7 +529,11 @@ class SimulatedNode:
 
     def lend(self, link: Link, lane: Lane) -> bool:
         end = self.ends[link.id]
-        return not end.partial_bytes and not end.unsent.size and self._thread.lend(link, lane)
+        return not end.part_size and not end.unsent.size and self._thread.lend(link, lane)
+
+    def has_lent(self, end: End) -> bool:
+        """Returns whether the disk's thread reads this link."""
+        return self._thread.lane is not None and self._thread.link is end
 
     def take(self, lane: Lane) -> AppendEntries | None:
         return self._thread.take(lane)
@@ -572,7 +593,7 @@ class SimulatedNode:
         self._arrive(self.life, self._read, (end, messages, part))
 
     def _read(self, end: End, messages: list[Message], part: memoryview) -> None:
-        end.partial_bytes = len(part)
+        end.part_size = len(part)
         if messages:
             self._take_messages(end, messages)
         if part and not end.closed:

@@ -18,9 +18,10 @@ from ..cluster.state import ClusterState
 from ..config import Config
 from ..consensus import Standing
 from ..member import Names, Phase
+from ..runtime.ready import is_ready
 from ..statemachine import StateMachine
 from ..typed.state import State
-from . import second_process
+from . import catching_up, second_process
 from .drawing import commands_of
 from .faults import Faults, draw_config, draw_faults
 from .founders import disturb_founding
@@ -218,6 +219,7 @@ class Simulation:
         `duration` is how many seconds of virtual time the faults last; by default it is drawn.
         """
         timeout = self.config.node_timeout
+        has_slow_links = self.faults.slow_link > 0
         if self.new_machine is not None:
             second_process.start()  # it gets ready meanwhile
         self.form()
@@ -234,6 +236,9 @@ class Simulation:
             self._update.finish()
         self.run_for(timeout * self.rng.random())
         self.workload.end()
+        if has_slow_links:
+            self._wait_for_convergence()
+            catching_up.return_over_slow_link(self)
         self.converge()
 
     def form(self) -> None:
@@ -437,8 +442,22 @@ class Simulation:
 
     # ------------------------------------------------------------------ the end of a run
 
+    def catch_up(self, node: SimulatedNode) -> None:
+        """Waits until a running member is ready, and has applied what the leader has committed now.
+
+        Raises SimulationFailure if that takes longer than the bytes that it lacks need on its link. The cluster must
+        have a leader, and no other fault.
+        """
+        catching_up.wait_for(self, node)
+
     def converge(self) -> None:
-        """Waits until the cluster works and all nodes have the same state. Raises SimulationFailure on timeout."""
+        """Waits until all nodes are ready and have the same state. Raises SimulationFailure on timeout."""
+        self._wait_for_convergence()
+        with _FailureReport(self):
+            self.workload.check_end()
+            self._check_machines()
+
+    def _wait_for_convergence(self) -> None:
         timeout = self.config.node_timeout
         limit = self.timeline.now + 60 * timeout
         marker: Operation | Change | None = None
@@ -455,9 +474,6 @@ class Simulation:
                     f"no convergence after healing: last operation {marker!r}, "
                     f"unanswered {list(self.workload.open)[:5]}"
                 )
-        with _FailureReport(self):
-            self.workload.check_end()
-            self._check_machines()
 
     def _check_machines(self) -> None:
         """Compares all state machines, restores a new one from a snapshot, and resets it with an empty snapshot."""
@@ -505,7 +521,7 @@ class Simulation:
                 return False
             if member.state != want.state or member.sessions.encode() != want.sessions.encode():
                 return False
-            if node.digest != leader.digest or raft.voters != want.raft.voters:
+            if node.digest != leader.digest or raft.voters != want.raft.voters or not is_ready(member):
                 return False
         return True
 

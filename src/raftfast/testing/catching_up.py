@@ -1,0 +1,116 @@
+"""Checks that a member catches up in the time that its missing bytes need, also over a link that stays slow."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from ..cluster.snapshot import node_lines
+from ..consensus.voters import is_majority
+from ..member import Member
+from ..runtime.ready import is_ready
+
+if TYPE_CHECKING:
+    from .process import SimulatedNode
+    from .simulation import Simulation
+
+__all__ = ["return_over_slow_link", "wait_for"]
+
+_ALLOWANCE = 1.5
+"""A member may take this many times what the bandwidth needs, plus T."""
+
+_DIAL_SECONDS = 1.0
+"""The longest pause between two attempts to dial a member."""
+
+_FRAME_BYTES = 100
+"""About what a frame has in addition to its entries, or to its piece of a snapshot."""
+
+_MIN_BYTES_PER_TIMEOUT = 10_000
+"""On a slower link, the heartbeats would take more of the bandwidth than the allowance covers."""
+
+
+class _Work(NamedTuple):
+    """What a leader must send to a member. Small windows make many round trips."""
+
+    nbytes: float
+    round_trips: float
+
+
+def return_over_slow_link(simulation: Simulation) -> None:
+    """Stops a follower of a healthy cluster during writes, and checks that it then catches up over a slow link."""
+    rng = simulation.rng
+    config = simulation.config
+    timeout = config.node_timeout
+    leader = simulation.leader()
+    if leader is None or leader.member is None:
+        return
+    voters = leader.member.raft.voters
+    spare = [node for node in simulation.nodes if node is not leader and is_majority(voters, voters - {node.node_id})]
+    if not spare:
+        return
+    node = rng.choice(spare)
+    if rng.random() < 0.5:
+        node.now(node.compact)
+        simulation.run_for(config.heartbeat_interval)
+    node.crash()
+    simulation.workload.begin(10 / timeout)
+    simulation.run_for(min(timeout, config.replace_timeout / 4) * rng.uniform(0.5, 2.0))
+    simulation.workload.end()
+    if rng.random() < 0.7:
+        leader.now(leader.trim)
+    simulation.run_for(config.heartbeat_interval)
+    node.start()
+    nbytes = _work(simulation, leader.member, node.disk.last_index).nbytes
+    simulation.throttle(node, max(nbytes / rng.uniform(1.0, 4.0), _MIN_BYTES_PER_TIMEOUT) / timeout)
+    wait_for(simulation, node)
+    simulation.heal()
+
+
+def wait_for(simulation: Simulation, node: SimulatedNode) -> None:
+    """Does what `Simulation.catch_up` says."""
+    leader = simulation.leader()
+    if leader is None or leader.member is None or node.member is None:
+        raise ValueError("a member can catch up only while it runs and the cluster has a leader")
+    sender = leader.member
+    member = node.member
+    target = sender.raft.commit_index
+    last_index = node.disk.last_index
+    rate = simulation.network.bandwidth(leader, node)
+    round_trip = 3 * simulation.faults.delay + 10 * simulation.faults.disk_delay + 0.003
+    began = simulation.timeline.now
+    nbytes = 0.0
+    limit = 0.0
+    for _ in range(2):  # the leader may trim its log or get more entries meanwhile, which adds to the work
+        work = _work(simulation, sender, last_index)
+        nbytes = max(nbytes, work.nbytes)
+        seconds = _ALLOWANCE * work.nbytes / rate + work.round_trips * round_trip
+        limit = max(limit, seconds + simulation.config.node_timeout + _DIAL_SECONDS)
+        left = began + limit - simulation.timeline.now
+        if simulation.run_until(lambda: member.raft.last_applied >= target and is_ready(member), left):
+            return
+    simulation.fail(
+        f"node {node.number} did not catch up within {limit:.1f} s, although it lacked only {nbytes:.0f} bytes and "
+        f"its link carries {rate:.0f} a second"
+    )
+
+
+def _work(simulation: Simulation, leader: Member, last_index: int) -> _Work:
+    """Returns what a member lacks whose log ends at `last_index`."""
+    config = simulation.config
+    log = leader.raft.log
+    lines = log.lines(min(max(last_index, log.boundary_index), log.last_index) + 1, log.last_index + 1)
+    entry_bytes = sum(map(len, lines))
+    appends = min(len(lines), 1 + 2 * entry_bytes / config.max_append_bytes)
+    snapshot_bytes = _snapshot_bytes(leader) if last_index < log.boundary_index else 0
+    pieces = snapshot_bytes / config.snapshot_piece_bytes
+    windows = max(appends / config.max_inflight, min(appends, entry_bytes / config.max_inflight_bytes))
+    nbytes = entry_bytes + snapshot_bytes + (appends + pieces) * _FRAME_BYTES
+    return _Work(nbytes, windows + pieces / config.snapshot_inflight)
+
+
+def _snapshot_bytes(leader: Member) -> int:
+    """Returns the size of a snapshot of the leader's state, or of an earlier one that it may send if that is larger."""
+    size = len(node_lines(leader.state))
+    if leader.state_machine is not None:
+        size += len(leader.sessions.encode()) + sum(map(len, leader.state_machine.snapshot()))
+    source = leader.snapshot_sender.source
+    return size if source is None else max(size, source.total)

@@ -1,0 +1,115 @@
+"""Checks the promise of `ready` against what leaders had really committed, whatever their messages said about it."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, NamedTuple
+
+from ..member import Member
+from ..messages import AppendEntries, Message
+from ..runtime.ready import is_ready
+from .oracles import BrokenInvariant
+
+if TYPE_CHECKING:
+    from .process import SimulatedNode
+
+__all__ = ["ReadinessCheck"]
+
+_MARGIN = 0.2
+"""A member may notice that it is T behind this much earlier or later, as a part of T."""
+
+
+class _Contact(NamedTuple):
+    """An AppendEntries that a member has read at the time `at` of its own clock.
+
+    Its leader had committed at least `committed` when it sent it. `told` is the highest commit index that this leader
+    had told the member by then, or None if the message tells none.
+    """
+
+    at: float
+    committed: int
+    told: int | None
+
+
+@dataclass(slots=True)
+class _Following:
+    """One term in one life of a member. `ready_on` is its link to the leader if it was ready at the last check."""
+
+    contacts: deque[_Contact] = field(default_factory=deque)
+    told: int = 0
+    ready_on: int | None = None
+
+
+class ReadinessCheck:
+    """Checks three rules for each member:
+
+    1. If it is ready, it has applied what was committed in earlier terms.
+    2. If it is ready, it has applied what its leader had committed when it sent a message that came within the last T.
+       So a member that has just met its leader must have applied what was committed then.
+    3. It stays ready while it keeps its leader, its link and its vote, and is less than T behind.
+    """
+
+    def __init__(self) -> None:
+        self._committed: dict[tuple[str, int, int | None], int] = {}
+        """What was committed when a round began, by leader, term and round."""
+        self._following: dict[tuple[int, int, str, int], _Following] = {}
+
+    def on_sent(self, member: Member, message: Message) -> None:
+        """Records the commit index of a leader whose turn has ordered a message."""
+        if type(message) is AppendEntries:
+            self._committed.setdefault((message.leader_id, message.term, message.round), member.raft.commit_index)
+
+    def on_read(self, node: SimulatedNode, member: Member, message: Message | None) -> None:
+        """Records a message that a member is about to handle."""
+        if type(message) is not AppendEntries:
+            return
+        following = self._following_of(node, message.term)
+        following.told = max(following.told, message.leader_commit)
+        committed = self._committed.get((message.leader_id, message.term, message.round), 0)
+        now = node.clock()
+        contacts = following.contacts
+        contacts.append(_Contact(now, committed, following.told if message.leader_commit else None))
+        while now - contacts[0].at > 2 * member.config.node_timeout:
+            contacts.popleft()
+
+    def _following_of(self, node: SimulatedNode, term: int) -> _Following:
+        key = node.number, node.life, node.node_id, term
+        following = self._following.get(key)
+        if following is None:
+            following = self._following[key] = _Following()
+        return following
+
+    def check(self, node: SimulatedNode, member: Member, committed_in: list[int]) -> None:
+        """Raises BrokenInvariant if a rule is broken. `committed_in` has the term in which each entry was committed."""
+        raft = member.raft
+        following = self._following_of(node, raft.current_term)
+        link = member.leader_link
+        ready_on = following.ready_on
+        following.ready_on = None
+        if is_ready(member):
+            self._check_earlier_terms(node, member, committed_in)
+            if not raft.is_leader:
+                self._check_applied(node, member, following)
+                following.ready_on = link.link if link is not None else None
+        elif link is not None and link.link == ready_on and member.phase.is_inside and member.is_voter(node.node_id):
+            self._check_behind(node, member, following)
+
+    def _check_earlier_terms(self, node: SimulatedNode, member: Member, committed_in: list[int]) -> None:
+        lacking = member.raft.last_applied + 1
+        if lacking < len(committed_in) and committed_in[lacking] < member.raft.current_term:
+            raise BrokenInvariant(f"node {node.number} is ready, but has not applied entry {lacking} of a former term")
+
+    def _check_applied(self, node: SimulatedNode, member: Member, following: _Following) -> None:
+        since = node.clock() - (1 + _MARGIN) * member.config.node_timeout
+        applied = member.raft.last_applied
+        if not any(each.committed <= applied and each.at >= since for each in reversed(following.contacts)):
+            committed = min((each.committed for each in following.contacts if each.at >= since), default=None)
+            truth = "has sent it no AppendEntries within T" if committed is None else f"had committed {committed}"
+            raise BrokenInvariant(f"node {node.number} is ready with {applied} applied entries, but its leader {truth}")
+
+    def _check_behind(self, node: SimulatedNode, member: Member, following: _Following) -> None:
+        since = node.clock() - (1 - _MARGIN) * member.config.node_timeout
+        applied = member.raft.last_applied
+        if any(each.told is not None and each.told <= applied and each.at >= since for each in following.contacts):
+            raise BrokenInvariant(f"node {node.number} is no longer ready, although it is less than T behind")

@@ -1,0 +1,115 @@
+"""A member catches up over a slow link and is ready only then. The simulator notices if a rule for that is missing."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from raftfast.config import Config
+from raftfast.consensus.core import Core
+from raftfast.member import Member
+from raftfast.replica import snapshot_sender
+from raftfast.testing import CALM, SimulatedNode, Simulation, SimulationFailure
+
+MEGABIT = 125_000
+SLOW_LINKS = replace(CALM, slow_link=0.3, crash=0.1, trim=0.5)
+
+
+def formed(delay: float = 0.002) -> tuple[Simulation, SimulatedNode, SimulatedNode]:
+    """Returns a cluster with default settings, its leader and a follower."""
+    simulation = Simulation(1, 3, config=Config(), faults=replace(CALM, delay=delay))
+    simulation.form()
+    simulation.run_for(1.0)
+    leader = simulation.leader()
+    assert leader is not None
+    return simulation, leader, next(node for node in simulation.nodes if node is not leader)
+
+
+def write(simulation: Simulation, leader: SimulatedNode, size: int) -> None:
+    operation = simulation.propose(leader, b"r0 " + b"x" * size)
+    assert simulation.run_until(lambda: operation.state == "done", 5.0)
+
+
+def return_for_snapshot(megabits: int, delay: float = 0.002) -> None:
+    simulation, leader, behind = formed(delay)
+    behind.now(behind.compact)  # so it starts with an applied entry of the leader's term
+    simulation.run_for(0.5)
+    behind.crash()
+    simulation.padding = 1_500_000
+    write(simulation, leader, 10)
+    leader.now(leader.trim)
+    simulation.throttle(behind, megabits * MEGABIT)
+    behind.start()
+    simulation.catch_up(behind)
+    assert behind.member is not None
+    assert behind.member.caught_up_by == "snapshot"
+
+
+def receive_large_entry(megabits: int) -> None:
+    simulation, leader, slow = formed()
+    simulation.throttle(slow, megabits * MEGABIT)
+    write(simulation, leader, 1_000_000)
+    simulation.catch_up(slow)
+    assert simulation.leader() is leader
+
+
+def search_seeds() -> None:
+    """Runs whole simulations, as the command line does, with faults that make members fall behind."""
+    for seed in range(20):
+        Simulation(seed, 3, config=Config(node_timeout=1.0), faults=SLOW_LINKS, keep=10).run(10.0)
+
+
+@pytest.fixture
+def slow_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only whole frames show that a link is alive, and snapshots are sent in the largest pieces."""
+    monkeypatch.setattr(Member, "on_partial_frames", lambda member, partial_bytes, now: None)
+    monkeypatch.setattr(snapshot_sender, "_MIN_WINDOW_BYTES", 1 << 40)
+
+
+@pytest.fixture
+def ready_by_own_commit_index(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A member is ready while it has applied all that it knows to be committed."""
+    monkeypatch.setattr(Core, "keeps_up", property(lambda raft: raft.is_led and raft.last_applied == raft.commit_index))
+
+
+@pytest.mark.parametrize("delay", [0.002, 0.05])
+@pytest.mark.parametrize("megabits", [1, 4])
+def test_snapshot_arrives_in_the_time_of_its_bytes(megabits: int, delay: float) -> None:
+    return_for_snapshot(megabits, delay)
+
+
+@pytest.mark.parametrize("megabits", [1, 4])
+def test_large_entry_arrives_in_the_time_of_its_bytes(megabits: int) -> None:
+    receive_large_entry(megabits)
+
+
+@pytest.mark.usefixtures("slow_is_silent")
+@pytest.mark.parametrize(
+    "situation",
+    [lambda: return_for_snapshot(4), lambda: receive_large_entry(4), search_seeds],
+    ids=["snapshot", "large entry", "random faults"],
+)
+def test_simulator_detects_that_a_slow_link_counts_as_silent(situation) -> None:
+    with pytest.raises(SimulationFailure, match="did not catch up within"):
+        situation()
+
+
+@pytest.mark.usefixtures("ready_by_own_commit_index")
+def test_simulator_detects_a_member_that_is_ready_before_its_snapshot() -> None:
+    with pytest.raises(SimulationFailure, match=r"is ready with \d+ applied entries, but its leader"):
+        return_for_snapshot(4)
+
+
+@pytest.mark.usefixtures("ready_by_own_commit_index")
+def test_simulator_detects_a_healthy_follower_that_is_not_ready_under_load() -> None:
+    simulation, _, _ = formed()
+    simulation.workload.begin(500.0)
+    with pytest.raises(SimulationFailure, match="is no longer ready, although it is less than T behind"):
+        simulation.run_for(5.0)
+
+
+@pytest.mark.usefixtures("ready_by_own_commit_index")
+def test_simulator_detects_wrong_readiness_under_random_faults() -> None:
+    with pytest.raises(SimulationFailure, match=r"BrokenInvariant: node \d+ is (no longer )?ready"):
+        search_seeds()
