@@ -23,7 +23,7 @@ def test_lock_never_has_two_holders_under_faults(raft_seed: int) -> None:
 @pytest.mark.parametrize(
     ("where", "name", "value", "first", "reason"),
     [
-        (locks, "_SAFE_PART", 1.5, 4, "holds lock:. with token .*, and node"),
+        (locks, "_SAFE_PART", 1.5, 6, "holds lock:. with token .*, and node"),
         (locks.Lease, "_is_valid", lambda _: True, 9, "but the lease has expired"),
     ],
 )
