@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 
-__all__ = ["LeveledMachine", "StateMachine"]
+from .errors import StorageError
+
+__all__ = ["LeveledMachine", "LiveSnapshot", "StateMachine"]
 
 
 class StateMachine(ABC):
@@ -86,3 +89,49 @@ class LeveledMachine(StateMachine):
     Ask it in `apply` and in the call of `snapshot`, where it gives the same answer on every member. A snapshot must say
     itself which form it has, because `restore` may run before the level is known.
     """
+
+    def needs_pause(self) -> bool:
+        """Returns whether `snapshot` would return a `LiveSnapshot` now."""
+        return False
+
+
+class LiveSnapshot:
+    """A snapshot of a state that is too large to be copied on the event loop.
+
+    `fixed` is a part that later commands do not change. `live` follows it, and reads the state itself. So nothing may
+    be applied until `freeze` has returned. A node calls that in another thread.
+    """
+
+    def __init__(self, fixed: Iterable[bytes], live: Iterable[bytes]) -> None:
+        self._fixed = fixed
+        self._live: Iterable[bytes] | None = live
+        self._frozen: deque[bytes] = deque()
+        self._error: Exception | None = None
+
+    def freeze(self, is_cancelled: Callable[[], bool] = bool) -> None:
+        """Reads the live part into memory, so that a slow disk does not make the pause longer. Idempotent.
+
+        If that fails, iterating raises the error.
+        """
+        live = self._live or ()
+        self._live = None
+        try:
+            for piece in live:
+                if is_cancelled():
+                    raise StorageError("writing the state was cancelled")
+                self._frozen.append(piece)
+        except Exception as error:
+            self._frozen.clear()
+            self._error = error
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Returns the pieces, once. Freezes first if nobody has."""
+        self.freeze()
+        return self._pieces()
+
+    def _pieces(self) -> Iterator[bytes]:
+        if self._error is not None:
+            raise self._error
+        yield from self._fixed
+        while self._frozen:
+            yield self._frozen.popleft()

@@ -18,6 +18,7 @@ from .sessions import Sessions
 from .state import ClusterState
 
 __all__ = [
+    "UNNAMED_LEVEL",
     "node_lines",
     "parse_nodes",
     "session_part",
@@ -29,6 +30,9 @@ __all__ = [
 _LEVEL_LINE = re.compile(rb"level ([1-9][0-9]{0,19})\n")
 _SESSIONS_LINE = re.compile(rb"sessions (0|[1-9][0-9]{0,19})")
 _MAX_SESSIONS_LINE_BYTES: Final = len(b"sessions ") + 20
+UNNAMED_LEVEL: Final = 3
+"""The level from which a joiner takes a snapshot from before its own NODE_JOIN."""
+
 # Flags that a snapshot must not contain: non-members have them, or the node that wrote the file.
 _FORBIDDEN_FLAGS: Final = ("myself", "handshake", "meet")
 
@@ -48,15 +52,19 @@ def session_part(sessions: Sessions) -> bytes:
     return b"sessions %d\n%s" % (len(table), table)
 
 
-def parse_nodes(nodes: bytes, sender_id: str, my_id: str, known_level: int = LEVEL) -> ClusterState:
+def parse_nodes(
+    nodes: bytes, sender_id: str, my_id: str, known_level: int = LEVEL, *, is_joiner: bool = False
+) -> ClusterState:
     """Returns the state from the node lines of a snapshot that another node sent.
 
     Raises SnapshotError like `state_of`, and also if there is no line for the sender or for this node, or no voter.
+    A joiner needs no line from `UNNAMED_LEVEL` on.
     """
     state = state_of(nodes, known_level)
-    for node_id, who in ((sender_id, "the sender"), (my_id, "this node")):
-        if node_id not in state.nodes:
-            raise SnapshotError(f"the line of {who}, {node_id}, is missing")
+    if sender_id not in state.nodes:
+        raise SnapshotError(f"the line of the sender, {sender_id}, is missing")
+    if my_id not in state.nodes and not (is_joiner and state.level >= UNNAMED_LEVEL):
+        raise SnapshotError(f"the line of this node, {my_id}, is missing")
     if not state.voters():
         raise SnapshotError("no node line has a voter")
     return state

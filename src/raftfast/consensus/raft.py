@@ -241,6 +241,11 @@ class Raft(Following):
         """Lets the log grow to `factor` times `max_log_bytes` before it is trimmed regardless of need (PROTOCOL 7)."""
         self._trimming.most_bytes = factor * self.config.max_log_bytes
 
+    def keep_log_above(self, stored_index: int, max_bytes: int) -> None:
+        """Keeps the entries after the stored state in memory, while the log has at most `max_bytes` (PROTOCOL 7)."""
+        self._trimming.stored_index = stored_index
+        self._trimming.stored_tail_bytes = max_bytes
+
     def transfer_to(self, peer: str | None, now: float) -> str | None:
         """Starts to hand leadership to `peer`, or to the best voter if it is None.
 

@@ -23,7 +23,7 @@ class Trimming:
     Invariant: the samples are in ascending order of time and index.
     """
 
-    __slots__ = ("_applied_at", "_config", "look_at", "most_bytes")
+    __slots__ = ("_applied_at", "_config", "look_at", "most_bytes", "stored_index", "stored_tail_bytes")
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -34,6 +34,9 @@ class Trimming:
 
         It exceeds `max_log_bytes` while a snapshot transfer takes longer than the log's tail covers.
         """
+        self.stored_index = 0
+        self.stored_tail_bytes = 0
+        """Up to this size of the log, the entries above `stored_index` stay, so that the stored state can be sent."""
         self._applied_at: deque[tuple[float, int]] = deque()
 
     def clear(self) -> None:
@@ -54,6 +57,8 @@ class Trimming:
                 self._applied_at.append((now, last_applied))
         if last_applied - boundary > 2 * config.trim_keep:
             target = min(last_applied - config.trim_keep, least_needed(now), self._applied_long_ago(boundary, now))
+            if self.stored_index >= boundary and log.nbytes <= self.stored_tail_bytes:
+                target = min(target, self.stored_index)
         if log.nbytes > self.most_bytes:
             target = max(target, self._oversize(log, last_applied))
         return target if target > boundary else boundary

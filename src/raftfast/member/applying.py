@@ -68,7 +68,7 @@ class Applier:
         """
         context = self._context
         raft = context.raft
-        if raft.commit_index == raft.last_applied or context.installing:
+        if raft.commit_index == raft.last_applied or context.installing or context.pause.readers:
             return False
         proposals = self._proposals
         proposals.now = now

@@ -33,6 +33,7 @@ from ..replica.context import Context
 from ..replica.links import LinkInfo, Links
 from ..replica.orders import Orders, SnapshotName, StoreJob
 from ..replica.origin import Names, Origin
+from ..replica.pause import NOTICE_LEVEL, PAUSE_NOTICE
 from ..replica.phase import Phase
 from ..replica.proposals import Proposals
 from ..replica.snapshot_receiver import SnapshotReceiver
@@ -313,6 +314,8 @@ class Member(Context):
     def _on_module(self, info: LinkInfo, message: m.Module) -> None:
         if message.module_id == GUARDED:
             self._on_guarded(info, message)
+        elif message.module_id == PAUSE_NOTICE.module_id:
+            self.pause.on_notice(self.now)
         else:
             self.module_came(info.link, info.node_id or "", message)
 
@@ -329,12 +332,26 @@ class Member(Context):
             self.links.send_to(self.raft.leader_id or "", m.ReadIndex(0), now)
         self.meetings.tick(now)
         self.peers.tick(now)
-        self.proposals.expire(now)
-        self.changes.expire(now)
-        self.barriers.expire(now)
+        if self.pause.readers:
+            self._announce_pause(now)
+        if not self.pause.excuses(now):
+            self.proposals.expire(now)
+            self.changes.expire(now)
+            self.barriers.expire(now)
         self.leader.tick(now)
         self.roles.tick(now)
         self.snapshot_receiver.drop_if_overtaken()
+
+    def begin_pause(self, now: float) -> None:
+        """Applies nothing until `pause.end`, because another thread reads the live state."""
+        self.enter(now)
+        self.pause.begin(now, keeps_up=self.keeps_up)
+        self._announce_pause(now)
+
+    def _announce_pause(self, now: float) -> None:
+        for info in self.links.outbound.values():
+            if info.level >= NOTICE_LEVEL:
+                self.links.send(info, PAUSE_NOTICE, now)
 
     def enter(self, now: float) -> None:
         """Sets the current time. Every input method calls this first.

@@ -130,7 +130,7 @@ def digest_steps(member: Member) -> Iterator[str]:
     Yields an empty text after each piece of state, and the digest last: 40 hex digits.
     """
     digest = hashlib.sha1(node_lines(member.state), usedforsecurity=False)
-    pieces = member.state_machine.snapshot() if member.state_machine is not None else ()
+    pieces = iter(member.state_machine.snapshot() if member.state_machine is not None else ())
 
     def steps() -> Iterator[str]:
         for piece in pieces:

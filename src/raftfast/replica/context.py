@@ -11,6 +11,7 @@ from dataclasses import replace
 from itertools import chain
 from typing import Any
 
+from ..cluster.members import bits_of, ranges_of
 from ..cluster.sessions import Sessions
 from ..cluster.snapshot import node_lines, session_part
 from ..config import Config
@@ -19,9 +20,11 @@ from ..hot import log as hot_log
 from ..hot import nodesconf
 from ..messages import Module, Publish
 from ..records import Address, NodeRecord, OpenSlots, StoredState
-from ..statemachine import LeveledMachine, StateMachine
+from ..statemachine import LeveledMachine, LiveSnapshot, StateMachine
+from .commit_watch import CommitWatch
 from .orders import Answer, Capture, Event, Orders
 from .origin import Names, Origin
+from .pause import Pause
 from .phase import Phase, phase_of
 
 __all__ = ["Context"]
@@ -79,6 +82,7 @@ class Context:
         """The newest entry that may have moved a member to another shard. Only offsets from after it count."""
         self.installing = False
         """Whether a snapshot is being installed. Nothing is applied meanwhile."""
+        self.pause = Pause(config)
         self.orders = Orders()
         self.answers: list[Answer] = []
         """Answers for waiting callers, in this order. The reader empties the list."""
@@ -90,7 +94,9 @@ class Context:
         for first in range(0, len(origin.entries), _ENTRIES_PER_STEP):
             entries = origin.entries[first : first + _ENTRIES_PER_STEP]
             log.extend([term for _, term, _ in entries], [line for _, _, line in entries])
-        is_member = origin.standing is Standing.MEMBER
+        # A joiner may have installed a snapshot from before its own NODE_JOIN.
+        is_unnamed_joiner = origin.standing is Standing.JOINER and origin.identity.node_id not in origin.state.nodes
+        follows_state = origin.standing is Standing.MEMBER or is_unnamed_joiner
         self.raft = Raft(
             origin.identity.node_id,
             log,
@@ -98,10 +104,11 @@ class Context:
             rng,
             standing=origin.standing,
             hard_state=origin.hard_state,
-            voters=origin.state.voters() if is_member else (),
-            members=origin.state.nodes if is_member else (),
+            voters=origin.state.voters() if follows_state else (),
+            members=origin.state.nodes if follows_state else (),
             now=now,
         )
+        self.commit_watch = CommitWatch(self.raft)
 
     # ------------------------------------------------------------------ identity
 
@@ -119,6 +126,15 @@ class Context:
     def phase(self) -> Phase:
         """What this node is to its cluster."""
         return phase_of(self.raft, self.sessions, has_peers=bool(self.names.listed))
+
+    @property
+    def keeps_up(self) -> bool:
+        """Whether this node keeps up with its leader (PROTOCOL 5.7). Its own pause does not count against it."""
+        raft = self.raft
+        if raft.keeps_up:
+            return True
+        is_excused = self.pause.kept_up and self.pause.excuses(raft.now)
+        return is_excused and raft.is_led and (raft.is_leader or raft.lag.keeps_up(raft.commit_index, raft.now))
 
     @property
     def name(self) -> str:
@@ -181,7 +197,8 @@ class Context:
             moving = self.open_slots._asdict()
             records = [replace(record, **moving) if record.id == self.node_id else record for record in records]
         if self.node_id not in self.state.nodes:
-            records.append(self.identity.record(self.claimed_slots, learner=self.phase is Phase.FORGOTTEN))
+            free_slots = ranges_of(bits_of(self.claimed_slots) & ~self.state.assigned_bits())
+            records.append(self.identity.record(free_slots, learner=self.phase is Phase.FORGOTTEN))
             records.sort(key=lambda record: record.id)
         return records
 
@@ -209,12 +226,14 @@ class Context:
         being installed.
         """
         index = self.raft.last_applied
-        pieces = None
+        pieces = live = None
         if self.state_machine is not None:
             table = map(session_part, [self.sessions.copy()])  # encoded when it is read: the results may take gigabytes
-            pieces = chain(table, self.state_machine.snapshot())
+            snapshot = self.state_machine.snapshot()
+            live = snapshot if isinstance(snapshot, LiveSnapshot) else None
+            pieces = chain(table, snapshot)
         term = self.raft.log.term_at(index)
-        return Capture(index, term, node_lines(self.state), pieces, self.image())
+        return Capture(index, term, node_lines(self.state), pieces, self.image(), live)
 
     # ------------------------------------------------------------------ answers, log and events
 

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from ..messages import Message
 from ..records import AppFile, HardState, StoredState
+from ..statemachine import LiveSnapshot
 
 __all__ = [
     "Answer",
@@ -74,6 +75,7 @@ class Capture:
 
     `node_lines` is the head of a snapshot. `app_pieces` holds the session table and the state machine's bytes, to be
     iterated in another thread; it is None if there is no state machine. `image` does not name an app file yet.
+    If `live` is set, it must be frozen before the next entry is applied.
     """
 
     index: int
@@ -81,6 +83,7 @@ class Capture:
     node_lines: bytes
     app_pieces: Iterable[bytes] | None
     image: StoredState
+    live: LiveSnapshot | None = None
 
 
 class PieceRead(NamedTuple):

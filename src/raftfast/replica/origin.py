@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 
 from ..cluster.entries import NodeJoin, parse_entry
 from ..cluster.members import canonical_address
+from ..cluster.snapshot import UNNAMED_LEVEL
 from ..cluster.state import ClusterState
 from ..consensus import Standing
 from ..errors import EntryError, StorageError
@@ -139,7 +140,8 @@ class Origin:
         else:
             standing = Standing.REMOVED if removed else Standing.MEMBER
             standing = Standing.JOINER if number.get("joining") else standing
-            without_me = removed and _only_keeps_the_id(myself, conf)
+            is_unnamed = standing is Standing.JOINER and number.get("level", 1) >= UNNAMED_LEVEL
+            without_me = is_unnamed or (removed and _only_keeps_the_id(myself, conf))
             lines = [record for record in conf.nodes if not (without_me and record is myself)]
             try:
                 state = ClusterState.from_records(lines, number.get("level", 1))

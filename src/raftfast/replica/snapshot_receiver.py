@@ -10,6 +10,7 @@ from typing import Any
 
 from ..cluster.snapshot import parse_nodes
 from ..cluster.state import ClusterState
+from ..consensus import Standing
 from ..errors import SnapshotError
 from ..messages import InstallSnapshot, Message, SnapshotAck, SnapshotPiece
 from .context import Context
@@ -140,7 +141,9 @@ class SnapshotReceiver:
             self._clear()
             return False
         try:
-            self._state = parse_nodes(head, name.leader_id, context.node_id, context.config.known_level)
+            is_joiner = context.raft.standing is Standing.JOINER
+            known_level = context.config.known_level
+            self._state = parse_nodes(head, name.leader_id, context.node_id, known_level, is_joiner=is_joiner)
         except SnapshotError as error:
             self.refused(name, str(error))
             return False

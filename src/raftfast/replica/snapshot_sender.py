@@ -33,7 +33,8 @@ _FRAME_MARGIN = 256
 class Source:
     """A snapshot that is ready to be sent. `members` are the ids of the nodes that it names.
 
-    Its `total` bytes can be read through `handle`, which is opaque here.
+    Its `total` bytes can be read through `handle`, which is opaque here. `is_stored` means that they are those of
+    the stored state. Such a snapshot also serves members that have joined after it.
     """
 
     index: int
@@ -41,6 +42,7 @@ class Source:
     members: frozenset[str]
     total: int
     handle: Any
+    is_stored: bool = False
 
 
 @dataclass(slots=True)
@@ -115,6 +117,8 @@ class SnapshotSender:
         self.source: Source | None = None
         self._retired: list[Source] = []
         self._building = False
+        self._refusals = 0
+        """How often a link has ended after all of `source` was sent."""
         self._not_before: dict[str, float] = {}
         """When the next transfer to a member may start."""
         self._tail_factor = 1
@@ -126,7 +130,7 @@ class SnapshotSender:
 
     # ------------------------------------------------------------------ snapshots
 
-    def built(self, capture: Capture, total: int, handle: Any) -> list[Any]:
+    def built(self, capture: Capture, total: int, handle: Any, *, is_stored: bool = False) -> list[Any]:
         """Takes the snapshot that was ordered and is written now. Returns the handles that can be released.
 
         Transfers that use the previous snapshot continue. Otherwise a slow member would start again whenever another
@@ -137,7 +141,7 @@ class SnapshotSender:
         if capture.image.cluster_id != self._context.cluster_id:
             return [handle]
         members = frozenset(record.id for record in capture.image.nodes)
-        self._replace(Source(capture.index, capture.term, members, total, handle))
+        self._replace(Source(capture.index, capture.term, members, total, handle, is_stored))
         self._context.orders.busy = True
         return self._unused()
 
@@ -149,6 +153,7 @@ class SnapshotSender:
         if self.source is not None:
             self._retired.append(self.source)
         self.source = source
+        self._refusals = 0
 
     def _unused(self) -> list[Any]:
         """Returns the handles of older snapshots that no transfer uses any more."""
@@ -208,8 +213,9 @@ class SnapshotSender:
             # a peer without rounds gets one message at a time, so that it is clear what it answers
             if is_waiting or not leadership.peers[peer].may_heartbeat():
                 continue
-            if self.source is not None and peer in self.source.members:
-                self._begin(leadership, peer, self.source, now)
+            source = self.source
+            if source is not None and peer in (context.state.nodes if source.is_stored else source.members):
+                self._begin(leadership, peer, source, now)
             elif not self._building and peer in context.state.nodes:
                 self._building = True
                 context.orders.build_snapshot = True
@@ -297,3 +303,7 @@ class SnapshotSender:
         if transfer is not None:
             is_sent = transfer.sent == transfer.source.total
             self._end(peer, self._context.now + self._context.config.node_timeout / 4 if is_sent else 0.0)
+            if is_sent and transfer.source is self.source and self.source.is_stored:
+                self._refusals += 1
+                if self._refusals > 1:  # the file may be damaged, while the state in memory is not
+                    self._replace(None)

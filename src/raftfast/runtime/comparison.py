@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from ..messages import Module
-from ..statemachine import StateMachine
+from ..statemachine import LiveSnapshot, StateMachine
 from .engine import Engine
 from .modules import Modules
 from .ready import is_ready, leads
@@ -49,8 +49,8 @@ class Comparison:
         size = machine.snapshot_bytes() if isinstance(machine, StateMachine) else None
         self._due = engine.clock() + (size or 0) / _BYTES_PER_SECOND
         """When to compare again."""
-        self._is_busy = False
-        """Whether a digest is being computed."""
+        self._turns = 0
+        """How often a single member was asked."""
         self._index = 0
         """The log index of the last question."""
         self._own = b""
@@ -66,7 +66,8 @@ class Comparison:
             await asyncio.sleep(_PAUSE)
             raft = self._member.raft
             is_due = self._engine.clock() >= self._due and leads(self._member) and is_ready(self._member)
-            if is_due and self._index != raft.last_applied == raft.commit_index:
+            is_needed = len(self._member.state.nodes) > 1 and not self._member.pause.is_noticed(self._engine.clock())
+            if is_due and is_needed and self._index != raft.last_applied == raft.commit_index:
                 self._index = raft.last_applied
                 self._own = b""
                 self._others = {}
@@ -74,21 +75,26 @@ class Comparison:
                     self._ask()
 
     def _ask(self) -> None:
-        """Asks all members.
+        """Asks all members. If the digest needs a pause, it asks them in turns, so that the others go on.
 
         Messages keep their order, and no member has heard of a higher commit index yet. So each one gets the question
         before it applies a later entry.
         """
-        for info in self._member.links.outbound.values():
-            if info.node_id in self._member.state.nodes and not info.is_valkey:
-                self._modules.send(info.link, Module(_MODULE, _QUESTION, b"%d" % self._index))
+        member = self._member
+        outbound = member.links.outbound
+        asked = sorted(peer for peer, info in outbound.items() if peer in member.state.nodes and not info.is_valkey)
+        if asked and member.pause.readers:
+            self._turns += 1
+            asked = [asked[self._turns % len(asked)]]
+        for peer in asked:
+            self._modules.send(outbound[peer].link, Module(_MODULE, _QUESTION, b"%d" % self._index))
 
     # ------------------------------------------------------------------ digests
 
     def _take_digest(self, then: Callable[[bytes], None]) -> bool:
         """Calls `then` with the digest of the state as it is now. Returns False if the state is not compared."""
         compared_state = getattr(self._member.state_machine, "compared_state", None)
-        if compared_state is None or self._is_busy or self._member.installing:
+        if compared_state is None or self._engine.driver.states_running or self._member.installing:
             return False
         try:
             compared = compared_state()
@@ -97,11 +103,9 @@ class Comparison:
             return False
         if compared is None:
             return False
-        self._is_busy = True
         began = self._engine.clock()
 
         def done(digest: bytes | Exception) -> None:
-            self._is_busy = False
             now = self._engine.clock()
             self._due = now + _PAUSE_FACTOR * (now - began)
             if isinstance(digest, Exception):
@@ -109,7 +113,9 @@ class Comparison:
             else:
                 then(digest)
 
-        self._engine.driver.run_state(partial(self._digest_of, *compared), done)
+        form, pieces = compared
+        live = pieces if isinstance(pieces, LiveSnapshot) else None
+        self._engine.driver.run_state(partial(self._digest_of, form, pieces), done, live)
         return True
 
     def _digest_of(self, form: str, pieces: Iterable[bytes]) -> bytes | Exception:

@@ -28,7 +28,7 @@ from ..member import (
 )
 from ..messages import AppendEntries, Message
 from ..records import AppFile, StoredState
-from ..statemachine import StateMachine
+from ..statemachine import LeveledMachine, LiveSnapshot, StateMachine
 from ..storage import Storage
 from .command_context import new_command_context
 from .group_commit import Rewrite, join_jobs
@@ -56,6 +56,9 @@ _SLOW_DISK = "the disk was slow to store log entries"
 
 _EARLIER = 4
 """While the disk is short of space, the file is rewritten when its log is this many times smaller than usual."""
+
+_MIN_SENT_STATE = 4 << 20
+"""Bytes of a stored state from which the log after it is kept in memory. A smaller snapshot is quickly made again."""
 
 _MAX_GUESSED_GROWTH = 4 << 20
 """Bytes by which a state of unknown size is assumed to have grown at most since it was stored."""
@@ -123,6 +126,8 @@ class Driver:
         self._due_bytes = 0.0
         """Number of stored bytes after which both are checked again."""
         self._compacting_since = 0.0
+        self._waiting_since: float | None = None
+        """Since when a compaction has waited for its turn to pause."""
         self._app_bytes = self._bytes_of_app()
         """Size of the state machine's state when it was last stored."""
         self._room = room
@@ -398,7 +403,13 @@ class Driver:
         member.on_partial_frames({link.id: size for link in self.links.values() if (size := link.partial_bytes)}, now)
         if member.raft.leadership is not None and member.keeps_log_for_silent_members and not member.installing:
             member.raft.leadership.snapshot_bytes = self._estimate_snapshot_bytes()
+        stored_bytes = self.storage.state_bytes
+        # With a longer log, a new snapshot is cheaper than the stored one and that log.
+        tail_bytes = stored_bytes // 2 if stored_bytes >= _MIN_SENT_STATE else 0
+        member.raft.keep_log_above(self.storage.stored_index, tail_bytes)
         member.tick(now)
+        if self._waiting_since is not None:
+            self._compact_if_grown()
 
     def guard(self, call: Callable[..., Any], *args: Any) -> None:
         """Passes an event to the member. Any exception ends the node; an `Exception` does not reach the event loop."""
@@ -451,7 +462,7 @@ class Driver:
             world.log(severity, text)
         self._wants_rewrite = self._wants_rewrite or orders.wants_rewrite
         if self._wants_rewrite:
-            self.compact(moves=False)
+            self._compact_in_turn(moves=False)
         elif not self.storage.is_filled and self._is_filled_at(self.member.state.level):
             self._fill_ahead()
 
@@ -513,8 +524,7 @@ class Driver:
             self._look()
         self._note_room()
         self.queue()
-        if self._file_has_grown():
-            self.compact()
+        self._compact_if_grown()
 
     def _rewrite(self, rewrite: Rewrite) -> Exception | None:
         """Rewrites the file. Returns the error if the rewrite must be postponed."""
@@ -557,7 +567,7 @@ class Driver:
         """
         try:
             return work()
-        except (StorageError, MemoryError) as error:
+        except (StorageError, SnapshotError, MemoryError) as error:
             if self.storage.failed is not None:
                 raise
             return error
@@ -566,9 +576,17 @@ class Driver:
         if not self.member.closed:
             self.fail(error if isinstance(error, Exception) else StorageError(f"a worker thread ended: {error!r}"))
 
-    def run_state(self, work: Callable[[], Any], then: Callable[[Any], None]) -> None:
-        """Runs work that reads or replaces the whole state of the state machine."""
+    def run_state(self, work: Callable[[], Any], then: Callable[[Any], None], live: LiveSnapshot | None = None) -> None:
+        """Runs work that reads or replaces the whole state of the state machine.
+
+        If the work reads the snapshot `live`, that is frozen first, and nothing is applied until then.
+        """
+        member = self.member
         self.states_running += 1
+        if live is not None:
+            self.guard(member.begin_pause, self.world.clock())
+            freeze = partial(live.freeze, lambda: member.closed)
+            self.run("state", freeze, lambda _: member.pause.end(self.world.clock()))
 
         def done(result: Any) -> None:
             self.states_running -= 1
@@ -588,8 +606,8 @@ class Driver:
         self._note_room()
         if self._room.is_lost:
             self._write_again()
-        elif self._file_has_grown():  # also if this node writes nothing, since other processes may need the space
-            self.compact()
+        else:  # also if this node writes nothing, since other processes may need the space
+            self._compact_if_grown()
         self.transfers.go_on()
 
     def _write_again(self) -> None:
@@ -616,6 +634,28 @@ class Driver:
             self.world.log(_WARNING, self._room.shortage or "the disk has enough space again: commands are accepted")
 
     # ------------------------------------------------------------------ compaction of the file
+
+    def _compact_if_grown(self) -> None:
+        if self.compacting is None and not self.member.installing and self._file_has_grown():
+            self._compact_in_turn()
+        elif not self._wants_rewrite:
+            self._waiting_since = None
+
+    def _compact_in_turn(self, *, moves: bool = True) -> None:
+        """Compacts, unless that needs a pause and it is not this member's turn. The next tick tries again."""
+        member = self.member
+        machine = member.state_machine
+        now = self.world.clock()
+        if self._waiting_since is None and isinstance(machine, LeveledMachine):
+            if member.installing:
+                return
+            self._waiting_since = now if machine.needs_pause() else None
+        if self._waiting_since is not None:
+            is_turn = member.pause.may_begin(member.node_id, member.state.nodes, self._waiting_since, now)
+            if self.states_running or not is_turn:  # the pause would also last while the worker ends its present job
+                return
+        self._waiting_since = None
+        self.compact(moves=moves)
 
     def _file_has_grown(self) -> bool:
         """Returns whether a rewrite frees enough space for what it writes: the state, and the log lines not applied
@@ -700,7 +740,7 @@ class Driver:
                 image = capture.image if app is None else replace(capture.image, app=app)
                 self.queue(Rewrite(image, capture.index))
 
-        self.run_state(lambda: self.tried(write), queue)
+        self.run_state(lambda: self.tried(write), queue, capture.live)
         return True
 
     def _compacted(self, error: Exception | None, app: AppFile | None) -> None:

@@ -132,7 +132,7 @@ def lend_snapshot(driver: Driver) -> Procedure[tuple[Capture, SnapshotFile]]:
         if not waits and not isinstance(file, BaseException):
             driver.transfers.take_back(file)
 
-    driver.run_state(write, then)
+    driver.run_state(write, then, capture.live)
     try:
         while not written and not member.closed:
             yield

@@ -17,7 +17,7 @@ CATCHING_UP = "catching up: "
 def is_ready(member: Member) -> bool:
     """Returns whether the node serves calls: it is a member that reaches its leader, keeps up with it, and votes if it
     may."""
-    is_current = member.raft.keeps_up and _reaches_leader(member)
+    is_current = member.keeps_up and _reaches_leader(member)
     votes = member.is_voter(member.node_id) or len(member.state.voters()) >= member.config.max_voters
     return member.phase.is_inside and is_current and votes
 
@@ -64,7 +64,7 @@ def waits_for(member: Member) -> str:
     leader = "this node" if raft.is_leader else member.called(raft.leader_id, heard)
     if member.phase.is_inside and not _reaches_leader(member):
         return f"waiting for a link to the leader, {leader} ({founding.why_unanswered(leader)})"
-    if raft.keeps_up:
+    if member.keeps_up:
         return joining or "waiting to become a voter"
     return _catching_up(member, leader)
 

@@ -10,10 +10,13 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from ..cluster.sessions import Sessions
+from ..cluster.snapshot import UNNAMED_LEVEL, node_lines
+from ..cluster.state import ClusterState
 from ..errors import SnapshotError, StorageError
 from ..member import Capture, Member, Orders, PieceRead, PieceWrite
-from ..records import AppFile
+from ..records import AppFile, StoredState
 from ..replica.orders import SnapshotName
+from ..statemachine import LiveSnapshot
 from ..storage import IncomingSnapshot, SnapshotFile, Storage
 from .opening import restore_state
 from .reserve import Reserve
@@ -28,7 +31,9 @@ class TransfersOwner(Protocol):
     """What `Transfers` needs from the driver."""
 
     def run(self, worker: Worker, work: Callable[[], Any], then: Callable[[Any], None]) -> None: ...
-    def run_state(self, work: Callable[[], Any], then: Callable[[Any], None]) -> None: ...
+    def run_state(
+        self, work: Callable[[], Any], then: Callable[[Any], None], live: LiveSnapshot | None = None
+    ) -> None: ...
     def tried(self, work: Callable[[], Any]) -> Any: ...
     def put_off(self, error: Exception, began: float) -> None: ...
     def discard(self, app: AppFile) -> None: ...
@@ -51,13 +56,19 @@ class Transfers:
         self._held: list[PieceWrite] = []
         """Pieces that wait for space on the disk."""
         self._lent: list[SnapshotFile] = []
+        self._offered_app: AppFile | None = None
+        """The stored state that was last made a snapshot. If that did not help, the next snapshot is a new one."""
 
     # ------------------------------------------------------------------ sending
 
     def carry_out(self, orders: Orders) -> None:
         """Carries out a turn's orders about snapshots."""
         if orders.build_snapshot:
-            self._build()
+            stored = self._storage.stored_state
+            if self._can_send(stored):
+                self._offer_stored(stored)
+            else:
+                self._build()
         for read in orders.piece_reads:
             self._read_piece(read)
         if orders.abandon_incoming:
@@ -91,7 +102,34 @@ class Transfers:
             for unused in member.snapshot_sender.built(capture, file.total, file):
                 self.take_back(unused)
 
-        self._owner.run_state(lambda: self._owner.tried(lambda: self.write_snapshot(capture)), built)
+        self._owner.run_state(lambda: self._owner.tried(lambda: self.write_snapshot(capture)), built, capture.live)
+
+    def _can_send(self, stored: StoredState) -> bool:
+        """Returns whether the stored state and the log in memory can bring any member up to date."""
+        member = self._member
+        is_usable = stored.level >= UNNAMED_LEVEL and not stored.joining and stored.app not in (None, self._offered_app)
+        return is_usable and stored.last_applied >= member.raft.log.boundary_index
+
+    def _offer_stored(self, stored: StoredState) -> None:
+        """Makes the stored state the snapshot to send, which costs neither a pause nor a second file."""
+        self._offered_app = stored.app
+        head = node_lines(ClusterState.from_records(stored.nodes, stored.level))
+        capture = Capture(stored.last_applied, stored.snapshot_term, head, None, stored)
+        sender = self._member.snapshot_sender
+
+        def open_file() -> SnapshotFile:
+            file = self._storage.open_outgoing(head, stored.app)
+            self._lent.append(file)
+            return file
+
+        def opened(file: SnapshotFile | Exception) -> None:
+            if isinstance(file, Exception):  # a rewrite has replaced the file meanwhile
+                sender.build_failed()
+                return
+            for unused in sender.built(capture, file.total, file, is_stored=True):
+                self.take_back(unused)
+
+        self._owner.run("pieces", lambda: self._owner.tried(open_file), opened)
 
     def write_snapshot(self, capture: Capture) -> SnapshotFile:
         """Writes a snapshot to a file, which is kept until `take_back` or until the node ends.

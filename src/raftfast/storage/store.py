@@ -203,6 +203,11 @@ class Storage(Folder):
     # Properties
 
     @property
+    def stored_state(self) -> StoredState:
+        """The state as of S. May be read in any thread."""
+        return self._stored
+
+    @property
     def stored_index(self) -> int:
         """S, the index of the stored state."""
         return self._stored.last_applied
@@ -499,6 +504,14 @@ class Storage(Folder):
             return SnapshotFile(self, head, app)
         finally:
             self.discard_app(app)
+
+    def open_outgoing(self, head: bytes, app: AppFile | None) -> SnapshotFile:
+        """Returns a snapshot to send, from node lines and the stored app state file, which is kept until it is closed.
+
+        Raises StorageError if a rewrite has replaced that file.
+        """
+        self._refuse_if_unusable()
+        return SnapshotFile(self, head, app)
 
     def incoming(self, index: int, total: int) -> IncomingSnapshot:
         """Creates a snapshot that will arrive in pieces.

@@ -164,6 +164,15 @@ class SimulatedDisk:
         app = b"".join(pieces)
         return _Outgoing(head + app_line(len(app), nodesconf.crc64(app)) + app)
 
+    @property
+    def stored_state(self) -> StoredState:
+        return self.stored or StoredState(())
+
+    def open_outgoing(self, head: bytes, app: AppFile) -> _Outgoing:
+        if app.name not in self.apps:
+            raise StorageError(f"{app.name} is no longer kept")
+        return _Outgoing(head + app_line(app.length, app.crc) + self.apps[app.name])
+
     def incoming(self, index: int, total: int) -> _Incoming:
         return _Incoming(self, index, total)
 

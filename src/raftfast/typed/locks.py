@@ -30,6 +30,9 @@ The rest covers clock drift and the time that cancelling takes.
 _RENEWALS = 3
 """Renewals per time to live."""
 
+_CHECKS = 30
+"""Checks per time to live whether a renewal is committed, while it is not answered."""
+
 WITHOUT_LEADER = 0.5
 """Seconds until a command is tried again that failed, for example because there is no leader."""
 
@@ -93,13 +96,38 @@ class Held:
 
     async def renew(self) -> bool:
         """Restarts the time to live. If another task may hold this, returns False and cancels the body at once."""
+        return await self._renew_by(self._propose_renewal)
+
+    async def _renew_by(self, propose: Callable[[], Awaitable[bool]]) -> bool:
         renewing = self._renewing
         engine = self._access.running()
         sent = engine.lease_clock()
-        is_held = await self._propose_renewal()
+        is_held = await propose()
         if self._until and renewing is self._renewing:
             self._hold_until(sent + _SAFE_PART * self._ttl if is_held else 0.0, engine)
         return is_held
+
+    async def _renew_despite_pause(self) -> bool:
+        """Proposes a renewal. While this member applies nothing, it counts as soon as it is committed.
+
+        That is safe if the time to live has not ended by then. No leader can have proposed the expiry yet, so the
+        renewal comes first in the log, and makes any later expiry of the old revision void.
+        """
+        member = self._access.running().member
+        interval = min(self._ttl / _CHECKS, member.config.heartbeat_interval)
+        renewal = asyncio.ensure_future(self._propose_renewal())
+        keys: set[bytes] = set()
+        try:
+            while not (await asyncio.wait([renewal], timeout=interval))[0]:
+                if keys and member.commit_watch.are_committed(keys) and self._is_valid():
+                    return True
+                if not member.pause.excuses(member.now):
+                    keys = set()
+                elif not keys and not member.proposals.anything_to_send and not member.proposals.is_behind:
+                    keys = {proposal.key for proposal in member.proposals.pending}  # the renewal is one of them
+            return renewal.result()
+        finally:
+            renewal.cancel()
 
     def _hold_until(self, until: float, engine: Engine) -> None:
         """Sets the end of the safe time, at which the body is cancelled. With 0, it is cancelled at once."""
@@ -135,7 +163,7 @@ def _start_renewing(weak: ref[Held], engine: Engine) -> None:
 async def _renew(held: Held, engine: Engine) -> None:
     pause = held._ttl / _RENEWALS
     try:
-        if not await held.renew():
+        if not await held._renew_by(held._renew_despite_pause):
             return  # it expired: the body was cancelled, and `check` raises
     except RaftError:
         pause /= 10

@@ -12,7 +12,7 @@ from itertools import chain
 from time import perf_counter
 
 from ..errors import ConfigError, InvariantViolation, SnapshotError
-from ..statemachine import LeveledMachine
+from ..statemachine import LeveledMachine, LiveSnapshot
 from ..version import VERSION
 from .job_tables import JobTables
 from .program import Program, is_same
@@ -104,33 +104,33 @@ class Router(LeveledMachine):
         own = 0 if self.own is None else self.own.snapshot_bytes()
         return None if own is None else own + self.tables.snapshot_bytes()
 
+    def needs_pause(self) -> bool:
+        """Returns whether the user's own state is too large to be written on the event loop."""
+        own = self.own
+        return own is not None and type(own).snapshot is State.snapshot and not own._inner.forms.is_small(vars(own))
+
     def snapshot(self) -> Iterable[bytes]:
         """Returns the size of the tables in bytes and LF, then the tables, then the user's own state."""
-        return _joined(self.tables.snapshot(), () if self.own is None else self.own.snapshot())
+        own = self.own
+        if own is not None and self.needs_pause():
+            live = own._inner.forms.write(vars(own), own._inner.level())
+            return LiveSnapshot(_joined(self.tables.snapshot(), ()), live)
+        return _joined(self.tables.snapshot(), () if own is None else own.snapshot())
 
     def compared_state(self) -> tuple[str, Iterable[bytes]] | None:
         """Returns the state for the comparison of members, with the name of its form.
 
-        Returns None if that would block the event loop. The same is true during an update of the program, in which new
-        fields may differ.
+        Returns None during an update of the program, in which new fields may differ.
         """
-        form = VERSION
-        pieces: Iterable[bytes] = ()
-        if self.own is not None:
-            forms = self.own._inner.forms
+        own = self.own
+        if own is not None:
+            forms = own._inner.forms
             if forms.agreed is None or not is_same(forms.program, forms.agreed):
                 return None
-            if type(self.own).snapshot is State.snapshot:
-                if not forms.is_small(vars(self.own)):
-                    return None
-                pieces = self.own.snapshot()
-            else:
-                compared = getattr(self.own, "compared_state", lambda: None)()
-                if compared is None:
-                    return None
-                form = f"{form} {compared[0]}"
-                pieces = compared[1]
-        return (form, _joined(self.tables.snapshot(), pieces)) if self.tables.is_small else None
+        if own is None or type(own).snapshot is State.snapshot:
+            return VERSION, self.snapshot()
+        compared = getattr(own, "compared_state", lambda: None)()
+        return None if compared is None else (f"{VERSION} {compared[0]}", _joined(self.tables.snapshot(), compared[1]))
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Restores the tables and the user's own state. If it raises, both stay unchanged."""

@@ -191,7 +191,8 @@ class State(StateMachine):
     order of a set: pass such values as arguments. If a command raises, the caller gets `CommandFailed`, and changes
     made before the exception stay.
 
-    A snapshot writes all fields at once. If the state is too large for that, override both `snapshot` and `restore`.
+    A node stores a large state in another thread, and applies no commands meanwhile. docs/limits.md says how long that
+    takes. To store the state in your own way, override both `snapshot` and `restore`.
     """
 
     __slots__ = ("_inner",)
@@ -264,7 +265,7 @@ class State(StateMachine):
             inner.writable = inner.writable_at_rest
 
     def snapshot(self) -> Iterable[bytes]:
-        """Returns the current fields as JSON. **Cost**: writes all fields at once, on the event loop.
+        """Returns the current fields as JSON. **Cost**: writes all fields at once. A node calls it for small states.
 
         Raises SnapshotError if a command left a value of the wrong type in a field.
         """

@@ -22,8 +22,6 @@ __all__ = ["Item", "Tables", "Write", "read_tables"]
 
 _PIECE_BYTES = 1 << 18
 
-_MANY_TABLES = 5_000
-_MANY_KEYS = 200_000
 
 _line_form = form_of(tuple[str, str, int, str, float])
 
@@ -289,11 +287,6 @@ class Tables(State):
     def snapshot_bytes(self) -> int:
         """Returns the approximate size of a snapshot: the length of all names, keys and texts."""
         return self._nbytes
-
-    @property
-    def is_small(self) -> bool:
-        """Whether `snapshot` takes at most some milliseconds of the event loop."""
-        return len(self._tables) <= _MANY_TABLES and sum(map(len, self._tables.values())) <= _MANY_KEYS
 
     def snapshot(self) -> Iterable[bytes]:
         """Returns one line per key. **Cost**: copies each table first, without its texts."""

@@ -1,0 +1,75 @@
+"""The pauses in which a member applies nothing, because a thread reads its live state (PROTOCOL 7.1)."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+
+from ..config import Config
+from ..messages import Module
+
+__all__ = ["NOTICE_LEVEL", "PAUSE_NOTICE", "Pause"]
+
+PAUSE_NOTICE = Module(int.from_bytes(b"raftstop"), 0, b"")
+"""What a member sends to the others at each heartbeat while it pauses."""
+
+NOTICE_LEVEL = 3
+"""The level that a peer must announce to get that notice."""
+
+_NOTICE_HEARTBEATS = 3
+"""Heartbeats for which a notice holds."""
+
+_HEARTBEATS_APART = 2
+"""Heartbeats by which a member waits longer than the one before it, so that it gets that member's notice first."""
+
+_MAX_RANK = 8
+
+
+class Pause:
+    """Whether this member pauses, and when it may begin to."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self.readers = 0
+        """The number of threads that read the live state. Nothing is applied while there is one."""
+        self.kept_up = False
+        """Whether the member kept up with its leader when the pause began."""
+        self._began_at = 0.0
+        self._excused_until = -math.inf
+        self._others_until = -math.inf
+
+    def begin(self, now: float, *, keeps_up: bool) -> None:
+        """Adds a reader."""
+        if not self.readers:
+            self.kept_up = keeps_up
+            self._began_at = now
+            self._excused_until = math.inf
+        self.readers += 1
+
+    def end(self, now: float) -> None:
+        """Removes a reader. After the last one, the member gets time to apply what has been committed meanwhile."""
+        self.readers -= 1
+        if not self.readers:
+            self._excused_until = now + max(self._config.node_timeout, now - self._began_at)
+
+    def excuses(self, now: float) -> bool:
+        """Returns whether the member may be behind because of a pause. Its calls do not time out then."""
+        return now < self._excused_until
+
+    def on_notice(self, now: float) -> None:
+        """Notes that another member pauses."""
+        self._others_until = now + _NOTICE_HEARTBEATS * self._config.heartbeat_interval
+
+    def is_noticed(self, now: float) -> bool:
+        """Returns whether another member pauses."""
+        return now < self._others_until
+
+    def may_begin(self, node_id: str, members: Collection[str], wanted_since: float, now: float) -> bool:
+        """Returns whether it is this member's turn to pause.
+
+        The logs of all members grow alike, so all want to compact at the same moment. They go by the order of their
+        ids, and each waits while another one pauses.
+        """
+        rank = min(sum(other < node_id for other in members), _MAX_RANK)
+        wait = rank * _HEARTBEATS_APART * self._config.heartbeat_interval
+        return now >= max(wanted_since, self._others_until) + wait
