@@ -130,6 +130,15 @@ def test_post_init_derives_attributes_but_neither_changes_nor_refuses_fields(for
         assert found.same_tags is found.tags
 
 
+def test_field_may_be_a_property_that_only_the_constructor_sets(form: Any) -> None:
+    def init(self: Any, count: int) -> None:
+        self._count = count
+
+    kind = make_dataclass("Count", [("count", int)], init=False, namespace={"__init__": init})
+    kind.count = property(lambda self: self._count)
+    assert again(form(kind), kind(3)).count == 3
+
+
 def test_pydantic_model_keeps_its_fields_and_knows_which_were_set(form: Any) -> None:
     account = Account.model_validate({"euros": 5, "kind": "cat", "more": [1], "data": {"a": None}})
     account.cents = 0

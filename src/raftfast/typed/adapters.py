@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple, NotRequired, Required, get_origin, get_type_hints
 
@@ -90,6 +91,16 @@ class _Attributes(Adapter):
 # -- dataclasses -------------------------------------------------------------------------------------------------------
 
 
+class _OwnInit(_Attributes):
+    """The adapter of a dataclass with its own `__init__`, whose fields may be properties that only it can set."""
+
+    def fill(self, record: Any, values: dict[str, Any]) -> Any:
+        for name, value in values.items():
+            with suppress(AttributeError):
+                _set(record, name, value)
+        return record
+
+
 def _dataclass(kind: Any, hints: dict[str, Any]) -> Description:
     of_pydantic = getattr(kind, "__pydantic_fields__", {})
     fields = []
@@ -117,7 +128,7 @@ def _dataclass(kind: Any, hints: dict[str, Any]) -> Description:
     has_code = hasattr(kind, "__post_init__") or sets_attributes or not is_generated
     return Description(
         fields,
-        _Attributes(kind, fields, derive if has_code else None),
+        (_Attributes if is_generated else _OwnInit)(kind, fields, derive if has_code else None),
         lambda values: kind(**arguments(values)),
         was_constructed=has_code and len(keywords) == len(fields),
     )
