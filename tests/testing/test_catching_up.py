@@ -10,6 +10,7 @@ from raftfast.config import Config
 from raftfast.consensus.core import Core
 from raftfast.member import Member
 from raftfast.replica import snapshot_sender
+from raftfast.runtime.ready import is_ready
 from raftfast.testing import CALM, SimulatedNode, Simulation, SimulationFailure
 
 MEGABIT = 125_000
@@ -82,6 +83,23 @@ def test_snapshot_arrives_in_the_time_of_its_bytes(megabits: int, delay: float) 
 @pytest.mark.parametrize("megabits", [1, 4])
 def test_large_entry_arrives_in_the_time_of_its_bytes(megabits: int) -> None:
     receive_large_entry(megabits)
+
+
+def test_member_is_not_ready_while_its_link_carries_less_than_is_written() -> None:
+    """Each message brings all that was committed when it left, but it has waited longer than the one before."""
+    simulation, leader, slow = formed()
+    assert leader.member is not None
+    assert slow.member is not None
+    simulation.throttle(slow, MEGABIT)
+    committed = []
+    for _ in range(40):
+        simulation.propose(leader, b"r0 " + b"x" * 40_000)
+        simulation.run_for(simulation.config.node_timeout / 6)
+        committed.append(leader.member.raft.commit_index)
+        if len(committed) > 8 and is_ready(slow.member):
+            assert slow.member.raft.last_applied >= committed[-9]
+    assert not is_ready(slow.member)
+    simulation.catch_up(slow)
 
 
 @pytest.mark.usefixtures("slow_is_silent")

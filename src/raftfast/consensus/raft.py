@@ -315,6 +315,7 @@ class Raft(Following):
         """
         self.enter(now)
         self._leave_leadership()
+        self.lag.clear()
         self.beginnings += 1
         self.standing = standing
         self.node_id = node_id

@@ -18,7 +18,7 @@ from ..cluster.entries import Entry, NodeForget, carries_commands
 from ..cluster.sessions import Sessions
 from ..cluster.state import ClusterState
 from ..config import Config
-from ..consensus import RandomSource, Send, Update
+from ..consensus import ProgressState, RandomSource, Send, Update
 from ..errors import Busy, Forgotten, Rejected, StorageError
 from ..membership.founding import Founding
 from ..membership.leader import LeaderWork
@@ -271,8 +271,12 @@ class Member(Context):
             self.links.send(info, m.ReadIndexNo(message.number), self.now)
 
     def _on_read_index_ok(self, info: LinkInfo, message: m.ReadIndexOk) -> None:
-        if info.node_id == self.raft.leader_id:
+        if info.node_id != self.raft.leader_id:
+            return
+        if message.number:
             self.barriers.confirmed(message.number, message.index)
+        else:
+            self.raft.lag.add_overdue(message.index)
 
     def _on_read_index_no(self, info: LinkInfo, message: m.ReadIndexNo) -> None:
         if message.number:
@@ -339,6 +343,7 @@ class Member(Context):
             self.changes.expire(now)
             self.barriers.expire(now)
         self.leader.tick(now)
+        self._tell_members_that_lag(now)
         self.roles.tick(now)
         self.snapshot_receiver.drop_if_overtaken()
 
@@ -352,6 +357,22 @@ class Member(Context):
         for info in self.links.outbound.values():
             if info.level >= NOTICE_LEVEL:
                 self.links.send(info, PAUSE_NOTICE, now)
+
+    def _tell_members_that_lag(self, now: float) -> None:
+        """Tells members that they lack what this leader committed more than T ago (PROTOCOL 5.7).
+
+        On a slow link, an AppendEntries may wait for long, and its receiver can't see how old its commit index is. So
+        this message takes the member's own link.
+        """
+        leadership = self.raft.leadership
+        if leadership is None:
+            return
+        overdue = self.raft.lag.overdue_index
+        for peer, progress in leadership.peers.items():
+            if progress.match_index < overdue and progress.linked and progress.state is ProgressState.REPLICATE:
+                info = self.links.inbound.get(peer)
+                if info is not None and not info.is_valkey:
+                    self.links.send(info, m.ReadIndexOk(0, overdue), now)
 
     def enter(self, now: float) -> None:
         """Sets the current time. Every input method calls this first.

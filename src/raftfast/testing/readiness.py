@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..member import Member
-from ..messages import AppendEntries, Message
+from ..messages import AppendEntries, Message, ReadIndexOk
 from ..runtime.ready import is_ready
 from .oracles import BrokenInvariant
 
@@ -34,10 +34,15 @@ class _Contact(NamedTuple):
 
 @dataclass(slots=True)
 class _Following:
-    """One term in one life of a member. `ready_on` is its link to the leader if it was ready at the last check."""
+    """One term in one life of a member.
+
+    `ready_on` is its link to the leader if it was ready at the last check. `overdue` is the highest index that the
+    leader has called older than T.
+    """
 
     contacts: deque[_Contact] = field(default_factory=deque)
     told: int = 0
+    overdue: int = 0
     ready_on: int | None = None
 
 
@@ -48,6 +53,8 @@ class ReadinessCheck:
     2. If it is ready, it has applied what its leader had committed when it sent a message that came within the last T.
        So a member that has just met its leader must have applied what was committed then.
     3. It stays ready while it keeps its leader, its link and its vote, and is less than T behind.
+
+    A member that pauses applying to store a large state is judged by what it has committed.
     """
 
     def __init__(self) -> None:
@@ -62,6 +69,9 @@ class ReadinessCheck:
 
     def on_read(self, node: SimulatedNode, member: Member, message: Message | None) -> None:
         """Records a message that a member is about to handle."""
+        if type(message) is ReadIndexOk and not message.number:
+            following = self._following_of(node, member.raft.current_term)
+            following.overdue = max(following.overdue, message.index)
         if type(message) is not AppendEntries:
             return
         following = self._following_of(node, message.term)
@@ -96,13 +106,13 @@ class ReadinessCheck:
             self._check_behind(node, member, following)
 
     def _check_earlier_terms(self, node: SimulatedNode, member: Member, committed_in: list[int]) -> None:
-        lacking = member.raft.last_applied + 1
+        lacking = _reached(member) + 1
         if lacking < len(committed_in) and committed_in[lacking] < member.raft.current_term:
             raise BrokenInvariant(f"node {node.number} is ready, but has not applied entry {lacking} of a former term")
 
     def _check_applied(self, node: SimulatedNode, member: Member, following: _Following) -> None:
         since = node.clock() - (1 + _MARGIN) * member.config.node_timeout
-        applied = member.raft.last_applied
+        applied = _reached(member)
         if not any(each.committed <= applied and each.at >= since for each in reversed(following.contacts)):
             committed = min((each.committed for each in following.contacts if each.at >= since), default=None)
             truth = "has sent it no AppendEntries within T" if committed is None else f"had committed {committed}"
@@ -110,6 +120,14 @@ class ReadinessCheck:
 
     def _check_behind(self, node: SimulatedNode, member: Member, following: _Following) -> None:
         since = node.clock() - (1 - _MARGIN) * member.config.node_timeout
-        applied = member.raft.last_applied
+        applied = _reached(member)
+        if applied < following.overdue:
+            return
         if any(each.told is not None and each.told <= applied and each.at >= since for each in following.contacts):
             raise BrokenInvariant(f"node {node.number} is no longer ready, although it is less than T behind")
+
+
+def _reached(member: Member) -> int:
+    """Returns the index that counts as applied."""
+    raft = member.raft
+    return raft.commit_index if member.pause.kept_up and member.pause.excuses(raft.now) else raft.last_applied
