@@ -107,3 +107,17 @@ def test_refused_append_entries_tell_the_commit_index_too() -> None:
     for _ in range(20):
         raft.receive(world["a"].id, heartbeat, raft.now + T / 10)
         assert raft.keeps_up
+
+
+def test_new_leader_is_ready_only_with_all_that_earlier_leaders_committed() -> None:
+    """What it was told as a follower a moment ago does not count any more."""
+    world = Wiring("abc")
+    world.form("abc")
+    world.run(0.2)
+    b = world["b"].member
+    b.applier.run = lambda now, is_over: False  # type: ignore[method-assign]
+    write(world, 1)
+    assert world["a"].member.raft.transfer_to(b.node_id, world.now)
+    world["a"].driver.schedule()
+    world.until(lambda: b.raft.is_leader and b.raft.is_led, T / 2)
+    assert not is_ready(b)

@@ -220,6 +220,7 @@ class Elections(Core):
         self._granted.clear()
         self.leadership = Leadership(self.node_id, self.current_term, self.log, self.config, self.now, self._old_leader)
         self._old_leader = None  # outdated if this node leads again without another leader in between
+        self.lag.clear()
         self._round += 1
         self.leadership.begin_round(self._round, self.now, self.commit_index)
         self._follow_membership()

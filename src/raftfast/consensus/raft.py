@@ -315,7 +315,6 @@ class Raft(Following):
         """
         self.enter(now)
         self._leave_leadership()
-        self.lag.clear()
         self.beginnings += 1
         self.standing = standing
         self.node_id = node_id
