@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftfast import Node
+from raftfast import Node, NodeClosed
 from raftfast.typed.watchers import Watcher
 
 
@@ -53,6 +53,20 @@ def test_release_of_a_lock_wakes_only_the_next_waiter(run, tmp_path: Path, notif
             await asyncio.gather(*map(hold, range(50)))
             assert order == list(range(50))
             assert len(notified) == 49
+
+    run(main())
+
+
+def test_waiters_of_a_closed_node_do_not_hold_up_a_lock(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Node(tmp_path, bus_port=0) as node:
+            lock = node.lock("x", ttl=1000)
+            lease = await lock.acquire()
+            waiting = asyncio.gather(lock.acquire(), lock.acquire(), return_exceptions=True)
+            await asyncio.gather(node.counter("barrier").add())
+        assert [type(error) for error in await waiting] == [NodeClosed, NodeClosed]
+        async with Node(tmp_path, bus_port=0) as node:
+            assert list(node._machine.access().tables.table("lock:x")) == [lease._key]
 
     run(main())
 

@@ -84,8 +84,10 @@ class JobTables(Tables):
         self.ages = Ages(self)
         self.workers = WeakValueDictionary[str, Any]()
         """The `Workers` of this process, by queue."""
+        self.waiting_leases: dict[Any, None] = {}
+        """The `Lease` of each task of this process that waits for a lock."""
         self.is_closing = False
-        """Whether the node has begun to close, so that it takes no more jobs."""
+        """Whether the node has begun to close, so that it takes no more jobs and locks."""
 
     def begin(self, engine: Engine) -> None:
         self.is_closing = False

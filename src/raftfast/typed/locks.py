@@ -220,20 +220,23 @@ class Lease(Held):
 
         Leaves the queue if it returns False or raises.
         """
+        waiting = self._access.tables.waiting_leases
+        waiting[self] = None
         is_first = False
         try:
             is_first = await self._until_first(wait)
         finally:
+            del waiting[self]
             if not is_first:
                 await self.release()
         return is_first
 
     async def _until_first(self, wait: bool) -> bool:
         tables = self._access.tables
-        while True:
+        while not tables.is_closing:
             await self._join_queue()
             with tables.watching(self._name, self._key) as watcher:
-                while self._key in tables.table(self._name):
+                while self._key in tables.table(self._name) and not tables.is_closing:
                     is_valid = self._is_valid()  # raises if the node has ended
                     if self._is_first():
                         if is_valid:
@@ -244,6 +247,7 @@ class Lease(Held):
                         await watcher.event.wait()
                     else:
                         return False
+        raise NodeClosed("the node is closed")
 
     def _is_first(self) -> bool:
         """Returns whether this entry is the first in this member's copy.

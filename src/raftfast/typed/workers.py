@@ -231,9 +231,12 @@ def _fail(waiters: list[_Waiter], error: Exception) -> None:
 
 
 async def hand_back(tables: JobTables, timeout: float) -> None:
-    """Gives up the jobs of this process before its node closes. Waits for the cluster for up to `timeout` seconds."""
+    """Gives up the jobs of this process, and its places in the queues of locks, before its node closes.
+
+    Waits for the cluster for up to `timeout` seconds. Locks that are held stay so: a thread may still rely on them.
+    """
     tables.is_closing = True
-    tasks: list[asyncio.Task[None]] = []
+    tasks = [asyncio.create_task(lease.release()) for lease in tables.waiting_leases]
     for workers in list(tables.workers.values()):
         for job in list(workers.jobs.values()):
             workers._start(job._hand_back())
