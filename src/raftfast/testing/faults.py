@@ -25,6 +25,7 @@ class Faults:
     The other fields are rates, in faults per node timeout over the whole cluster:
 
     - `crash`: a process is killed, or its machine loses power.
+    - `power_cut`: a machine, or all of them, loses power in the middle of its next write.
     - `pause`: a process does not run for a while.
     - `starve`: a process gets little processor time for a while.
     - `partition`: the nodes are split into two groups.
@@ -72,6 +73,7 @@ class Faults:
     wipe: float = 0.0
     slow_link: float = 0.0
     starve: float = 0.0
+    power_cut: float = 0.0
 
     @classmethod
     def kinds(cls) -> tuple[str, ...]:

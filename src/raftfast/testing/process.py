@@ -374,6 +374,10 @@ class SimulatedNode:
         self.note("slow", f"{factor:g} times")
         self.disk_slowness = factor
 
+    def during_next_write(self, call: Callable[[], None]) -> None:
+        """Has `call` called while the disk does its next job, unless the process ends before that job begins."""
+        self._workers["disk"].interrupt = call
+
     def fail_disk(self, *, restart_after: float | None = None) -> None:
         """Makes the next write fail, which stops the node. It restarts after `restart_after` seconds, if given."""
         self.note("fails", "the disk's next write")

@@ -77,6 +77,17 @@ class Storm:
                 victim.move()  # without names, two nodes that both moved could not find each other again
             simulation.restart_later(victim, self._time(0.01, 1.0) if rng.random() < 0.6 else self._time(1.0, 8.0))
 
+    def _power_cut(self, node: SimulatedNode) -> None:
+        simulation = self.simulation
+
+        def cut() -> None:
+            victims = simulation.nodes if simulation.rng.random() < 0.2 else [node]
+            for victim in [each for each in victims if each.is_up and self.raging]:
+                victim.crash(power=True)
+                simulation.restart_later(victim, self._time(0.01, 1.0))
+
+        node.during_next_write(cut)
+
     def _stop(self, node: SimulatedNode) -> None:
         self.simulation.stop_gracefully(node, self._time(0.1, 2.0))
 

@@ -27,6 +27,8 @@ class SimulatedWorker:
         self._may_take_long = may_take_long
         self._jobs: deque[tuple[Callable[[], Any], Done]] = deque()
         self._reported_at = 0.0
+        self.interrupt: Callable[[], None] | None = None
+        """If set, it is called once, at a random moment of the next job."""
 
     def put(self, work: Callable[[], Any], done: Done) -> None:
         """Adds a job to the queue."""
@@ -40,7 +42,11 @@ class SimulatedWorker:
         delay = simulation.faults.disk_delay * self._node.disk_slowness * (0.3 + rng.random())
         if self._may_take_long and rng.random() < 0.1:
             delay *= 20
-        self._node.later(min(delay, _MAX_SECONDS), self._end)
+        delay = min(delay, _MAX_SECONDS)
+        if self.interrupt is not None:
+            simulation.timeline.at(simulation.timeline.now + delay * rng.random(), self.interrupt)
+            self.interrupt = None
+        self._node.later(delay, self._end)
 
     def _end(self) -> None:
         node = self._node
