@@ -263,6 +263,12 @@ def test_nuls_in_place_of_filler_are_damage_even_in_the_last_write(log, impl):
     assert read(replaced(last.after, last.start + -last.start % SECTOR_BYTES, bytes(SECTOR_BYTES)), impl) is None
 
 
+@pytest.mark.parametrize("garbage", [b"no line begins so", b"log 0123\n\nlog 4567"])
+def test_text_that_no_interrupted_write_leaves_is_refused(log, impl, garbage):
+    last = log.append(b"first")
+    assert read(replaced(last.after, last.end, garbage), impl) is None
+
+
 def test_seal_of_another_file_is_refused(log, impl):
     first = log.append(b"a")
     last = log.append(b"b")
