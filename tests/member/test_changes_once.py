@@ -6,7 +6,7 @@ import pytest
 from test_failover import Data, owner, shard
 from wiring import Host, Token, Wiring
 
-from raftfast.cluster.entries import Failover, SlotChange
+from raftfast.cluster.entries import Failover, NodeInfo, SlotChange
 from raftfast.errors import Conflict, Dropped, Expired, Rejected, UnknownOutcome
 from raftfast.messages import AppendEntries, Message, Module, Propose, ReadIndex
 from raftfast.replica.changes import GUARDED, Guarded
@@ -176,6 +176,35 @@ def test_snapshot_that_may_hide_the_entry_gives_an_unknown_outcome() -> None:
     assert type(late.error) is UnknownOutcome
     world.run(0.5)
     assert owner_of_slot(world) == "a"
+
+
+def test_node_that_has_moved_does_not_undo_its_flag_by_the_state_that_it_had_stored() -> None:
+    world = cluster()
+    c = world["c"]
+    world.done(c.entry(NodeInfo(c.id, c.member.identity.info_text, True)))
+    c.crash()
+    c.move("10.0.9.9")
+    c.start()
+    c.member.lifecycle.propose_own_address(world.now)
+    world.until(lambda: world["a"].member.state.nodes[c.id].address.ip == "10.0.9.9")
+    world.run(3.0)
+    assert world["a"].member.state.nodes[c.id].nofailover
+
+
+@pytest.mark.parametrize("is_sent", [False, True])
+def test_address_from_a_member_that_lags_does_not_undo_a_flag(is_sent: bool) -> None:
+    world = cluster()
+    b, c = world["b"], world["c"]
+    hold(world, "a", "b", AppendEntries)
+    world.done(c.entry(NodeInfo(c.id, c.member.identity.info_text, True)))
+    if not is_sent:
+        world.release()
+        world.settle()
+    b.member.changes.add_address(NodeInfo(c.id, "10.0.9.9:7000@17000,", False), world.now)
+    world.run(0.3)
+    world.release()
+    world.run(0.3)
+    assert world["a"].member.state.nodes[c.id].nofailover
 
 
 @pytest.mark.parametrize(

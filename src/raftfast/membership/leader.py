@@ -18,6 +18,7 @@ from ..cluster.entries import (
     Failover,
     Level,
     NodeForget,
+    NodeInfo,
     NodeJoin,
     carries_commands,
     opens_client,
@@ -179,8 +180,10 @@ class LeaderWork:
         if self._may_be_in_log(request):
             return True  # the proposer learns the outcome from that entry
         entry = parse_entry(request.raw)
-        if isinstance(entry, Failover) and self._may_have_resumed(entry.primary_id, request):
-            raise Conflict("the primary may accept writes again")
+        if isinstance(entry, Failover) and self._has_newer_info(entry.primary_id, request):
+            raise Conflict("the primary may accept writes again")  # that NODE_INFO may have ended its pause
+        if isinstance(entry, NodeInfo) and self._has_newer_info(entry.node_id, request):
+            raise Conflict("the node has announced something else meanwhile")
         if isinstance(entry, Level):
             raise Rejected("the leader itself raises the level")
         if entry.since > self._whole_log_state().level:
@@ -210,9 +213,9 @@ class LeaderWork:
         index, _ = self._appended.get(request.raw, (self._appended_floor, 0.0))
         return request.since is not None and index > request.since
 
-    def _may_have_resumed(self, primary_id: str, request: _Request) -> bool:
-        """Returns whether the primary has put a marker into the log since the FAILOVER was sent (PROTOCOL 10)."""
-        prefix = b"NODE_INFO " + primary_id.encode()
+    def _has_newer_info(self, node_id: str, request: _Request) -> bool:
+        """Returns whether the log has a NODE_INFO of the node that the proposer had not applied (PROTOCOL 6.2)."""
+        prefix = b"NODE_INFO " + node_id.encode()
         since = request.since
         return since is not None and any(
             at > since and raw.startswith(prefix) for raw, (at, _) in self._appended.items()

@@ -70,7 +70,7 @@ class Lifecycle:
     _changes: PendingChanges
     _drops: Iterable[Callable[[], None]]
     """Called when the log was replaced by an empty one."""
-    _new_id: Callable[[], str]
+    new_id: Callable[[], str]
     """Returns 40 new hex digits."""
     _fail_waiting: Callable[[Callable[[bool], Exception], str], None]
     """`fail_waiting(error, reason)` answers all waiting callers of this node with an error."""
@@ -136,7 +136,7 @@ class Lifecycle:
 
     def _begin_anew(self, slots: Ranges, why: str, now: float) -> None:
         """Starts over as a fresh node. It needs a new id, because promises made under the old one stay valid."""
-        self._context.identity = Identity(self._new_id(), self._new_id(), self._context.identity.address)
+        self._context.identity = Identity(self.new_id(), self.new_id(), self._context.identity.address)
         self.begin(slots, now)
         self._links.close_all(why)
 
@@ -178,9 +178,12 @@ class Lifecycle:
             self._links.close_foreign()
 
     def tick(self, now: float) -> None:
-        """Gives up joining if no leader was heard in time. A joiner that its log names stays, as others may count on
-        it."""
+        """Corrects this node's address in the state, and gives up joining if no leader was heard in time.
+
+        A joiner that its log names stays, as others may count on it.
+        """
         context = self._context
+        self.propose_own_address(now)
         if context.raft.is_leader or context.raft.silent_for(now) <= context.config.joiner_timeout:
             return
         phase = context.phase
@@ -309,8 +312,8 @@ class Lifecycle:
             context.identity = replace(context.identity, address=context.identity.address.named(mine.name))
         if mine is not None and mine.address != context.identity.address and context.phase.is_inside:
             entry = NodeInfo(context.node_id, context.identity.info_text, mine.nofailover)
-            if replace(entry, nofailover=not mine.nofailover).encode() not in self._changes:  # it would undo that flag
-                self._changes.add_wanted(entry.encode(), now)
+            if self._changes.may_mark and context.state.check(entry).kind is Kind.VALID:
+                self._changes.add_address(entry, now)
 
     # ------------------------------------------------------------------ forgotten
 

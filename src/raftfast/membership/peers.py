@@ -170,7 +170,7 @@ class Peers:
                 other_addresses[node_id] = self._told_elsewhere.get(node_id, next_time)
                 if now >= other_addresses[node_id]:
                     other_addresses[node_id] = next_time
-                    self._changes.add_wanted(entry.encode(), now)
+                    self._changes.add_address(entry, now)
         self._told_elsewhere = other_addresses
 
     def _look_for_moved(self, now: float) -> None:
@@ -201,6 +201,7 @@ class Peers:
             return None
         stored = known.address
         if (announced.ip, announced.port, announced.cport) == (stored.ip, stored.port, stored.cport):
+            info.announced = None  # a later address in the state is newer than this greeting
             return None
         return NodeInfo(known.id, nodesconf.format_address(announced), known.nofailover)
 

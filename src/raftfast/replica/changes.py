@@ -61,6 +61,7 @@ class _Change:
 
     - `callers` wait for it. If there are none, the node itself wants it.
     - `send_by` is the time after which no copy may leave.
+    - `copies_flag` marks a NODE_INFO that must not change the flag of its node.
     - `leader_term` is the term in which this node made it as the leader, or None.
     - `term` and `link` say where the last copy went. `link` is None for this node's own log.
     - `copies` counts the copies that a leader may have appended.
@@ -70,6 +71,7 @@ class _Change:
     deadline: float
     callers: list[Done] = field(default_factory=list)
     send_by: float = math.inf
+    copies_flag: bool = False
     leader_term: int | None = None
     term: int = 0
     link: int | None = None
@@ -155,9 +157,15 @@ class PendingChanges:
         Once it is applied here, so is everything that the leader had appended before this call.
         """
         context = self._context
-        marker = NodeInfo(context.node_id, context.identity.info_text, context.state.nodes[context.node_id].nofailover)
-        self.add(marker.encode(), done, now, send_by=now + context.config.heartbeat_interval)  # before it is outdated
+        flag = context.state.nodes[context.node_id].nofailover
+        self.add_address(NodeInfo(context.node_id, context.identity.info_text, flag), now, done)
         context.orders.busy = True
+
+    def add_address(self, entry: NodeInfo, now: float, done: Done = lambda error: None) -> None:
+        """Adds a NODE_INFO that copies its flag from the applied state. It is dropped if that flag changes first."""
+        if entry.encode() not in self._open:
+            self.add(entry.encode(), done, now)
+            self._open[entry.encode()].copies_flag = True
 
     # ------------------------------------------------------------------ sending
 
@@ -208,14 +216,21 @@ class PendingChanges:
                 else:
                     self.complete(change.entry, None)
             elif change.term == term:
-                if now <= change.send_by:
+                if self._may_send(change, now):
                     due.append(change)
             elif has_applied_term or (is_valkey and not change.copies):  # **(stricter)**
-                if now <= change.send_by:
+                if self._may_send(change, now):
                     due.append(change)
                 else:
                     self.complete(change.entry, Dropped("no leader took the change in time"))
         return due
+
+    def _may_send(self, change: _Change, now: float) -> bool:
+        entry = parse_entry(change.entry) if change.copies_flag else None
+        if isinstance(entry, NodeInfo):
+            node = self._context.state.nodes.get(entry.node_id)
+            return node is not None and node.nofailover == entry.nofailover
+        return now <= change.send_by
 
     # ------------------------------------------------------------------ outcomes
 
