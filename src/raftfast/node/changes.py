@@ -18,7 +18,6 @@ from ..cluster.entries import AddVoter, DelVoter, Entry, Failover, NodeForget, N
 from ..cluster.members import ClusterMember, ranges_of
 from ..errors import ClusterReset, Conflict, Dropped, NotLinearizable, RaftError, Rejected
 from ..runtime.engine import Engine
-from ..runtime.opening import new_id
 from .arguments import check_length, checked_labels, checked_text, labelled, labels_of, slot_bits
 from .observe import members_of
 
@@ -104,7 +103,7 @@ class ValkeyCluster:
             moving = call.known(node_id)
             to = None if primary_id is None else call.known(primary_id).primary_id or primary_id
             if moving.primary_id != to:
-                target = new_id() if to is None else call.known(to).shard_id
+                target = member.lifecycle.new_id() if to is None else call.known(to).shard_id
                 epochs = state.shard_epoch(moving.shard_id), state.shard_epoch(target)
                 await call.propose(SetReplicaOf(moving.id, moving.shard_id, epochs[0], to, target, epochs[1]))
 

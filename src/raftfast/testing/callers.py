@@ -111,7 +111,7 @@ class Callers:
                 service = self._services[node.number] = Service(node, self._take_number)
                 locks = [self._lock(service) for _ in range(self._rng.choice((1, 2, 4)))]
                 for task in (self._watch(service), self._write(service), *self._jobs.tasks(service), *locks):
-                    service.loop.create_task(task).add_done_callback(_raise_error)
+                    service.loop.spawn(task)
         timeline = self.simulation.timeline
         timeline.at(timeline.now + 0.1 * self._rng.random(), self._start_services)
 
@@ -246,9 +246,3 @@ class Callers:
         closing = service.loop.create_task(hand_back(service.access.tables, self.simulation.config.node_timeout))
         self.simulation.run_until(closing.done, 10.0)
         self.simulation.stop_gracefully(service.node, 0.2)
-
-
-def _raise_error(task: asyncio.Task[None]) -> None:
-    """Raises the error of a task, which ends the run: a service task must not fail."""
-    if not task.cancelled():
-        task.result()

@@ -40,6 +40,10 @@ class NodeLoop:
         """Whether the process is still running. It may be paused."""
         return self._node.life == self._life and self._node.is_up
 
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Starts a task that must not fail: its error ends the run."""
+        self.create_task(work).add_done_callback(lambda task: task.cancelled() or task.result())
+
     def end(self) -> None:
         """Ends the process: cancels all its tasks and runs what is ready, so that nothing is left behind."""
         self._life = -1

@@ -51,10 +51,10 @@ class Operators:
     def may_remove(self, member: Member, node_id: str) -> bool:
         """Returns whether the vote of a node may be removed.
 
-        Returns False if another member is gone, because the two may be a majority. A leader that has not noticed yet
-        would append the removal, and could not commit it.
+        Returns False if another member was told to start over and has not done so yet. It may still confirm the
+        removal, and then be lost as one of two voters.
         """
-        gone = self._gone & member.state.nodes.keys()
+        gone = (self._gone - set(self.lost)) & member.state.nodes.keys()
         return not gone or node_id in gone
 
     # ------------------------------------------------------------------ losing nodes

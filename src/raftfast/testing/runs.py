@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
+from .administrators import Administrators
 from .callers import Callers
 from .simulation import Simulation, SimulationFailure, drawn_machine
 
@@ -27,9 +28,12 @@ class Outcome(NamedTuple):
 def run_seed(task: tuple[int, int, int]) -> Outcome:
     """Runs one simulation. `task` is (seed, number of nodes, trace lines to keep)."""
     seed, nodes, keep = task
-    run: Simulation | Callers
+    run: Simulation | Callers | Administrators
     if os.environ.get("RAFTFAST_SIM_LOCKS"):
         run = Callers(seed, nodes, keep=keep)
+        simulation = run.simulation
+    elif os.environ.get("RAFTFAST_SIM_CHANGES"):
+        run = Administrators(seed, nodes, keep=keep)
         simulation = run.simulation
     else:
         by_name = bool(os.environ.get("RAFTFAST_SIM_BY_NAME"))

@@ -1,0 +1,270 @@
+"""Administrators on simulated nodes, who use the real calls that change a cluster while single links are delayed.
+
+They compete for a few slots and for the roles in the shards. `change_history` checks their answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from math import inf
+from random import Random
+from typing import TYPE_CHECKING, cast
+
+from ..cluster.entries import Failover
+from ..cluster.members import ClusterMember
+from ..errors import RaftError
+from ..member import Member
+from ..membership.roles import DataPlane
+from ..node.changes import Changes
+from ..runtime.engine import Engine
+from .change_history import Call, Goal, check_history
+from .faults import draw_config, draw_faults
+from .loop import NodeLoop
+from .machine import Registers
+from .oracles import BrokenInvariant
+from .simulation import Simulation
+
+if TYPE_CHECKING:
+    from .process import SimulatedNode
+
+__all__ = ["Administrators"]
+
+_SLOTS = range(3)
+
+_STEP = 0.05
+"""Seconds between two writes of a primary."""
+
+_Plan = tuple[str, tuple[Goal, ...], Callable[[], Awaitable[None]]]
+"""The name of a call, what it asks for, and how to make it."""
+
+
+class _Server(Changes, DataPlane):
+    """A server during one life of its node: its calls, and its stream of writes. It stands in for an `Engine`."""
+
+    def __init__(self, node: SimulatedNode, run: Administrators) -> None:
+        self.node = node
+        self.loop = NodeLoop(node)
+        self.member = cast(Member, node.member)
+        self.node_id = self.member.node_id
+        self.schedule = node.driver.schedule
+        self.position = 0
+        self.written = 0
+        """The position of this server's last write as a primary."""
+        self.reliable_since = node.simulation.timeline.now
+        """Since when the process has run without a long break. A break may outlast a pause of its writes."""
+        self._run = run
+        self._primary_id = self.member.state.primary_of(self.node_id)
+        self._paused_until = 0.0
+        self.member.roles.data_plane = self
+
+    def _running(self) -> Engine:
+        return cast(Engine, self)
+
+    async def turn(self) -> None:
+        await asyncio.sleep(_STEP / 5)
+
+    def offset(self) -> int:
+        return self.position
+
+    def pause_writes(self, seconds: float) -> None:
+        self._paused_until = self.loop.time() + seconds
+
+    def follow(self, primary: ClusterMember) -> None:
+        self._primary_id = primary.id
+        self._paused_until = 0.0
+        self.position = 0
+
+    def lead(self, myself: ClusterMember) -> None:
+        old = self._run.server_of(self._primary_id)
+        timeline = self.node.simulation.timeline
+        if old is not None and timeline.now - old.reliable_since > 10 * self.member.config.node_timeout:
+            epoch = self.member.state.shard_epoch(myself.shard_id) - 1
+            entry = Failover(myself.id, old.node_id, myself.shard_id, max(epoch, 0))
+            self._run.lost_writes[entry] = old.written - self.position
+        self._primary_id = None
+        self.written = self.position
+
+    async def serve(self) -> None:
+        """Accepts writes as a primary, or copies them with a lag as a replica."""
+        while True:
+            before = self.loop.time()
+            await asyncio.sleep(_STEP)
+            if self.loop.time() - before > _STEP + self.member.config.node_timeout / 10:
+                self.reliable_since = self.node.simulation.timeline.now
+            primary = self._run.server_of(self._primary_id)
+            if self._primary_id is None and self.loop.time() >= self._paused_until:
+                self.position = self.written = self.position + 1
+            elif primary is not None and primary._primary_id is None and self.node.simulation.rng.random() < 0.4:
+                self.position = primary.position
+
+
+class Administrators:
+    """A run with one seed.
+
+    With an even seed the nodes have no state machine, and so stay at level 1. The calls concern slots, shards, members,
+    or all of these, for two seeds each in turn.
+    """
+
+    def __init__(self, seed: int, nodes: int = 3, *, keep: int = 400) -> None:
+        """Takes the seed and the number of nodes. `keep` is the number of trace lines to keep."""
+        rng = Random(seed)
+        # Only the administrators change the cluster, and links keep the order of their messages, as TCP does.
+        faults = replace(draw_faults(rng), entry=0, voter_change=0, forget=0, reset=0, wipe=0, message_chaos=0)
+        self.simulation = Simulation(
+            seed,
+            nodes,
+            state_machine=Registers if seed % 2 or nodes == 1 else None,
+            config=draw_config(rng),
+            faults=faults,
+            keep=keep,
+            again=f"python -m raftfast.testing --changes --seed {seed} --nodes {nodes} runs it again",
+        )
+        self.calls: list[Call] = []
+        self.lost_writes: dict[Failover, int] = {}
+        self._rng = self.simulation.rng
+        self._servers: dict[int, _Server] = {}
+        self._is_over = False
+        slot_calls = [self._add_slots, self._del_slots, *[self._move_slots] * 4]
+        shard_calls = [self._replicate, self._replicate, *[self._failover] * 4]
+        member_calls = [self._announce, self._announce, self._announce, self._change_voter, self._forget]
+        topics = (slot_calls, shard_calls, member_calls, slot_calls + shard_calls + member_calls)
+        self._planners = topics[seed // 2 % 4]
+        self._rate = rng.choice((1.0, 3.0, 10.0))
+
+    def server_of(self, node_id: str | None) -> _Server | None:
+        """Returns the running server with this id, or None."""
+        return next((each for each in self._servers.values() if each.node_id == node_id and each.loop.is_alive), None)
+
+    def run(self) -> None:
+        """Forms a cluster, makes calls during faults, heals it and checks the answers. Raises SimulationFailure."""
+        simulation = self.simulation
+        timeout = simulation.config.node_timeout
+        try:
+            simulation.form()
+            self._start_servers()
+            self._delay_a_link()
+            simulation.storm.begin()
+            simulation.run_for(self._rng.uniform(15, 40) * timeout)
+            simulation.storm.end()
+            self._is_over = True
+            simulation.heal()
+            simulation.run_for(5 * timeout)
+            check_history(self.calls, simulation.workload.truth.committed, self.lost_writes)
+        except BrokenInvariant as error:
+            simulation.fail(str(error), error)
+        finally:
+            for server in self._servers.values():
+                server.loop.end()
+        simulation.converge()
+
+    def _start_servers(self) -> None:
+        """Starts a server on each member that has none, and adds forgotten nodes again. Schedules itself again."""
+        simulation = self.simulation
+        if self._is_over:
+            return
+        if self._rng.random() < 0.02:
+            simulation.bring_in()
+        for node in simulation.nodes:
+            server = self._servers.get(node.number)
+            if server is not None and not server.loop.is_alive:
+                self._servers.pop(node.number).loop.end()
+            if node.number not in self._servers and node.is_member and node.cluster_id == simulation.cluster_id:
+                server = self._servers[node.number] = _Server(node, self)
+                for work in (server.serve(), self._administer(server), self._administer(server)):
+                    server.loop.spawn(work)
+        simulation.timeline.at(simulation.timeline.now + 0.1 * self._rng.random(), self._start_servers)
+
+    def _delay_a_link(self) -> None:
+        """Holds back what one node sends on one link, and may break another link of the two. Schedules itself again."""
+        simulation = self.simulation
+        rng = self._rng
+        timeline = simulation.timeline
+        timeout = simulation.config.node_timeout
+        if self._is_over:
+            return
+        leader = simulation.leader()
+        ends = [end for end in simulation.network.ends.values() if leader in (end.site, end.other.site)]
+        if not ends or rng.random() < 0.2:
+            ends = list(simulation.network.ends.values())
+        if ends:
+            end = rng.choice(ends)
+            delay = timeout * rng.uniform(0.05, rng.choice((0.45, 0.45, 3.0)))
+            end.last_arrival = max(end.last_arrival, timeline.now + delay)
+            simulation.trace.note(timeline.now, end.site.number, "delayed", (f"to n{end.other.site.number}", delay))
+            back = [
+                each for each in end.other.site.ends.values() if each.other.site is end.site and each.other is not end
+            ]
+            if back and rng.random() < 0.5:
+                timeline.at(timeline.now + delay * rng.random(), simulation.network.cut, rng.choice(back))
+        timeline.at(timeline.now + rng.expovariate(2 / timeout), self._delay_a_link)
+
+    # ------------------------------------------------------------------ calls
+
+    async def _administer(self, server: _Server) -> None:
+        committed = self.simulation.workload.truth.committed
+        while True:
+            await asyncio.sleep(self._rng.expovariate(self._rate / 2))
+            if self._is_over or not server.node.is_member:
+                return
+            name, goals, make = self._rng.choice(self._planners)(server)
+            call = Call(name, server.node.number, goals, len(committed) - 1)
+            self.calls.append(call)
+            server.node.note("call", str(call))
+            try:
+                await make()
+            except RaftError as error:
+                call.error = error
+            if call.error is None or not call.error.may_take_effect:
+                call.ended = len(committed) - 1
+            server.node.note("answer", f"{call}: {call.error!r}")
+
+    def _any_member(self) -> str:
+        return self._rng.choice(sorted(self.simulation.workload.truth.state.nodes))
+
+    def _slots_for(self, owner: str | None) -> tuple[list[int], tuple[Goal, ...]]:
+        slots = self._rng.sample(_SLOTS, self._rng.choice((1, 1, 1, 2)))
+        return slots, tuple(Goal("owner", slot, owner) for slot in slots)
+
+    def _add_slots(self, server: _Server) -> _Plan:
+        slots, goals = self._slots_for(server.node_id)
+        return "add_slots", goals, partial(server.valkey.add_slots, slots)
+
+    def _del_slots(self, server: _Server) -> _Plan:
+        slots, goals = self._slots_for(None)
+        return "del_slots", goals, partial(server.valkey.del_slots, slots)
+
+    def _move_slots(self, server: _Server) -> _Plan:
+        to = self._any_member()
+        slots, goals = self._slots_for(to)
+        return "move_slots", goals, partial(server.valkey.move_slots, slots, to)
+
+    def _replicate(self, server: _Server) -> _Plan:
+        to = None if self._rng.random() < 0.2 else self._any_member()
+        return "replicate", (Goal("primary", server.node_id, to),), partial(server.valkey.replicate, to)
+
+    def _failover(self, server: _Server) -> _Plan:
+        force = self._rng.random() < 0.1
+        goals = (Goal("primary", server.node_id, None),)
+        return "failover by force" if force else "failover", goals, partial(server.valkey.failover, force=force)
+
+    def _announce(self, server: _Server) -> _Plan:
+        flag = self._rng.random() < 0.5
+        return "announce", (Goal("nofailover", server.node_id, flag),), partial(server.valkey.announce, nofailover=flag)
+
+    def _change_voter(self, server: _Server) -> _Plan:
+        node_id = self._any_member()
+        if self._rng.random() < 0.5:
+            return "add_voter", (Goal("voter", node_id, True),), partial(server.add_voter, node_id)
+        return "del_voter", (Goal("voter", node_id, False),), partial(server.del_voter, node_id)
+
+    def _forget(self, server: _Server) -> _Plan:
+        """Forgets a member, if at least two would remain after all such calls that may still take effect."""
+        members = set(self.simulation.workload.truth.state.nodes)
+        going = {call.goals[0].subject for call in self.calls if call.name == "forget" and call.ended == inf}
+        if len(members - going) < 3:
+            return self._announce(server)
+        node_id = self._any_member()
+        return "forget", (Goal("member", node_id, False),), partial(server.forget, node_id)

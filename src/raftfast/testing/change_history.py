@@ -1,0 +1,206 @@
+"""Checks that the calls which change a cluster were linearizable. The committed log gives their order.
+
+A call lasts from the commit index at its start to the one at its end. The rules are:
+
+1. What a successful call asked for holds at some index while it lasts.
+2. Each change in the log belongs to one call that lasted then, and no call has the same effect twice. A call with an
+   unknown outcome lasts forever. One whose error says that it has no effect has none.
+3. If a node refuses a call by its own state, the reason holds at some index while the call lasts.
+4. A failover without force loses no write.
+
+Changes that nodes make by themselves are left out.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from math import inf
+from typing import NamedTuple
+
+from ..cluster.entries import (
+    DelVoter,
+    Entry,
+    Failover,
+    NodeFail,
+    NodeForget,
+    NodeInfo,
+    SetReplicaOf,
+    SlotChange,
+    carries_commands,
+    parse_entry,
+)
+from ..cluster.state import ClusterState, Kind
+from ..errors import RaftError
+from .oracles import BrokenInvariant
+
+__all__ = ["Call", "Goal", "check_history"]
+
+_OWN_REFUSALS = ("already busy", "already unassigned", "no primary to fail over")
+
+
+class Goal(NamedTuple):
+    """One thing that a call asks for.
+
+    | `kind` | `subject` | `value` |
+    |---|---|---|
+    | `owner` | a slot | the id of its owner, or None |
+    | `primary` | a node | the node to replicate, or None to be a primary |
+    | `nofailover`, `voter`, `member` | a node | whether that is true of it |
+    """
+
+    kind: str
+    subject: int | str
+    value: str | bool | None
+
+    def holds(self, state: ClusterState) -> bool:
+        """Returns whether the goal is reached in this state."""
+        if isinstance(self.subject, int):
+            return state.owner_of(self.subject) == self.value
+        node = state.nodes.get(self.subject)
+        if node is None:
+            return self.kind in ("voter", "member") and not self.value
+        if self.kind == "primary":
+            return node.primary_id == (state.primary_of(str(self.value)) or self.value)
+        return {"nofailover": node.nofailover, "voter": node.voter, "member": True}[self.kind] == self.value
+
+
+@dataclass(eq=False)
+class Call:
+    """One call. `began` and `ended` are commit indexes. `ended` is infinite while the call may still take effect."""
+
+    name: str
+    node: int
+    goals: tuple[Goal, ...]
+    began: int
+    ended: float = inf
+    error: RaftError | None = None
+    effects: set[Goal] = field(default_factory=set)
+
+    @property
+    def has_succeeded(self) -> bool:
+        """Whether the call has returned without an error."""
+        return self.error is None and self.ended != inf
+
+    def __str__(self) -> str:
+        goals = ", ".join(f"{goal.kind} of {goal.subject!s:.8} = {goal.value!s:.8}" for goal in self.goals)
+        return f"{self.name} ({goals}) on n{self.node}, from index {self.began} to {self.ended}"
+
+
+def check_history(calls: Sequence[Call], log: Sequence[bytes], lost_writes: Mapping[Failover, int]) -> None:
+    """Raises BrokenInvariant if the calls break a rule.
+
+    `log` has the committed lines by index. `lost_writes` says how many writes the replica lacked at a failover.
+    """
+    indexes = [0]
+    states = [ClusterState()]
+    own_changes = _OwnChanges()
+    for index, line in enumerate(log[1:], 1):
+        term, raw = line.split(b" ", 1)
+        if carries_commands(raw):
+            continue
+        entry = parse_entry(raw)
+        before = states[-1]
+        after = before.copy()
+        if after.apply(index, entry).kind is not Kind.VALID:
+            continue
+        indexes.append(index)
+        states.append(after)
+        if own_changes.includes(int(term), entry, before, after):
+            continue
+        lasting = [call for call in calls if _may_take_effect_at(call, index)]
+        for effect in _effects(entry, before, after):
+            _find_cause(effect, index, before, lasting)
+        is_forced = any(call.name == "failover by force" for call in lasting)
+        if isinstance(entry, Failover) and not is_forced and lost_writes.get(entry, 0) > 0:
+            raise BrokenInvariant(f"the failover at index {index} lost {lost_writes[entry]} writes")
+    for call in calls:
+        _check_answer(call, states[bisect_right(indexes, call.began) - 1 : bisect_right(indexes, call.ended)])
+
+
+def _may_take_effect_at(call: Call, index: int) -> bool:
+    # `forget` takes the vote first, and may be refused afterwards (PROTOCOL 8).
+    may_take_effect = call.error is None or call.error.may_take_effect or call.name == "forget"
+    return may_take_effect and call.began < index <= call.ended
+
+
+def _effects(entry: Entry, before: ClusterState, after: ClusterState) -> Iterator[Goal]:
+    """Yields what an entry has changed."""
+    if isinstance(entry, SlotChange):
+        slots = (slot for first, last in entry.ranges for slot in range(first, last + 1))
+        yield from (Goal("owner", slot, entry.target_id) for slot in slots if before.owner_of(slot) != entry.target_id)
+    elif isinstance(entry, Failover):
+        yield Goal("primary", entry.replica_id, None)
+    elif isinstance(entry, SetReplicaOf):
+        yield Goal("primary", entry.replica_id, after.primary_of(entry.replica_id))
+    elif isinstance(entry, NodeInfo) and before.nodes[entry.node_id].nofailover != entry.nofailover:
+        yield Goal("nofailover", entry.node_id, entry.nofailover)
+    elif isinstance(entry, DelVoter):
+        yield Goal("voter", entry.node_id, False)
+    elif isinstance(entry, NodeForget):
+        yield Goal("member", entry.node_id, False)
+
+
+def _find_cause(effect: Goal, index: int, before: ClusterState, lasting: Sequence[Call]) -> None:
+    """Gives an effect to the call that ends first among those that can have caused it."""
+    if effect.kind == "voter" and any(Goal("member", effect.subject, False) in call.goals for call in lasting):
+        return
+    causes = [call for call in lasting if effect not in call.effects and _asks_for(call, effect, before)]
+    if not causes:
+        what = f"{effect.kind} of {effect.subject!s:.8} = {effect.value!s:.8}"
+        raise BrokenInvariant(f"entry {index} sets {what}, but no call may have that effect there")
+    min(causes, key=lambda call: call.ended).effects.add(effect)
+
+
+def _asks_for(call: Call, effect: Goal, before: ClusterState) -> bool:
+    if effect.kind != "primary" or effect.value is None:
+        return effect in call.goals
+    # A node that becomes a replica moves its own replicas first. The primary that it named may be a replica by now.
+    _, subject, value = call.goals[0]
+    is_mover = subject in (effect.subject, before.primary_of(str(effect.subject)))
+    return call.name == "replicate" and is_mover and effect.value == (before.primary_of(str(value)) or value)
+
+
+def _check_answer(call: Call, states: Sequence[ClusterState]) -> None:
+    """Checks a success or a refusal against the states while the call lasted."""
+    if call.has_succeeded and not all(any(map(goal.holds, states)) for goal in call.goals):
+        raise BrokenInvariant(f"{call} succeeded, but what it asked for never held then")
+    is_own_refusal = any(reason in str(call.error) for reason in _OWN_REFUSALS)
+    if is_own_refusal and not any(_is_refused(call, goal, state) for goal in call.goals for state in states):
+        raise BrokenInvariant(f"{call} was refused, but the reason never held then: {call.error}")
+
+
+def _is_refused(call: Call, goal: Goal, state: ClusterState) -> bool:
+    if call.name == "add_slots":
+        return state.owner_of(int(goal.subject)) not in (None, goal.value)
+    return goal.holds(state)
+
+
+class _OwnChanges:
+    """Recognizes the entries that nodes may have made by themselves."""
+
+    def __init__(self) -> None:
+        self._term = 0
+        self._failed: set[str] = set()
+        """The nodes that were marked as failed at some time in this term."""
+        self._failed_before: set[str] = set()
+        """The same for the term before. A new leader may act before it has applied all of that."""
+        self._emptied: set[str | None] = set()
+        """The shards whose last slot went to another one."""
+
+    def includes(self, term: int, entry: Entry, before: ClusterState, after: ClusterState) -> bool:
+        """Takes the next entry that has an effect, and returns whether it is such an entry."""
+        if term != self._term:
+            self._term = term
+            self._failed_before = self._failed
+            self._failed = {node.id for node in before.nodes.values() if node.failed}
+        if isinstance(entry, NodeFail):
+            self._failed.add(entry.node_id)
+        if isinstance(entry, SlotChange) and entry.source_id and entry.target_id and not after.bits_of(entry.source_id):
+            self._emptied.add(after.shard_of(entry.source_id))
+        if isinstance(entry, Failover):
+            return entry.primary_id in self._failed | self._failed_before
+        if isinstance(entry, (DelVoter, NodeForget)):
+            return entry.node_id in self._failed | self._failed_before
+        return isinstance(entry, SetReplicaOf) and entry.primary_id is not None and entry.source_shard in self._emptied
