@@ -17,6 +17,9 @@ from .program import Changed, Program, check_changes, check_methods
 
 __all__ = ["Forms", "Plan"]
 
+_LEVEL = ""
+"""The key under which a snapshot has `Forms.level`, from `EXACT_LEVEL` on. No field has this name."""
+
 _SMALL_BYTES = 50_000
 """Size of a state that the pure codec writes in about two milliseconds."""
 
@@ -89,6 +92,12 @@ class Forms:
         self.commands = plan.commands
         self.stored: frozenset[str] = frozenset()
         """The fields of the last snapshot that was read."""
+        self.level = EXACT_LEVEL
+        """The cluster's level when the fields last changed, up to `EXACT_LEVEL`. Snapshots are written for it.
+
+        So a snapshot depends on the state alone, and not on when it is taken.
+        """
+        self._is_joined = False
         self._plan = plan
         self._fields = plan.fields
         self._left_out: dict[str, Any] = {}
@@ -97,6 +106,8 @@ class Forms:
     def join(self, values: dict[str, Any]) -> None:
         """Prepares a new state with these fields for a cluster."""
         self.program = self._plan.program(values)
+        self._is_joined = True
+        self.level = 1
         self.use(None)
 
     def program_at(self, level: int) -> Program:
@@ -155,6 +166,7 @@ class Forms:
         before = Program(1, {}, {}, {}) if self.agreed is None else self.agreed
         if not is_new:
             self._check(check_methods, before.version, agreed)
+        self.level = min(level, EXACT_LEVEL)
         stored: dict[str, list[bytes]] = {}
         if self.agreed is not None or is_new:
             for name, (tree, default) in agreed.fields.items():
@@ -191,24 +203,27 @@ class Forms:
                 return False
         return True
 
-    def write(self, values: dict[str, Any], level: int) -> Iterator[bytes]:
+    def write(self, values: dict[str, Any], _: object = None) -> Iterator[bytes]:
         """Yields the fields as JSON, and does the work for one piece in each step. They must not change meanwhile.
 
         Raises SnapshotError if one has a value of the wrong type.
         """
         names = sorted(name for name in self._fields if self.agreed is None or name in self.agreed.fields)
-        return Writer(codec, PIECE_BYTES).joined(self._texts(names, values, level))
+        return Writer(codec, PIECE_BYTES).joined(self._texts(names, values))
 
-    def _texts(self, names: list[str], values: dict[str, Any], level: int) -> Iterator[bytes]:
+    def _texts(self, names: list[str], values: dict[str, Any]) -> Iterator[bytes]:
         yield b"{"
         comma = ""
+        if self._is_joined and self.level >= EXACT_LEVEL:
+            yield packed(f'"{_LEVEL}":{self.level}')
+            comma = ","
         for name in names:
-            form = self._fields[name].at(level)
+            form = self._fields[name]
             try:
                 if name in self._left_out and _is_same(form, values[name], self._left_out[name]):
                     continue
                 yield packed(f'{comma}"{name}":')
-                yield from form.pieces(values[name], f"{self._plan.name}.{name}")
+                yield from form.at(self.level).pieces(values[name], f"{self._plan.name}.{name}")
             except (TypeError, ValueError) as error:
                 raise SnapshotError(f"a field can't be written: {error}") from None
             comma = ","
@@ -223,8 +238,12 @@ class Forms:
         defaults = {} if self.agreed is None else {name: default for name, (_, default) in self.agreed.fields.items()}
         values = {}
         stored = set()
+        level = 1 if self._is_joined else EXACT_LEVEL
         try:
             for name in () if reader.is_at_end else reader.keys():
+                if name == _LEVEL:
+                    level = reader.value(form_of(int).shape, 0)
+                    continue
                 stored.add(name)
                 if name in self._fields:
                     values[name] = reader.value(self._fields[name].shape, MAX_STORED_DEPTH)
@@ -236,6 +255,7 @@ class Forms:
         except Unreadable as error:
             raise SnapshotError(f"{self._plan.name}.{name} {error}: start the program that wrote it") from None
         self.stored = frozenset(stored)
+        self.level = level
         return values
 
 

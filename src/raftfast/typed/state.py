@@ -223,8 +223,7 @@ class State(StateMachine):
             why = "can only be changed by a command" if name in inner.plan.fields else "needs a type hint in the class"
             raise AttributeError(f"{type(self).__name__}.{name} {why}")
         if name in inner.plan.fields and value is not vars(self).get(name):
-            form = inner.plan.fields[name]
-            value = (form.at(inner.level()) if form.uses_level else form).copy(value, f"{inner.plan.name}.{name}")
+            value = inner.plan.fields[name].at(inner.forms.level).copy(value, f"{inner.plan.name}.{name}")
         _set(self, name, value)
 
     def belong(self, link: Callable[[bytes], Awaitable[bytes | None]]) -> None:
@@ -255,11 +254,13 @@ class State(StateMachine):
             raise InvariantViolation(
                 f"{type(self).__name__} has no command {verb[:80].decode(errors='replace')}: {OTHER_VERSION}"
             )
+        if inner.forms.level < EXACT_LEVEL:
+            inner.forms.level = min(inner.level(), EXACT_LEVEL)
         inner.index = index
         inner.applying = get_ident()
         inner.writable = inner.plan.fields
         try:
-            return spec.run(self, text, inner.level() if spec.uses_level else EXACT_LEVEL)
+            return spec.run(self, text, inner.forms.level)
         finally:
             inner.applying = 0
             inner.writable = inner.writable_at_rest
@@ -269,7 +270,7 @@ class State(StateMachine):
 
         Raises SnapshotError if a command left a value of the wrong type in a field.
         """
-        return list(self._inner.forms.write(vars(self), self._inner.level()))
+        return list(self._inner.forms.write(vars(self)))
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Replaces the fields by those of a snapshot. Fields that the snapshot lacks get their initial values."""
