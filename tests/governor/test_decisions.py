@@ -189,9 +189,10 @@ def test_returned_replica_is_promoted_if_it_has_more_data_of_the_same_history(hi
     assert step.arguments[0] == best
 
 
-def test_a_server_that_does_not_count_yet_gets_time_to_answer():
-    made = deposed(A, B)
-    ended = {A: Report(0, None, is_gone=True)}
+@pytest.mark.parametrize("synced", [(A, B), (A, B, C)])
+def test_replica_that_the_election_does_not_need_gets_time_to_answer(synced: tuple[str, ...]):
+    made = deposed(*synced)
+    ended = reports(made, server(A, NOWHERE))
     alone = next_step(made, {**ended, **reports(made, server(B, NOWHERE))}, MEMBERS)
     both = next_step(made, {**ended, **reports(made, server(B, NOWHERE), server(C, NOWHERE))}, MEMBERS)
     assert alone is not None

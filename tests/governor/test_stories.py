@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 from simulated_group import World, simulate
-from simulated_server import SimulatedServer
+from simulated_server import SimulatedServer, Snapshot
 
 from raftfast.errors import Rejected
 from raftfast.governor import Group
@@ -152,6 +152,25 @@ def test_two_of_three_servers_restart(files: str, needs_operator: bool, caplog: 
         await world.settle()
 
     simulate(story, files=files)
+
+
+def test_incomplete_file_of_a_lone_primary_does_not_replace_the_copy_of_a_replica_that_just_returned() -> None:
+    async def story(world: World) -> None:
+        await world.settle()
+        old = world.primary
+        (replica,) = world.replicas
+        replica.is_frozen = True
+        assert await world.until(lambda: len(world.log[-1].synced) == 1)
+        before = world.written
+        replica.is_frozen = False
+        await world.until(lambda: max(world.confirmed) > before)
+        assert len(world.log[-1].synced) == 1
+        old.kill()
+        old.snapshot = Snapshot(frozenset(range(1, before)), "", 0)
+        old.start()
+        assert not await world.until(world.is_settled, 10)
+
+    simulate(story, servers=2, files="everysec")
 
 
 def test_old_primary_takes_no_writes_if_the_other_processes_hang_after_a_planned_switch() -> None:

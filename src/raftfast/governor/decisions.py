@@ -160,8 +160,8 @@ def _elect(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) -> 
     servers = answering(group, reports)
     if group.primary not in servers and not _has_ended(group, reports):
         delay = LEASE
-    elif set(group.servers) - servers.keys() - group.synced.keys():
-        delay = _SILENT_SECONDS  # such a replica is about to answer, or lost
+    elif set(group.servers) - servers.keys() - {group.primary}:
+        delay = _SILENT_SECONDS  # the replica may be about to answer, and have the most data
     else:
         delay = 0.0
     voters = {each: server for each, server in servers.items() if each == best or not group.is_held_back(each, server)}

@@ -159,10 +159,11 @@ def _has_primary_log(group: Group, servers: Mapping[str, Server], address: str) 
     """Returns whether a server is the last primary, and has started from an append-only file that no other can beat.
 
     Such a server reports no history. Its file lacks the last writes before the crash, unless each was synced. A replica
-    that has run all the time may have those, and may lack others.
+    that still has its copy may have those, even if it does not count yet, and may lack others.
     """
     server = servers[address]
     if address != group.primary or not server.appendfsync or not server.keys:
         return False
-    in_memory = [each for name, each in servers.items() if group.counts(name, each) and each.keys]
-    return server.appendfsync == "always" or all(each.history in group.lineage.outdated for each in in_memory)
+    # The offset is 0 or 1 until a server has copied from a primary.
+    has_rival = any(each.keys and each.offset > 1 for name, each in servers.items() if name != address)
+    return server.appendfsync == "always" or not has_rival
