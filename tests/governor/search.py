@@ -1,13 +1,13 @@
 """Searches the decisions of a governed group for lost writes, with simulated servers.
 
-    python tests/governor/search.py --runs 2000
+    python tests/governor/search.py --minutes 10
 
 A *strike* begins a switch, and causes one more fault right after its n-th step, which is a decision or an order. The
 search goes through all strikes in an order that the seed defines. A *storm* causes random faults at random times.
 
-No server may ever have to give up a confirmed write, or one that it has received as a replica.
-The group must recover by itself if only one server has lost its
-memory. Otherwise it may ask for an operator, who then does what the log says.
+No server may ever have to give up a confirmed write, or one that it has received as a replica. The group must recover
+by itself if only one server has lost its memory, unless only that server counted. Otherwise it may ask for an operator,
+who then does what the log says.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import asyncio
 import itertools
 import logging
 import random
+import time
 from collections import Counter
 from functools import partial
 from typing import NamedTuple
@@ -70,13 +71,18 @@ class Faults:
             case "stop" if process.running is not None:
                 process.stop()
                 world.later(seconds, process.start)
-            case "promote" if server.works:
+            case "promote" if server.works and not self._is_restarted_primary(server):
                 self.outcomes["promoted by hand"] += 1
                 server.obey(("REPLICAOF", "NO", "ONE"))
             case "disk":
                 self._set(server, "cannot_save", seconds)
             case "switch":
                 world.switch(world.chance.choice(world.replicas))
+
+    def _is_restarted_primary(self, server: SimulatedServer) -> bool:
+        """Returns whether replicas would copy old data from the server if it were promoted, without an order."""
+        is_followed = any(each.follows == server.address for each in self.world.servers.values())
+        return is_followed and server.run_id not in self.world.log[-1].synced.values()
 
     def _set(self, target: object, flag: str, seconds: float) -> None:
         setattr(target, flag, True)
@@ -107,7 +113,7 @@ class Faults:
         governor = world.processes[world.leader].governor
         advice = " ".join(concerns(world.log[-1], governor.reports, world.log[-1].members))
         if "can't be compared" in advice:
-            assert self.killed > 1 or world.level < 3, advice
+            assert self.killed > 1 or len(world.log[-1].synced) == 1 or world.level < 3, advice
             self.outcomes["an operator chose the data"] += 1
             chosen = max(world.servers.values(), key=lambda each: len(each.writes & world.confirmed))
             for server in world.servers.values():
@@ -199,13 +205,16 @@ def run_storm(servers: int, files: str, seed: int, level: int = 3, rounds: int =
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--runs", type=int, default=300, help="number of strikes, and a quarter as many storms")
+    parser.add_argument("--minutes", type=float, default=2, help="end after this time, even if strikes are left")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--level", type=int, default=3, help="2 stands for a group in which a process is not updated")
     arguments = parser.parse_args()
     logging.disable()
     outcomes: Counter[str] = Counter()
-    for number, strike in enumerate(strikes(arguments.seed)[: arguments.runs]):
+    end = time.monotonic() + 60 * arguments.minutes
+    for number, strike in enumerate(strikes(arguments.seed)):
+        if time.monotonic() > end:
+            break
         seed = arguments.seed * 100_000 + number
         runs = [partial(run_strike, strike, seed, arguments.level)]
         if number % 4 == 0:

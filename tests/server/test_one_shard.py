@@ -90,6 +90,18 @@ def test_subscribers_get_switch_master_if_the_leader_changes():
     run(body, *THREE)
 
 
+def test_sentinel_replicas_names_the_primary_of_each_replica():
+    """Redisson reads both fields."""
+
+    async def body(site: Site) -> None:
+        follows(site)
+        raw = await site.connect()
+        raw.writer.write(b"SENTINEL REPLICAS mymaster\r\n")
+        await raw.reader.readuntil(b"master-host\r\n$9\r\n127.0.0.1\r\n$11\r\nmaster-port\r\n$4\r\n7001\r\n")
+
+    run(body, *THREE)
+
+
 @pytest.mark.parametrize("leader", [None, LEADER])
 def test_node_without_a_link_to_a_leader_shows_itself_as_primary(leader):
     """Such a node accepts commands and keeps them for the next leader."""
