@@ -20,6 +20,7 @@ LEAVES = (
     "lead_c",
     "log_c",
     "nodesconf_c",
+    "typed_c",
     "wire_c",
 )
 HOT = "src/raftfast/hot"

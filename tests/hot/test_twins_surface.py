@@ -15,6 +15,7 @@ LEAVES = (
     "lead",
     "log",
     "nodesconf",
+    "typed",
     "wire",
 )
 
@@ -22,6 +23,7 @@ LEAVES = (
 STANDARD = {
     "Any",
     "Callable",
+    "Container",
     "Final",
     "Iterable",
     "Iterator",
@@ -30,6 +32,7 @@ STANDARD = {
     "Sequence",
     "annotations",
     "array",
+    "atexit",
 } | {
     "EIO",
     "TYPE_CHECKING",
@@ -42,8 +45,10 @@ STANDARD = {
     "deque",
     "enum",
     "final",
+    "get_ident",
     "os",
     "pairwise",
+    "perf_counter",
     "re",
     "struct",
 }

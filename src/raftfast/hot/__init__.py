@@ -24,6 +24,7 @@ __all__ = [
     "lead",
     "log",
     "nodesconf",
+    "typed",
     "wire",
 ]
 
@@ -34,6 +35,7 @@ _LEAVES = (
     "lead_c",
     "log_c",
     "nodesconf_c",
+    "typed_c",
     "wire_c",
 )
 
@@ -60,6 +62,7 @@ if TYPE_CHECKING or not COMPILED:
     import raftfast.hot.lead_py as lead
     import raftfast.hot.log_py as log
     import raftfast.hot.nodesconf_py as nodesconf
+    import raftfast.hot.typed_py as typed
     import raftfast.hot.wire_py as wire
 else:
     try:
@@ -69,6 +72,7 @@ else:
         import raftfast.hot.lead_c as lead
         import raftfast.hot.log_c as log
         import raftfast.hot.nodesconf_c as nodesconf
+        import raftfast.hot.typed_c as typed
         import raftfast.hot.wire_c as wire
     except ImportError as error:
         raise ImportError(

@@ -1,0 +1,349 @@
+# cython: language_level=3, binding=True, boundscheck=False, wraparound=False, cdivision=True, auto_pickle=False
+# cython: embedsignature=True, embedsignature.format=clinic, annotation_typing=False
+"""What runs for each typed command: its way to a method, and the changes of tables. The compiled twin of `typed_py`.
+
+`Dispatcher`, `Executor` and `Spec` handle the usual command. They are base classes of those in `typed/`, whose methods
+handle what is rare, and make all errors.
+"""
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.pythread cimport PyThread_get_thread_ident
+from libc.stdint cimport int64_t, uint64_t
+from libc.string cimport memchr, memcmp
+from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
+
+from .codec_shapes import Refused, Unreadable
+from .typed_py import OWN, TABLES
+
+__all__ = ["OWN", "TABLES", "Dispatcher", "Executor", "Item", "Spec", "TableSet", "item_lines", "rev_sum"]
+
+cdef bytes _OWN = OWN
+cdef bytes _TABLES = TABLES
+
+
+cdef inline double monotonic() noexcept:
+    cdef timespec now
+    clock_gettime(CLOCK_MONOTONIC, &now)
+    return now.tv_sec + now.tv_nsec * 1e-9
+
+
+cdef inline bint starts_with(bytes data, bytes prefix) noexcept:
+    cdef Py_ssize_t size = PyBytes_GET_SIZE(prefix)
+    return PyBytes_GET_SIZE(data) >= size and memcmp(PyBytes_AS_STRING(data), PyBytes_AS_STRING(prefix), size) == 0
+
+
+cdef class Spec:
+    """Writes the commands of one method, and applies them."""
+
+    cdef readonly object function
+    cdef readonly Py_ssize_t count
+    cdef readonly long first_level
+    cdef readonly bytes _prefix
+    cdef object _encode_arguments
+    cdef object _decode_arguments
+    cdef object _encode_answer
+    cdef object _arguments_depth
+    cdef object _write_depth
+    cdef object _read_depth
+
+    def __init__(self, function, bytes prefix not None, Py_ssize_t count, arguments, result, long first_level, depths):
+        """`arguments` is the `Codec` of a tuple of `count` arguments, and `result` that of the return value.
+
+        They serve from `first_level` on. `depths` has their limits for writing and for reading.
+        """
+        self.function = function
+        self.count = count
+        self.first_level = first_level
+        self._prefix = prefix
+        self._encode_arguments = arguments.encode
+        self._decode_arguments = arguments.decode
+        self._encode_answer = result.encode
+        self._write_depth, self._read_depth = depths
+        self._arguments_depth = self._write_depth + 1
+
+    def encode(self, args, kwargs, level=None):
+        """Returns the command with these arguments, by default for the newest level.
+
+        Raises TypeError or ValueError for a wrong argument.
+        """
+        if kwargs or len(args) != self.count:
+            args = self.bound(args, kwargs)
+        if level is None or <long>level >= self.first_level:
+            try:
+                return self._prefix + self._encode_arguments(args, self._arguments_depth)
+            except Refused:
+                pass  # the error needs the name of the argument
+        return self._encode_each(args, self.first_level if level is None else level)
+
+    def run(self, state, bytes text not None, long level):
+        """Applies the command with these arguments. Returns its result as JSON, or None if the result is None."""
+        return run_spec(self, state, text, level)
+
+    def bound(self, args, kwargs):
+        """Returns the values of all arguments. Raises TypeError if one is missing or unknown."""
+        raise NotImplementedError
+
+
+cdef object run_spec(Spec spec, object state, bytes text, long level):
+    cdef tuple values = None
+    cdef bytes answer = None
+    if level >= spec.first_level:
+        try:
+            values = spec._decode_arguments(text, spec._read_depth)
+        except Unreadable:
+            pass  # another version may have written more or fewer arguments
+    if values is None:
+        values = tuple(spec._read_each(text, level))
+    if len(values) == 1:
+        result = spec.function(state, values[0])
+    elif len(values) == 2:
+        result = spec.function(state, values[0], values[1])
+    else:
+        result = spec.function(*((state,) + values))
+    if level >= spec.first_level:
+        try:
+            answer = spec._encode_answer(result, spec._write_depth)
+        except Refused:
+            pass  # the error needs the name of the command
+    if answer is None:
+        answer = spec._encode_result(result, level)
+    return None if answer == b"null" else answer
+
+
+cdef class Executor:
+    """Applies the commands of one state."""
+
+    cdef readonly object state
+    cdef readonly object forms
+    cdef public object level
+    cdef public object index
+    cdef public unsigned long applying
+    cdef long _last_level
+
+    def __init__(self, state, forms, level, long last_level):
+        """`forms.commands` has the present `Spec` of each command, by its name.
+
+        Each command raises `forms.level` to the cluster's level, up to `last_level`.
+        """
+        self.state = state
+        self.forms = forms
+        self._last_level = last_level
+        self.level = level
+        self.index = 0
+
+    def apply(self, index, bytes command not None):
+        """Applies a command and returns its result as JSON. Raises what the command raises."""
+        return execute(self, index, command, 0)
+
+
+cdef object execute(Executor executor, object index, bytes command, Py_ssize_t start):
+    """Applies the command that begins at `start`, which is at most its length."""
+    cdef const char* begin = PyBytes_AS_STRING(command) + start
+    cdef const char* end = PyBytes_AS_STRING(command) + PyBytes_GET_SIZE(command)
+    cdef const char* blank = <const char*>memchr(begin, 32, end - begin)
+    cdef bytes verb = PyBytes_FromStringAndSize(begin, (end if blank == NULL else blank) - begin)
+    cdef bytes text = b"" if blank == NULL else PyBytes_FromStringAndSize(blank + 1, end - blank - 1)
+    cdef Spec spec = (<dict?>executor.forms.commands).get(verb)
+    if spec is None:
+        raise executor._unknown(verb)
+    cdef long level = executor.forms.level
+    if level < executor._last_level:
+        level = min(<long>executor.level(), executor._last_level)
+        executor.forms.level = level
+    executor.index = index
+    executor.applying = <unsigned long>PyThread_get_thread_ident()
+    try:
+        return run_spec(spec, executor.state, text, level)
+    finally:
+        executor.applying = 0
+
+
+cdef class Dispatcher:
+    """Passes each command to the `Executor` that its prefix names."""
+
+    cdef public Executor _own_executor
+    cdef Executor _tables_executor
+    cdef readonly object _skipped
+    cdef double _longest
+
+    def __init__(self, Executor own, Executor tables not None, skipped, double longest):
+        """`_apply_other` gets the commands without an executor, and those whose index is in `skipped`.
+
+        `_on_slow` gets those that take more than `longest` seconds.
+        """
+        self._own_executor = own
+        self._tables_executor = tables
+        self._skipped = skipped
+        self._longest = longest
+
+    def apply(self, index, bytes command not None):
+        """Applies a command to the state it belongs to."""
+        cdef double began = monotonic()
+        cdef double seconds
+        try:
+            if index not in self._skipped:  # raises if `__init__` has not run
+                if starts_with(command, _OWN) and self._own_executor is not None:
+                    return execute(self._own_executor, index, command, PyBytes_GET_SIZE(_OWN))
+                if starts_with(command, _TABLES):
+                    return execute(self._tables_executor, index, command, PyBytes_GET_SIZE(_TABLES))
+            return self._apply_other(index, command)
+        except (MemoryError, RecursionError, OSError, ImportError):
+            self._on_fatal(index)
+            raise
+        finally:
+            seconds = monotonic() - began
+            if seconds > self._longest:
+                self._on_slow(command, seconds)
+
+
+@cython.final
+@cython.no_gc  # it refers only to a string and a number
+cdef class Item:
+    """A value as text, with its revision: the log index of the command that wrote it. It never changes.
+
+    A `ttl` of 0 means no expiry. `end` is when the item expires by this member's clock, and is no part of snapshots.
+    The garbage collector does not visit compiled items.
+    """
+
+    cdef readonly int64_t rev
+    cdef readonly str text
+    cdef readonly object ttl
+    cdef readonly double end
+
+    def __init__(self, int64_t rev, str text not None, ttl=0.0, double end=0.0):
+        self.rev = rev
+        self.text = text
+        self.ttl = ttl
+        self.end = end
+
+
+cdef object NO_TTL = 0.0
+
+
+cdef inline Item new_item(int64_t rev, str text, object ttl, double end):
+    cdef Item item = Item.__new__(Item)
+    item.rev = rev
+    item.text = text
+    item.ttl = ttl if ttl or type(ttl) is not float else NO_TTL  # saves a float for each item
+    item.end = end
+    return item
+
+
+@cython.final
+cdef class TableSet:
+    """Tables by name, each with items by key. A table exists while it has a key: there may be one for each user."""
+
+    cdef readonly dict tables
+    cdef readonly object lifetimes
+    cdef readonly Py_ssize_t nbytes
+    cdef readonly Py_ssize_t queues
+    cdef readonly int64_t newest_waiting
+    cdef dict _watchers
+    cdef object _queue_type
+
+    def __init__(self, lifetimes, dict watchers not None, queue_type):
+        """`lifetimes` learns when keys expire, and the `watchers` of a table which of its keys change.
+
+        The tables of queues have the class `queue_type`.
+        """
+        self.tables = {}
+        self.lifetimes = lifetimes
+        self._watchers = watchers
+        self._queue_type = queue_type
+
+    def place(self, str name not None, str key not None, Item item not None):
+        """Sets an item and starts its time to live. Watchers are not notified."""
+        self._place(name, key, item)
+
+    cdef int _place(self, str name, str key, Item item) except -1:
+        cdef Item before
+        table = self.tables.get(name)
+        if table is None:
+            table = self._queue_type() if name.startswith("queue:") else {}
+            self.tables[name] = table
+            self.queues += type(table) is not dict
+        before = (<dict>table).get(key) if type(table) is dict else table.get(key)
+        table[key] = item
+        self.nbytes += len(item.text) + (len(name) + len(key) if before is None else -len(before.text))
+        if before is not None and before.ttl:
+            self.lifetimes.drop(name, key, before.end)
+        if item.ttl:
+            self.lifetimes.add(name, key, item.end)
+        if (item.ttl or type(table) is not dict) and item.rev > self.newest_waiting:
+            self.newest_waiting = item.rev
+        return 0
+
+    def put(self, str name not None, str key not None, Item item not None):
+        """Does `place`, and notifies the watchers."""
+        self._place(name, key, item)
+        self._notify(name, key)
+
+    def drop(self, str name not None, str key not None):
+        """Deletes a key, and notifies the watchers. Raises KeyError if it is missing."""
+        self._drop(name, key)
+
+    cdef int _drop(self, str name, str key) except -1:
+        table = self.tables[name]
+        cdef Item item = (<dict>table).pop(key) if type(table) is dict else table.remove(key)
+        if item is None:
+            raise TypeError("a table must hold items")
+        self.nbytes -= len(name) + len(key) + len(item.text)
+        if item.ttl:
+            self.lifetimes.drop(name, key, item.end)
+        if not table:
+            del self.tables[name]
+            self.queues -= type(table) is not dict
+        elif name.startswith("lock:"):
+            self._notify(name, next(iter(table)))  # the first key holds the lock
+        return self._notify(name, key)
+
+    def write(self, str name not None, dict changes not None, rev, ttl, double end):
+        """Sets texts, and deletes the keys whose text is None. Returns `rev`, or 0 if nothing has changed."""
+        cdef str key, text
+        result = 0
+        for key, text in changes.items():
+            if text is not None:
+                self._place(name, key, new_item(rev, text, ttl, end))
+                self._notify(name, key)
+                result = rev
+            elif key in self.tables.get(name, ()):
+                self._drop(name, key)
+                result = rev
+        return result
+
+    def load(self, rows, double now):
+        """Places the rows of a snapshot. Their times to live start at `now`."""
+        cdef str name, key, text
+        for name, key, rev, text, ttl in rows:
+            self._place(name, key, new_item(rev, text, ttl, now + ttl if ttl else 0.0))
+
+    cdef int _notify(self, str name, str key) except -1:
+        watchers = self._watchers.get(name)
+        if watchers is not None:
+            watchers.changed(key)
+        return 0
+
+
+def item_lines(str name not None, items, row, Py_ssize_t size):
+    """Returns the lines of a table in a snapshot, which the `Codec` `row` writes. Stops once they have `size` bytes."""
+    cdef list lines = []
+    cdef Item item
+    encode = row.encode
+    for key, each in items:
+        item = <Item?>each
+        line = encode((name, key, item.rev, item.text, item.ttl), 1)
+        lines.append(line)
+        size -= len(line) + 1
+        if size <= 0:
+            break
+    lines.append(b"")
+    return b"\n".join(lines)
+
+
+def rev_sum(items):
+    """Returns the sum of the revisions of items, modulo 2 to the power of 64."""
+    cdef uint64_t total = 0
+    for item in items:
+        total += <uint64_t>(<Item?>item).rev
+    return total

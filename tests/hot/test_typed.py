@@ -1,0 +1,125 @@
+"""Both twins of `typed`: the way of a command to its method, and tables against a plain model."""
+
+from __future__ import annotations
+
+from random import Random
+from threading import get_ident
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from raftfast.typed.encoding import Form
+from raftfast.typed.fifo import Fifo
+from raftfast.typed.lifetimes import Lifetimes
+from twins import leaf
+
+
+def new_dispatcher(impl: str, function: Any, longest: float = 60) -> Any:
+    """Returns a dispatcher with one command, `f`, of three ints. Its `rare` lists the rare cases that it met."""
+    typed = leaf(impl, "typed")
+    rare: list[Any] = []
+
+    class Spec(typed.Spec):
+        def bound(self, args: Any, kwargs: Any) -> Any:
+            return (*args, *kwargs.values())
+
+        def _encode_each(self, values: Any, level: int) -> bytes:
+            return b"each %d" % level
+
+        def _read_each(self, text: bytes, level: int) -> Any:
+            rare.append(text)
+            return [0, 0, 0]
+
+        def _encode_result(self, result: Any, level: int) -> bytes:
+            return b"other"
+
+    class Executor(typed.Executor):
+        def _unknown(self, verb: bytes) -> Exception:
+            return LookupError(verb)
+
+    class Dispatcher(typed.Dispatcher):
+        def _apply_other(self, index: int, command: bytes) -> bytes:
+            return b"not applied"
+
+        def _on_fatal(self, index: int) -> None:
+            rare.append(index)
+
+        def _on_slow(self, command: bytes, seconds: float) -> None:
+            rare.append(command)
+
+    codecs = [Form(hint, twin=leaf(impl, "codec")).codec for hint in (tuple[int, int, int], int | None)]
+    spec = Spec(function, b"f ", 3, *codecs, 3, (10, 10))
+    executor = Executor("state", SimpleNamespace(commands={b"f": spec}, level=1), lambda: 4, 3)
+    dispatcher = Dispatcher(executor, executor, {9}, longest)
+    vars(dispatcher).update(rare=rare, spec=spec, executor=executor)
+    return dispatcher
+
+
+def test_usual_command_is_written_and_applied_directly(impl: str) -> None:
+    def function(state: str, a: int, b: int, c: int) -> int | None:
+        assert (state, d.executor.index, d.executor.applying) == ("state", 7, get_ident())
+        return a + b + c or None
+
+    d = new_dispatcher(impl, function)
+    assert d.spec.encode((1, 2), {"c": 3}) == b"f [1,2,3]"
+    assert [d.apply(7, command) for command in (b"state f [1,2,3]", b"tables f [0,0,0]")] == [b"6", None]
+    assert not d.rare
+    assert not d.executor.applying
+
+
+def test_rare_commands_go_to_the_methods_of_the_subclass(impl: str) -> None:
+    d = new_dispatcher(impl, lambda state, a, b, c: "wrong" if a else 5)
+    assert [d.spec.encode((1, 2, 3), {}, 2), d.spec.encode((1, 2, ""), {})] == [b"each 2", b"each 3"]
+    assert [d.apply(1, b"state f [1,2,3]"), d.apply(1, b"state f [1]")] == [b"other", b"5"]
+    assert {d.apply(9, b"state f [1,2,3]"), d.apply(1, b"stat"), d.apply(1, b"")} == {b"not applied"}
+    assert d.executor.forms.level == 3
+    d.executor.forms.level = 1
+    d.executor.level = lambda: 2
+    assert d.apply(1, b"state f [0,2,3]") == b"other"
+    assert d.rare == [b"[1]", b"[0,2,3]"]
+    for command in (b"state ", b"state g", b"tables  f"):
+        with pytest.raises(LookupError):
+            d.apply(1, command)
+
+
+def test_fatal_and_slow_commands_are_reported(impl: str) -> None:
+    def function(*_: object) -> None:
+        raise OSError
+
+    d = new_dispatcher(impl, function, longest=-1)
+    with pytest.raises(OSError):
+        d.apply(4, b"state f [1,2,3]")
+    assert d.rare == [4, b"state f [1,2,3]"]
+    assert not d.executor.applying
+
+
+def test_tables_agree_with_a_model_after_random_writes(impl: str) -> None:
+    typed = leaf(impl, "typed")
+    row = Form(tuple[str, str, int, str, float], twin=leaf(impl, "codec"))
+    rng = Random(1)
+    notified: list[str] = []
+    rows = typed.TableSet(Lifetimes(0.0), {"dict:a": SimpleNamespace(changed=notified.append)}, Fifo)
+    model: dict[tuple[str, str], tuple[int, str, float]] = {}
+    for rev in range(1, 1000):
+        name = rng.choice(["dict:a", "queue:b", "lock:c"])
+        changes = {str(rng.randrange(3)): rng.choice([None, None, "", 'é"\n']) for _ in range(2)}
+        ttl = rng.choice([0.0, 0, 5, 2.5])
+        changed = [key for key, text in changes.items() if text is not None or (name, key) in model]
+        model.update({(name, key): (rev, text, ttl) for key, text in changes.items() if text is not None})
+        model = {at: item for at, item in model.items() if at[0] != name or changes.get(at[1], "") is not None}
+        notified.clear()
+        assert rows.write(name, changes, rev, ttl, ttl) == (rev if changed else 0)
+        assert notified == (changed if name == "dict:a" else [])
+        assert rows.tables.keys() == {name for name, _ in model}
+        assert rows.nbytes == sum(len(name + key + item[1]) for (name, key), item in model.items())
+        assert (rows.queues, bool(rows.lifetimes)) == ("queue:b" in rows.tables, any(t for *_, t in model.values()))
+        table = rows.tables.get(name, {})
+        expected = [(*at, *item) for at, item in model.items() if at[0] == name]
+        assert typed.rev_sum(table.values()) == sum(each[2] for each in expected)
+        items = iter(table.items())
+        lines = list(iter(lambda name=name, items=items: typed.item_lines(name, items, row.codec, 1), b""))
+        assert lines == [f"{row.write(each)}\n".encode() for each in expected]
+        loaded = typed.TableSet(Lifetimes(0.0), {}, Fifo)
+        loaded.load(expected, 100.0)
+        assert [item.end for item in loaded.tables.get(name, {}).values()] == [t and 100 + t for *_, t in expected]
