@@ -53,8 +53,8 @@ class _Server(Changes, DataPlane):
         self.position = 0
         self.written = 0
         """The position of this server's last write as a primary."""
-        self.reliable_since = node.simulation.timeline.now
-        """Since when the process has run without a long break. A break may outlast a pause of its writes."""
+        self.reliable_since = -inf if node.life == 1 else node.simulation.timeline.now
+        """Since when the process has run without a restart or a long break. Both may end a pause of its writes."""
         self._run = run
         self._primary_id = self.member.state.primary_of(self.node_id)
         self._paused_until = 0.0
@@ -79,8 +79,9 @@ class _Server(Changes, DataPlane):
 
     def lead(self, myself: ClusterMember) -> None:
         old = self._run.server_of(self._primary_id)
-        timeline = self.node.simulation.timeline
-        if old is not None and timeline.now - old.reliable_since > 10 * self.member.config.node_timeout:
+        long_ago = self.node.simulation.timeline.now - 10 * self.member.config.node_timeout
+        # After a restart, this node also applies its former failovers again.
+        if old is not None and max(old.reliable_since, self.reliable_since) < long_ago:
             epoch = self.member.state.shard_epoch(myself.shard_id) - 1
             entry = Failover(myself.id, old.node_id, myself.shard_id, max(epoch, 0))
             self._run.lost_writes[entry] = old.written - self.position
