@@ -276,6 +276,25 @@ def test_seal_of_another_file_is_refused(log, impl):
     assert read(replaced(last.after, first.end - SEAL_BYTES, other), impl) is None
 
 
+@pytest.mark.skipif(len(IMPLEMENTATIONS) < 2, reason="RAFTFAST_PURE_TESTS: there is one twin")
+def test_twins_agree_on_damaged_files(log):
+    def outcome(impl: str, data: bytes) -> object:
+        try:
+            return leaf(impl, "nodesconf").parse(data)
+        except ParseError as error:
+            return str(error)
+
+    log.append(b"a", b"b", votes=True)
+    last = log.append(b"c")
+    rng = random.Random(0)
+    lines = last.after[: last.end].splitlines(keepends=True)
+    for _ in range(500):
+        at = rng.choice((rng.randrange(last.end), len(b"".join(lines[: rng.randrange(len(lines) + 1)]))))
+        new = rng.choice((rng.randbytes(1), b"\n", b"\0", b"E", rng.choice(lines), b"\n" * SECTOR_BYTES))
+        data = replaced(last.after, at, new)[: rng.choice((None, last.end, last.end - 1))]
+        assert outcome("c", data) == outcome("py", data), data
+
+
 def test_storage_leaves_a_damaged_file_as_it_is(log):
     log.append(b"first")
     disk = MemoryDisk({CONF_NAME: log.append(b"second").after.replace(b"first", b"fir5t")})
