@@ -27,6 +27,7 @@ NAVIGATION = {
         "docs/tutorial",
         "docs/embedding",
         "docs/values",
+        "docs/workers",
         "docs/updating",
         "docs/testing",
         "docs/limits",

@@ -373,12 +373,13 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
     - `state`: an instance of a `blocking.State` subclass, so that type checkers know that commands need no `await`.
     - `loop_factory`: creates the event loop, for example `uvloop.new_event_loop`.
 
-    A process that is forked after `start()` can't use the node: every call raises NodeClosed there.
+    A process that is forked after `start()` can't use a member: every call raises NodeClosed there. In the modes
+    `"client"` and `"auto"`, its first call or local read connects again.
     """
 
     def __init__(
         self,
-        directory: str | os.PathLike[str],
+        directory: str | os.PathLike[str] | None = None,
         *,
         loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None,
         state: S = None,  # type: ignore[assignment]  # None: the node has no typed state
@@ -387,7 +388,16 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
         """`options` are the keyword arguments of `raftfast.Node`. Raises the same errors."""
         inner = _node.Node(directory, state=state, **options)
         self._shares_thread = False
-        self._begin(LoopThread(loop_factory, inner.start, inner.abort), inner)
+        thread = LoopThread(loop_factory, inner.start, inner.abort, restarts_in_child=inner.mode != "member")
+        refuse = inner.on_inherited_read
+
+        def on_inherited_read() -> None:
+            thread.restart_in_child()
+            if not thread.running:
+                refuse()
+
+        inner.on_inherited_read = on_inherited_read
+        self._begin(thread, inner)
 
     @staticmethod
     def from_env(
@@ -447,6 +457,8 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
             finally:
                 if not self._shares_thread:
                     self._thread.stop()
+        else:
+            self._thread.cancel_restart()
 
     wait_failed = _waits(_node.Node[Any].wait_failed, TimedOut)
 
@@ -610,6 +622,16 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
             return self.call(lambda: self._inner.ready)
         except NodeClosed:
             return False
+
+    @property
+    def mode(self) -> str:
+        """The mode that the node was given."""
+        return self._inner.mode
+
+    @property
+    def is_member(self) -> bool:
+        """Whether this process runs a member now. False on a client."""
+        return self.call(lambda: self._inner.is_member)
 
     @property
     def is_leader(self) -> bool:

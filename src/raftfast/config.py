@@ -86,6 +86,12 @@ class Config:
     max_sessions: int = 10_000
     """*Shared.* Maximum number of open sessions. When it is exceeded, the least recently used session is closed."""
 
+    max_clients: int = 1000
+    """Maximum number of clients that are connected to this member."""
+
+    client_grace: float = 60.0
+    """Seconds for which clients that run another program delay the agreement on the program that all members run."""
+
     max_voters: int = 7
     """Number of voters up to which learners are promoted automatically."""
 
@@ -143,9 +149,16 @@ class Config:
     def change_node_timeout(self, seconds: float) -> None:
         """Changes T while the node runs. Timeouts that have already started keep their length.
 
-        No other setting can be changed at run time. Call `Node.set_node_timeout`, not this method. Raises ConfigError.
+        Call `Node.set_node_timeout`, not this method. Raises ConfigError.
         """
         object.__setattr__(self, "node_timeout", replace(self, node_timeout=seconds).node_timeout)
+
+    def change_session_limits(self, window: int, result_bytes: int, max_sessions: int) -> None:
+        """Takes the shared settings of the members. Only a client calls this. Raises ConfigError."""
+        limits = {"session_window": window, "session_result_bytes": result_bytes, "max_sessions": max_sessions}
+        checked = replace(self, **limits)  # type: ignore[arg-type]
+        for name in limits:
+            object.__setattr__(self, name, getattr(checked, name))
 
     def __post_init__(self) -> None:
         for field in fields(self):
@@ -189,6 +202,8 @@ _BOUNDS: tuple[tuple[str, float, float], ...] = (
     ("session_window", 1, 1 << 20),
     ("session_result_bytes", 0, _MANY),
     ("max_sessions", 1, 1 << 24),
+    ("max_clients", 0, 1 << 20),
+    ("client_grace", 0.0, _LONG),
     ("max_voters", 1, 1024),
     ("max_level", 1, _MANY),
     ("replace_after", 0.1, _LONG),

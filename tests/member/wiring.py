@@ -89,7 +89,7 @@ class Host:
         self.identity = Identity(f"{number:040x}", f"{number + 0xAAAA:040x}", self.address)
         self.disk = new_disk()
         self.up = False
-        self.ids = (f"{number:04x}{count:036x}" for count in itertools.count())
+        self.ids = (f"{number:04x}{count:032x}{number:04x}" for count in itertools.count())
         self.disk_held = False
         self.install_held = False
         self.lends_after = 1

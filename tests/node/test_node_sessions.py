@@ -175,14 +175,12 @@ def test_errors_of_cancelled_session_commands_do_not_reach_the_loop(run, tmp_pat
     run(main())
 
 
-def test_session_that_max_sessions_pushed_out_raises_unknown_outcome(run, tmp_path: Path) -> None:
+def test_session_that_max_sessions_pushed_out_is_opened_again(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 1, max_sessions=2) as cluster:
             node = cluster[0]
             async with node.session() as first, node.session() as second, node.session() as third:
-                assert isinstance(await error_of(first.propose(b"x")), UnknownOutcome)
-                assert await second.propose(b"x") == b"1"
-                assert await third.propose(b"x") == b"2"
+                assert [await each.propose(b"x") for each in (first, second, third)] == [b"1", b"2", b"3"]
 
     run(main())
 

@@ -18,19 +18,38 @@ from ..config import Config
 from ..errors import InvariantViolation, SnapshotError
 from ..hot import batch as hot_batch
 
-__all__ = ["Duplicate", "Look", "Sessions"]
+__all__ = ["CLOSING", "CLOSING_LEVEL", "Duplicate", "Look", "Sessions", "stamped"]
 
 Session = hot_batch.Session
 
 _MAX_U64: Final = (1 << 64) - 1
 _MAX_WINDOW: Final = 1 << 20
+
+CLOSING: Final = _MAX_U64
+"""The sequence number of the entry that closes a session."""
+
+CLOSING_LEVEL: Final = 3
+"""The level from which entries can close sessions, and `Sessions.floor` keeps them closed."""
+
+_STAMP_DIGITS: Final = 16
 _ROW = re.compile(
     rb"([0-9a-f]{40}) (0|[1-9][0-9]{0,19}) (0|[1-9][0-9]{0,19}) ([1-9a-f][0-9a-f]{0,262143}) (0|[1-9][0-9]{0,6})"
 )
 _RESULT = re.compile(rb"(0|[1-9][0-9]{0,19}) (-|0|[1-9][0-9]{0,19})")
-_HEAD = re.compile(rb"v3 (0|[1-9][0-9]{0,19}) (0|[1-9][0-9]{0,8}) (0|[1-9][0-9]{0,8})")
+_HEAD = re.compile(rb"v3 (0|[1-9][0-9]{0,19}) (0|[1-9][0-9]{0,8}) (0|[1-9][0-9]{0,8})(?: ([1-9][0-9]{0,19}))?")
 _CLOSED = re.compile(rb"[0-9a-f]{40}")
 _MAX_ROW_BYTES: Final = 1 << 19
+
+
+def stamped(random_id: str, applied_index: int) -> str:
+    """Returns the id for a new session. It begins with the last index that its process has applied."""
+    return f"{applied_index:0{_STAMP_DIGITS}x}{random_id[_STAMP_DIGITS:]}"
+
+
+def _stamp_of(client_id: str, index: int) -> int:
+    """Returns the stamp in the id of the entry at `index`. The random ids of older releases count as 0."""
+    stamp = int(client_id[:_STAMP_DIGITS], 16)
+    return stamp if stamp < index else 0
 
 
 class Look(enum.Enum):
@@ -73,7 +92,7 @@ class Sessions(hot_batch.SessionTable):
     5. at most `max_sessions` closed sessions are remembered, and none of them is open.
     """
 
-    __slots__ = ("_closed", "_max_sessions")
+    __slots__ = ("_closed", "_max_sessions", "floor")
 
     def __init__(self, window: int = 1024, result_bytes: int = 1 << 20, max_sessions: int = 10_000) -> None:
         if not 1 <= window <= _MAX_WINDOW or result_bytes < 0 or max_sessions < 1:
@@ -83,6 +102,8 @@ class Sessions(hot_batch.SessionTable):
         super().__init__(window, result_bytes)
         self._max_sessions = max_sessions
         self._closed: OrderedDict[str, None] = OrderedDict()
+        self.floor = 0
+        """No session is opened whose id has a lower stamp. From level 3 it is above the stamps of all closed ones."""
 
     @classmethod
     def of(cls, config: Config) -> Sessions:
@@ -92,7 +113,7 @@ class Sessions(hot_batch.SessionTable):
     @property
     def took_commands(self) -> bool:
         """Whether a command was ever applied, or a session opened for one."""
-        return self.revision > 0 or len(self._sessions) > 0
+        return self.revision > 0 or len(self._sessions) > 0 or self.floor > 0
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -134,22 +155,45 @@ class Sessions(hot_batch.SessionTable):
         known = self.look(client_id, sequence)
         return None if known is Look.FRESH else known
 
-    def open(self, client_id: str, index: int) -> bool:
+    def last_index(self, client_id: str) -> int | None:
+        """Returns the index of a session's last entry, or None if the session is not open."""
+        session = self._sessions.get(client_id)
+        return None if session is None else session.last_index
+
+    def is_over(self, client_id: str, index: int) -> bool:
+        """Returns whether a session is not open, and can't be opened by an entry at `index` or later."""
+        if client_id in self._sessions:
+            return False
+        return client_id in self._closed or (self.floor > 0 and _stamp_of(client_id, index) < self.floor)
+
+    def open(self, client_id: str, index: int, level: int = 1) -> bool:
         """Applies `<client-id>:0` and returns whether it opened a session. If there are too many then, the oldest is
         closed.
 
         A closed session is not opened again: the entry may be a copy of the original opening, and commands that were
-        already applied would then be applied again. The table remembers as many closed sessions as may be open.
+        already applied would then be applied again. Below level 3, the table remembers as many closed sessions as may
+        be open.
         """
         if client_id in self._sessions:
             self.touch(client_id, index)
             return False
-        if client_id in self._closed:
+        if level >= CLOSING_LEVEL and self._closed:
+            self._closed.clear()
+            self.floor = index
+        if self.is_over(client_id, index):
             return False
         self._sessions[client_id] = Session(index)
-        if len(self._sessions) > self._max_sessions:
+        if len(self._sessions) > self._max_sessions and level >= CLOSING_LEVEL:
+            self.close(next(iter(self._sessions)))
+        elif len(self._sessions) > self._max_sessions:
             self._close_oldest()
         return True
+
+    def close(self, client_id: str) -> None:
+        """Closes a session for good, if it is open. Needs level 3."""
+        session = self._sessions.pop(client_id, None)
+        if session is not None:
+            self.floor = max(self.floor, _stamp_of(client_id, session.last_index) + 1)
 
     def _close_oldest(self) -> None:
         self._closed[self._sessions.popitem(last=False)[0]] = None
@@ -210,17 +254,19 @@ class Sessions(hot_batch.SessionTable):
             other._sessions[client_id] = twin
         other._closed = self._closed.copy()
         other.revision = self.revision
+        other.floor = self.floor
         return other
 
     def encode(self) -> bytes:
         """Returns the table as bytes. Equal tables give equal bytes.
 
-        The first line is `v3 <revision> <sessions> <closed>`. Each session follows, least recently used first, as a
-        line `<client-id> <last index> <greatest> <applied, hex> <results>`. After each session come its results in the
-        order of the log: a line `<sequence> <length|->`, the bytes, and an LF. `-` stands for the result None. The ids
-        of the closed sessions follow at the end, oldest first, one per line.
+        The first line is `v3 <revision> <sessions> <closed>`, and then the floor if it is not 0. Each session follows,
+        least recently used first, as a line `<client-id> <last index> <greatest> <applied, hex> <results>`. After each
+        session come its results in the order of the log: a line `<sequence> <length|->`, the bytes, and an LF. `-`
+        stands for the result None. The ids of the closed sessions follow at the end, oldest first, one per line.
         """
-        pieces = [b"v3 %d %d %d\n" % (self.revision, len(self._sessions), len(self._closed))]
+        floor = b" %d" % self.floor if self.floor else b""
+        pieces = [b"v3 %d %d %d%b\n" % (self.revision, len(self._sessions), len(self._closed), floor)]
         for client_id, session in self._sessions.items():
             row = (
                 client_id.encode("ascii"),
@@ -250,6 +296,7 @@ class Sessions(hot_batch.SessionTable):
         if revision > _MAX_U64:
             raise SnapshotError("the session table has a revision above 2^64 - 1")
         table.revision = revision
+        table.floor = int(head[4] or 0)
         last_index = -1
         for _ in range(int(head[2])):
             client_id, session = _read_session(cursor)

@@ -8,11 +8,13 @@ from ..membership.roles import DataPlane
 from ..replica.orders import Capture, Event, Orders, PieceRead, PieceWrite, StoreJob
 from ..replica.origin import Identity, Names, Origin
 from ..replica.phase import Phase
+from .client import Client
 from .member import Member
 from .steady import FollowerPath, LeaderPath, Step, steady_path
 
 __all__ = [
     "Capture",
+    "Client",
     "DataPlane",
     "Event",
     "FollowerPath",

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ..cluster.entries import Level, parse_entry
-from ..cluster.sessions import Duplicate, Look
+from ..cluster.sessions import CLOSING, CLOSING_LEVEL, Duplicate, Look
 from ..consensus import Standing
 from ..consensus.voters import founds_at, voter_change
 from ..errors import EntryError, InvariantViolation, UnknownOutcome
@@ -75,6 +75,9 @@ class Applier:
         sessions = context.sessions
         apply = None if context.state_machine is None else context.state_machine.apply
         first = raft.last_applied + 1
+        ahead = context.ahead.index
+        if first <= ahead and context.cluster_id != context.ahead.cluster_id:
+            raise InvariantViolation("the folder belongs to another cluster than the state of this process")
         boundary = raft.log.boundary_index
         more_may_follow = False
         last = raft.last_applied
@@ -100,14 +103,20 @@ class Applier:
                     f"entry {index} is a state machine command, but this node embeds no state machine: "
                     "start it with the one that its cluster uses"
                 )
+            if index <= ahead:
+                continue
             if client_id is not None and not sequence:
-                sessions.open(client_id, index)
+                sessions.open(client_id, index, context.state.level)
+                proposals.complete(key, None, None)
+                continue
+            if sequence == CLOSING and context.state.level >= CLOSING_LEVEL:
+                sessions.close(client_id or "")
                 proposals.complete(key, None, None)
                 continue
             outcome = sessions.apply(apply, client_id, sequence, index, commands)  # once for each identity, as a whole
             if type(outcome) is not list:
                 sessions.touch(client_id or "", index)
-                self._not_applied(key, outcome)
+                self._not_applied(key, outcome, sessions.is_over(client_id or "", index))
             elif client_id is not None:
                 proposals.pending.succeed(key, outcome, now)
         raft.applied(last)
@@ -125,10 +134,12 @@ class Applier:
         # A member whose next entry was trimmed may need a snapshot now.
         return more_may_follow or raft.commit_index > last or raft.log.boundary_index != boundary
 
-    def _not_applied(self, key: bytes, known: Duplicate | Look) -> None:
+    def _not_applied(self, key: bytes, known: Duplicate | Look, is_session_over: bool) -> None:
         """Answers the caller of a batch that was applied before, or that no open session covers (PROTOCOL 6.3)."""
         if isinstance(known, Duplicate):
             self._proposals.complete_duplicate(key, known)
+        elif is_session_over and self._context.state.level >= CLOSING_LEVEL:
+            self._proposals.on_session_over(key)
         else:
             self._proposals.complete(key, None, UnknownOutcome("the session was closed meanwhile"))
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from .. import messages as m
 from ..cluster.entries import Entry, NodeForget, carries_commands
-from ..cluster.sessions import Sessions
+from ..cluster.sessions import Sessions, stamped
 from ..cluster.state import ClusterState
 from ..config import Config
 from ..consensus import ProgressState, RandomSource, Send, Update
@@ -27,6 +27,7 @@ from ..membership.meeting import Meetings
 from ..membership.peers import Peers
 from ..membership.roles import Roles
 from ..records import Address
+from ..replica.ahead import Ahead
 from ..replica.barriers import Barriers, RemoteRead
 from ..replica.changes import GUARDED, Guarded, PendingChanges
 from ..replica.context import Context
@@ -78,14 +79,17 @@ class Member(Context):
         """Whether the node has ended, so that new callers get no answer."""
         self._end: Exception | None = None
         self._seen_role = self.raft.role
+        self._new_id = new_id
+        self.on_log_dropped: Callable[[], None] = lambda: None
+        """Called when the node starts over."""
         self.links = Links(self, self)
-        self.proposals = Proposals(config, new_id, self.answers.append, self._refuse_command)
+        self.proposals = Proposals(config, self.new_session_id, self.answers.append, self._refuse_command)
         self.changes = PendingChanges(self, self.links, self.proposals)
         self.peers = Peers(self, self.links, self.changes)
         self.barriers = Barriers(config, self.answers.append, self._refuse_read)
         self.snapshot_sender = SnapshotSender(self, self.links)
         self.snapshot_receiver = SnapshotReceiver(self, self.links)
-        drops = (self.peers.reread, self.snapshot_receiver.give_up, self.snapshot_sender.reset)
+        drops = (self.peers.reread, self.snapshot_receiver.give_up, self.snapshot_sender.reset, self._drop_state)
         self.lifecycle = Lifecycle(self, self.links, self.peers, self.changes, drops, new_id, self.fail_waiting)
         self.meetings = Meetings(self, self.links, self.peers, self.proposals, self.changes, self.lifecycle)
         self.founding = Founding(self, self.links, self.peers, self.lifecycle)
@@ -95,7 +99,33 @@ class Member(Context):
         if origin.is_fresh:
             self.lifecycle.begin(origin.claimed_slots, now)
 
+    def take_over(self, client: Member, now: float, *, keeps_state: bool) -> None:
+        """Continues the open calls of the client that this process was, which must have stopped following.
+
+        With `keeps_state`, the state machine was not restored: it still holds what the client has applied.
+        """
+        self.enter(now)
+        self.proposals.take_over(client.proposals, now)
+        self.barriers.take_over(client.barriers, now)
+        self.answers += client.answers
+        if keeps_state:
+            self.sessions = client.sessions
+            self.ahead = Ahead(client.raft.last_applied, client.cluster_id, client.state.level)
+        else:
+            self.proposals.settle(self.sessions, self.raft.last_applied)
+        client.closed = True
+
+    def _drop_state(self) -> None:
+        if self.ahead.index and self.state_machine is not None:
+            self.state_machine.restore(())
+        self.ahead = Ahead()
+        self.on_log_dropped()
+
     # ------------------------------------------------------------------ queries
+
+    def new_session_id(self) -> str:
+        """Returns the id for a session that this node opens now."""
+        return stamped(self._new_id(), max(self.raft.last_applied, self.ahead.index))
 
     def knows(self, node_id: str) -> bool:
         """Returns whether the applied state, or a NODE_JOIN that is not applied yet, names the node."""
@@ -256,9 +286,8 @@ class Member(Context):
             return
         if not carries_commands(message.entry):
             self.changes.on_reject(info, message, self.now)
-        elif message.reason != "transfer":
-            reason = "its disk is nearly full" if message.reason == "full" else message.reason
-            self.proposals.refused(message.entry, Rejected(f"the leader refused the proposal: {reason}"))
+        else:
+            self.proposals.on_reject(message)
 
     def _on_unchanged(self, info: LinkInfo, message: m.Unchanged) -> None:
         if info.node_id == self.raft.leader_id:
@@ -502,7 +531,7 @@ class Member(Context):
         self.changes.on_snapshot()
         self.lifecycle.look_for_itself(now)
         self.lifecycle.propose_own_address(now)
-        self.proposals.settle(sessions)
+        self.proposals.settle(sessions, self.raft.last_applied)
         self.snapshot_receiver.go_on(now)
 
     def installed_state(self, state: ClusterState, sessions: Sessions) -> None:

@@ -80,9 +80,9 @@ class LeaderPath(lead.SteadyLeader):
         return min(self._leadership.heartbeat_at, self._leadership.notice_at)
 
     def batches_came(self, now: float) -> Step | None:
-        """Sends commands with a new client, or after a client that has no room."""
+        """Sends the entries of clients, and commands that need a new session."""
         proposals = self._member.proposals
-        if len(proposals.intake) != 1:
+        if len(proposals.intake) > 1 or not proposals.anything_to_send:
             return None
         step: Step = self.append(proposals.take_unsent(self._member.raft.current_term, now), now)
         return step

@@ -138,6 +138,13 @@ class Access:
             raise ConfigError(f"{error}: create it with `raftfast secret FILE`, once for all members") from None
         return self._watched.now
 
+    def open_in_child(self) -> Trust | None:
+        """Does the same as `open` in a forked child, which can't share the parent's links. Blocking."""
+        if not self.is_guarded:
+            return None
+        self._watched = Watched(self._files, self._read)
+        return self._watched.now
+
     async def watch(self, trust: Trust) -> None:
         """Applies changes of the files while the node runs."""
         while self._watched is not None:

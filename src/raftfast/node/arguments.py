@@ -31,6 +31,7 @@ __all__ = [
     "checked_config",
     "checked_label",
     "checked_labels",
+    "checked_mode",
     "checked_peers",
     "checked_place",
     "checked_port",
@@ -52,6 +53,7 @@ _log = logging.getLogger("raftfast.node")
 class NodeOptions(TypedDict, total=False):
     """The keyword arguments of `raftfast.Node`, for functions that pass them on."""
 
+    mode: str
     peers: Iterable[str]
     listen: str | None
     ready_timeout: float | None
@@ -195,6 +197,17 @@ def checked_seconds(name: str, value: float | None) -> float | None:
     if value is not None and not isinstance(value, Real):
         raise TypeError(f"{name} must be a number of seconds, not {value!r}")
     return value
+
+
+def checked_mode(mode: str, directory: object, names: Names) -> str:
+    """Returns `mode` if the node has what that mode needs. Raises ConfigError or TypeError otherwise."""
+    if checked_text("mode", mode) not in ("member", "client", "auto"):
+        raise ConfigError(f'mode must be "member", "client" or "auto", not {mode!r}')
+    if mode == "client" and not names.listed:
+        raise ConfigError("a client needs `peers`: the addresses of the members")
+    if mode != "client" and directory is None:
+        raise TypeError('a node needs a directory, unless it has mode="client"')
+    return mode
 
 
 def checked_config(config: Config | None) -> Config:

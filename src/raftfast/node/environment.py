@@ -109,7 +109,7 @@ def with_environment(directory: str | os.PathLike[str] | None, options: NodeOpti
     found = arguments_in_environment(_PARSERS)
     settings = {name: found.pop(name) for name in SETTINGS if name in found}
     folder = found.pop("dir", None)
-    if directory is None and folder is None:
+    if directory is None and folder is None and options.get("mode", found.get("mode")) != "client":
         raise ConfigError(f"{_PREFIX}DIR is not set: set it to the node's folder")
     config = options.get("config")
     if config is None:

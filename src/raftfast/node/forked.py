@@ -1,4 +1,4 @@
-"""Disables the nodes of a process in its forked children.
+"""Detaches forked children from the nodes of their parent.
 
 Otherwise a child would keep the parent's lock, port and links open. The folder could then not be opened again, and
 peers would not notice that the parent has ended.
@@ -12,10 +12,16 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Protocol
 
-__all__ = ["REFUSAL", "forget", "watch"]
+__all__ = ["NOT_CONNECTED", "REFUSAL", "forget", "keep_alive", "watch"]
 
-REFUSAL = "this process was forked from the node's process: only that one can use the node"
-"""Error text of every call in a child."""
+REFUSAL = (
+    "this process was forked from the member's process, as with gunicorn's --preload: "
+    'only that one can use the node, unless it has mode="auto"'
+)
+"""Error text of every call in the child of a member."""
+
+NOT_CONNECTED = "this process was forked, and has not loaded the state yet: call `await node.start()` in its event loop"
+"""Error text of local reads in the child of a client."""
 
 
 class Inherited(Protocol):
@@ -28,7 +34,7 @@ class Inherited(Protocol):
 
 
 _started: weakref.WeakSet[Inherited] = weakref.WeakSet()
-_given_up: list[Inherited] = []
+_given_up: list[object] = []
 """The parent's objects. Kept alive in the child, so that no finalizer ends anything of theirs."""
 
 
@@ -42,17 +48,23 @@ def forget(inherited: Inherited) -> None:
     _started.discard(inherited)
 
 
+def keep_alive(inherited: object) -> None:
+    """Keeps an object of the parent from being finalized in this child."""
+    _given_up.append(inherited)
+
+
 def _after_fork() -> None:
     """Points the descriptors to /dev/null instead of closing them.
 
     The parent's objects may close them again, which must not hit a file that the child has opened since.
     """
-    _given_up.extend(_started)
+    started = list(_started)
     _started.clear()
-    if not _given_up:
+    if not started:
         return
+    keep_alive(started)
     nowhere = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
-    for inherited in _given_up:
+    for inherited in started:
         for fd in inherited.in_child():
             with suppress(OSError):
                 os.dup2(nowhere, fd, inheritable=False)

@@ -51,10 +51,19 @@ class LoopThread:
         loop_factory: Callable[[], asyncio.AbstractEventLoop] | None,
         first: Callable[[], Coroutine[Any, Any, object]],
         last: Callable[[], Coroutine[Any, Any, object]],
+        *,
+        restarts_in_child: bool = False,
     ) -> None:
+        """With `restarts_in_child`, the first call of a forked child starts a new thread there."""
         self._factory = loop_factory
         self._first = first
         self._last = last
+        self._restarts_in_child = restarts_in_child
+        self._restart_lock: threading.RLock | None = None
+        """Set in a forked child until it has started its own thread."""
+        self._begin()
+
+    def _begin(self) -> None:
         self._lock = threading.Lock()
         self._ready: Future[None] = Future()
         self._thread: threading.Thread | None = None
@@ -75,6 +84,30 @@ class LoopThread:
 
         If `first` raises, ends the thread and raises the same. Raises NodeClosed on a second start.
         """
+        if self._restart_lock is None:
+            self._start()
+        else:
+            self.restart_in_child()
+
+    def restart_in_child(self) -> None:
+        """Starts the thread of a forked child, or waits while another thread does. Does nothing elsewhere."""
+        lock = self._restart_lock
+        if lock is None or threading.current_thread() is self._thread:
+            return
+        with lock:
+            if self._thread is None and not self._ended:
+                try:
+                    self._start()
+                finally:
+                    self._restart_lock = None
+
+    def cancel_restart(self) -> None:
+        """Keeps a forked child from starting its own thread."""
+        if self._restart_lock is not None:
+            self.absent = "the node is closed"
+            self._ended = True
+
+    def _start(self) -> None:
         with self._lock:
             if self._thread is not None:
                 raise NodeClosed("a node can be started only once: create a new one")
@@ -129,7 +162,8 @@ class LoopThread:
         """Starts a coroutine in the loop. Raises NodeClosed if there is no loop."""
         try:
             self._check_thread()
-        except RuntimeError:
+            self.restart_in_child()
+        except BaseException:
             work.close()
             raise
         with self._lock:
@@ -188,15 +222,17 @@ class LoopThread:
                 self._thread.join()
 
     def in_child(self) -> list[int]:
-        """Disables this object in a forked child, which has no such thread.
-
-        Replaces the lock, because the parent may hold it.
-        """
-        self._lock = threading.Lock()
-        self._calls = set()
-        self.absent = forked.REFUSAL
-        self._loop = None
-        self._ended = True
+        """Forgets the thread in a forked child, which does not have it, and the lock, which the parent may hold."""
+        forked.keep_alive(vars(self).copy())
+        if self._restarts_in_child and not self._ended:
+            self._begin()
+            self._restart_lock = threading.RLock()
+        else:
+            self._lock = threading.Lock()
+            self._calls = set()
+            self.absent = forked.REFUSAL
+            self._loop = None
+            self._ended = True
         signals.in_child()
         return []
 

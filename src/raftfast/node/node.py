@@ -13,7 +13,7 @@ import random
 import secrets
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
@@ -22,10 +22,9 @@ from typing import Any, Self, Unpack
 
 from ..cluster.view import ClusterView
 from ..config import BUS_PORT_OFFSET, Config
-from ..errors import ClusterReset, ConfigError, NodeClosed, StorageError
+from ..errors import ClusterReset, ConfigError, NodeClosed, NotLinearizable, StorageError
 from ..hot import COMPILED
-from ..hot import batch as hot_batch
-from ..member import DataPlane, Event, Member
+from ..member import Client, DataPlane, Event, Member
 from ..net import Listener, Trust, check_free, listen
 from ..pubsub import Messages, PubSub, encoded, new_message
 from ..records import NodeRecord, OpenSlots
@@ -46,6 +45,7 @@ from .access import Access, Secret
 from .arguments import (
     NodeOptions,
     checked_config,
+    checked_mode,
     checked_peers,
     checked_place,
     checked_port,
@@ -60,9 +60,11 @@ from .desk import Desk
 from .environment import with_environment
 from .lifespan import lifespan
 from .observe import digest_steps, leader_of, members_of, status_of, unjoined_at
+from .reload import wait_for_former_worker
 from .session import Session, gave_up
 from .signals import GracefulTerm
 from .subscribers import Subscribers
+from .takeover import Takeover
 
 __all__ = ["Node", "Session"]
 
@@ -98,7 +100,10 @@ class Node(Changes, Shared[S]):
 
     **Cluster**
 
-    - `directory`: folder for the node's data. Each node needs its own.
+    - `directory`: folder for the node's data. Each member needs its own, and a client none.
+    - `mode`: `"member"` votes and stores the data. `"client"` needs only `peers` and the secret, and keeps a copy in
+      memory. With `"auto"`, one of the processes that share the folder is the member, and the others are clients until
+      it ends. See docs/workers.md.
     - `peers`: `host:port` of every process of the cluster, this one included. Pass the same list to each process, in
       any order. The processes form the cluster once all of them are there. A process that lost its folder is taken in
       again. Without `peers`, the node is a cluster of its own.
@@ -136,8 +141,9 @@ class Node(Changes, Shared[S]):
 
     def __init__(
         self,
-        directory: str | os.PathLike[str],
+        directory: str | os.PathLike[str] | None = None,
         *,
+        mode: str = "member",
         state: S = None,  # type: ignore[assignment]  # None: the node has no typed state
         peers: Iterable[str] = (),
         listen: str | None = None,
@@ -165,8 +171,12 @@ class Node(Changes, Shared[S]):
     ) -> None:
         """Raises ConfigError for invalid values, and TypeError for values of the wrong type."""
         self.config = replace(checked_config(config))  # a copy, because `set_node_timeout` changes it
-        self.directory = str(Path(directory).absolute())  # the process may change its current folder later
         self._names = checked_peers(peers)
+        self.mode = checked_mode(mode, directory, self._names)
+        # Absolute, because the process may change its current folder later.
+        self.directory = "" if directory is None else str(Path(directory).absolute())
+        if mode == "client":  # it opens no port, but may share its environment with a member
+            listen, host, port, bus_port = None, None, None, 0
         self._access = Access(secret, secret_file, (bus_cert, bus_key, bus_ca), insecure)
         given_host = host
         host = self._access.host if host is None else host
@@ -187,14 +197,23 @@ class Node(Changes, Shared[S]):
         self._access.check(self.host, self._place.bus_port)
         self._ready_timeout = checked_seconds("ready_timeout", ready_timeout)
         self._machine = Machine(state, state_machine, self)
+        if mode != "member" and self._machine.machine is None:
+            raise ConfigError(f'mode="{mode}" needs replicated data: do not pass state_machine=None')
+        if mode == "client":
+            self._machine.skip_unknown_state()
         self._data_plane = data_plane or DataPlane()
+        self.on_inherited_read: Callable[[], object] = self._refuse_inherited_read
+        """Called in a forked child before a local read, while the copy is still the parent's."""
         self._rng = random.Random(secrets.randbits(64))
         self._begin()
 
     def _begin(self) -> None:
         """Resets everything that belongs to one run of the node."""
         self.bus_port = self._place.bus_port
-        self._watching: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        """Watch the secret's file and the folder while the node runs."""
+        self._takeover: Takeover | None = None
+        self._clocks: ClockWatch | None = None
         self._engine: Engine | None = None
         self._listener: Listener | None = None
         self._desk: Desk | None = None
@@ -210,6 +229,8 @@ class Node(Changes, Shared[S]):
 
         Kept alive, because its finalizers would wait for threads that do not exist here.
         """
+        self._is_copy_inherited = False
+        """Whether this is a forked child that has not loaded the state for itself yet."""
         self._submit: Callable[[bytes], asyncio.Future[bytes | None]] = self._submit_nothing
         self._signals = GracefulTerm()
         self._body = ContextTask()
@@ -237,7 +258,7 @@ class Node(Changes, Shared[S]):
         starts again from its folder.
         """
         has_ended = self._closed and (self._closing is None or self._closing.done())
-        if has_ended and self._inherited is None:
+        if has_ended and not self._is_copy_inherited:
             self._machine.forget()
             self._begin()
         return lifespan(self)
@@ -289,7 +310,71 @@ class Node(Changes, Shared[S]):
 
     async def _start(self) -> None:
         _warn_if_pure()
+        if self.mode == "member":
+            await self._start_member()
+            return
+        try:
+            engine = self._engine or self._run_client(await self._access.open())
+            await self._until_client_is_ready(engine)
+        except BaseException:
+            self._closed = True
+            forked.forget(self)
+            await self._end("the node did not start")
+            raise
+
+    def _run_client(self, trust: Trust | None) -> Engine:
+        """Begins to run as a client. Calls wait from now on until a member serves it."""
+        loop = asyncio.get_running_loop()
+        seen = 0 if self._inherited is None else self._inherited.member.raft.last_applied
+        config = self._member_config(trust)
+        machine = self._machine.machine
+        client = Client(config, self._rng, new_id, machine, self._names, now=loop.time(), least_index=seen)
+        client.program = self._machine.program
+        engine = self._run(client, ThreadPoolExecutor(1, "raftfast-disk"), trust)
+        if self.mode == "auto":
+            self._takeover = Takeover(engine, client, self.directory, self._place.address(self._names), self._rng)
+            self._tasks.append(loop.create_task(self._take_over(engine, self._takeover)))
+        engine.schedule()
+        return engine
+
+    async def _until_client_is_ready(self, engine: Engine) -> None:
+        client = engine.member
+        if self._takeover is not None:
+            await self._takeover.settled.wait()
+        elif isinstance(client, Client):
+            client.gives_up = True
+        await engine.until_ready(self._ready_timeout)
+        if isinstance(client, Client):
+            client.gives_up = False
+        if engine.is_client:
+            with suppress(NotLinearizable):  # so that a script sees what was written before it began
+                await self.barrier()
+        elif self._takeover is not None:
+            await asyncio.wait(self._tasks[-1:])
+        if self.failure is not None:
+            raise self.failure
+
+    async def _take_over(self, engine: Engine, takeover: Takeover) -> None:
+        """Makes this client the member as soon as its folder is free. An error ends the node."""
+        try:
+            await takeover.run()
+            self._use_own_copy()
+            await self._serve(engine)
+            takeover.settled.set()
+            await engine.until_ready(None)
+            await takeover.leave_note(self.host, self.bus_port)
+            await self._machine.publish()
+        except Exception as error:
+            engine.driver.fail(error)
+        finally:
+            takeover.settled.set()
+
+    def _member_config(self, trust: Trust | None) -> Config:
+        return self.config if trust is None else replace(self.config, max_unknown_links=_MAX_AUTHENTICATED_LINKS)
+
+    async def _start_member(self) -> None:
         trust = await self._access.open()
+        await wait_for_former_worker(self.directory)
         if self.bus_port:
             try:
                 await check_free(self.host, self.bus_port)  # before the folder is opened, because that changes it
@@ -299,12 +384,16 @@ class Node(Changes, Shared[S]):
         disk_worker = ThreadPoolExecutor(1, "raftfast-disk")
         address = self._place.address(self._names)
         now = asyncio.get_running_loop().time()
-        config = self.config if trust is None else replace(self.config, max_unknown_links=_MAX_AUTHENTICATED_LINKS)
+        config = self._member_config(trust)
         opening = disk_worker.submit(
             open_member, self.directory, address, self._machine.machine, config, self._rng, self._names, now
         )
         try:
-            await self._run(await asyncio.wrap_future(opening), disk_worker, trust)
+            engine = self._run(await asyncio.wrap_future(opening), disk_worker, trust)
+            await self._serve(engine)
+            if self._names.listed or engine.member.raft.voters == {engine.member.node_id}:
+                await engine.until_ready(self._ready_timeout)
+                await self._machine.publish()
         except BaseException:
             self._closed = True
             try:
@@ -331,29 +420,41 @@ class Node(Changes, Shared[S]):
             self._closed = True
             self._subscribers.end()
 
-    async def _run(self, opened: Opened, disk_worker: ThreadPoolExecutor, trust: Trust | None) -> None:
-        """Makes a running node from the loaded folder."""
-        loop = asyncio.get_running_loop()
-        member = opened.member
+    def _run(self, opened: Opened | Client, disk_worker: ThreadPoolExecutor, trust: Trust | None) -> Engine:
+        """Starts what members and clients have in common."""
+        engine = self._engine = Engine(opened, self._rng, disk_worker, self._on_event, trust)
+        forked.watch(self)
+        if not self._is_copy_inherited:
+            self._machine.begin(engine)
+        engine.failed.add_done_callback(lambda _: self._subscribers.end())
+        if trust is not None:
+            self._tasks.append(engine.loop.create_task(self._access.watch(trust)))
+        if engine.is_client and not self._machine.is_typed:
+            self._submit = engine.member.proposals.intake.submit
+        return engine
+
+    def _on_event(self, event: Event) -> None:
+        if event.kind == "snapshot-installed":
+            self._use_own_copy()
+        self._subscribers.tell(event)
+
+    async def _serve(self, engine: Engine) -> None:
+        """Opens the port of a member, and stores what it has loaded."""
+        loop = engine.loop
+        trust = engine.trust
+        member = engine.member
         member.roles.data_plane = self._data_plane
-        engine = self._engine = Engine(opened, self._rng, disk_worker, self._subscribers.tell, trust)
+        if not self._machine.is_typed:
+            self._submit = member.proposals.intake.submit
         modules = Modules(engine)
         self._clocks = ClockWatch(engine, modules)
-        forked.watch(self)
-        self._machine.begin(engine)
         Comparison(engine, modules)
         self._desk = Desk(self, engine)
-        engine.failed.add_done_callback(lambda _: self._subscribers.end())
-        new_future = hot_batch.future_factory(loop)
-        member.proposals.intake.serve(new_future, engine.driver.commands_came)
-        member.barriers.intake.serve(new_future, engine.schedule)
         self._listener = await listen(
             self.host, self.bus_port, engine.driver, self.config, trust=trust, stats=engine.dialer.stats
         )
         if len(self._names.listed) == 1:  # whoever reaches itself under that name founds a cluster without asking
             engine.dialer.own_addresses = self._listener.addresses
-        if trust is not None:
-            self._watching = loop.create_task(self._access.watch(trust))
         if self.bus_port == 0:
             self.bus_port = self._listener.port
             if not self._place.announce_bus_port:
@@ -361,29 +462,38 @@ class Node(Changes, Shared[S]):
         await engine.run_procedure(procedures.start(engine.driver))
         if engine.failed.done():
             raise engine.failed.exception() or NodeClosed("the node did not start")
-        if not self._machine.is_typed:
-            self._submit = member.proposals.intake.submit
         if is_hidden(self.host, self._names):
             member.report(f"peers on other machines can't reach {self.host}: listen on 0.0.0.0")
-        if self._names.listed or member.raft.voters == {member.node_id}:
-            await engine.until_ready(self._ready_timeout)
-            await self._machine.publish()
 
     def in_child(self) -> list[int]:
-        """Disables the node in a forked child. Returns the descriptors that the child must give up."""
-        engine = self._engine
-        self._inherited = engine
-        self._engine = None
-        self._closed = True
-        self._submit = self._submit_nothing
-        self._subscribers = Subscribers()
-        self._subscribers.end()
-        self._absent = forked.REFUSAL
-        self._signals.in_child()
-        if engine is None:
-            return []
+        """Detaches a forked child from its parent's node. Returns the descriptors that the child must give up.
+
+        A member stays closed there. In the other modes, the node can start again.
+        """
+        engine = self._known()
         sockets = [] if self._listener is None else self._listener.descriptors()
+        self._signals.in_child()
+        forked.keep_alive(vars(self).copy())
+        self._begin()
+        self._rng = random.Random(secrets.randbits(64))
+        self._inherited = engine
+        self._is_copy_inherited = True
+        self._machine.in_child(lambda: self.on_inherited_read())
+        if self.mode == "member":
+            self._closed = True
+            self._subscribers.end()
+        self._absent = forked.REFUSAL if self.mode == "member" else forked.NOT_CONNECTED
         return [*engine.driver.storage.descriptors(), *sockets, *engine.dialer.descriptors()]
+
+    def _refuse_inherited_read(self) -> None:
+        self._running()
+        raise NodeClosed(forked.NOT_CONNECTED)
+
+    def _use_own_copy(self) -> None:
+        """Allows local reads in a forked child, once its copy of the state was replaced."""
+        if self._is_copy_inherited:
+            self._is_copy_inherited = False
+            self._machine.begin(self._known())
 
     async def close(self) -> None:
         """Stops the node gracefully: hands leadership over, stores the state, and ends all waiting calls.
@@ -401,7 +511,8 @@ class Node(Changes, Shared[S]):
 
         If that task is itself cancelled, as when `asyncio.run` ends, ends the node at once and releases everything.
         """
-        if self._inherited is not None:
+        if self._inherited is not None and self._engine is None and self._starting is None:
+            self._closed = True
             return  # only the parent may close it
         if self._closing is None:
             self._closing = asyncio.get_running_loop().create_task(way())
@@ -419,7 +530,11 @@ class Node(Changes, Shared[S]):
             await self._machine.hand_back_jobs()
             await self._end_start()
             engine = self._engine
-            if engine is not None and not engine.failed.done():
+            if engine is None or engine.failed.done():
+                return
+            if engine.is_client:
+                await engine.say_goodbye()
+            else:
                 await engine.run_procedure(procedures.end(engine.driver))
         finally:
             await self._end("the node is closed")
@@ -442,15 +557,21 @@ class Node(Changes, Shared[S]):
         if self._starting is not None and not self._starting.done():
             self._starting.cancel()
             await wait_uncancelled(self._starting)
+        await self._end_tasks()
+
+    async def _end_tasks(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        for task in self._tasks:
+            await wait_uncancelled(task)
 
     async def _end(self, reason: str) -> None:
         """Ends all waiting calls and releases port, links, threads and folder, even if it is cancelled repeatedly."""
         engine = self._engine
-        if self._watching is not None:
-            self._watching.cancel()
         try:
             if engine is not None:
                 engine.driver.stop(lambda sent: NodeClosed(reason).once_sent(sent))
+                await self._end_tasks()
                 if self._desk is not None:
                     self._desk.close()
                 if self._listener is not None:
@@ -578,7 +699,8 @@ class Node(Changes, Shared[S]):
     def session(self) -> Session:
         """Returns a session, in which each command is applied exactly once, even if it has to be sent again."""
         self._machine.check_bytes()
-        return Session(self._running, self.config.session_window, new_id())
+        member = self._running().member
+        return Session(self._running, member.config.session_window, member.new_session_id())
 
     async def barrier(self) -> None:
         """Waits until local reads include everything that was committed before this call (ReadIndex, PROTOCOL 5.6).
@@ -697,6 +819,11 @@ class Node(Changes, Shared[S]):
         return is_running and is_ready(self._member()) and self._machine.is_published
 
     @property
+    def is_member(self) -> bool:
+        """Whether this process runs a member now. False on a client."""
+        return not self._known().is_client
+
+    @property
     def is_leader(self) -> bool:
         """Whether this node leads its cluster.
 
@@ -786,7 +913,7 @@ class Node(Changes, Shared[S]):
 
     def status(self) -> Status:
         """Returns the node's current status."""
-        return status_of(self._running(), self._clocks.offsets)
+        return status_of(self._running(), {} if self._clocks is None else self._clocks.offsets)
 
     def events(self) -> AsyncIterator[Event]:
         """Yields events of this node, from the first iteration step until the node ends.
@@ -796,10 +923,21 @@ class Node(Changes, Shared[S]):
         return self._subscribers.listen()
 
     def _running(self) -> Engine:
+        if self._engine is None and self._is_copy_inherited and not self._closed:
+            self._connect_in_child()
         engine = self._known()
         if self._closed or engine.failed.done():
             raise NodeClosed("the node is closed" if self._closed else f"the node stopped: {engine.failed.exception()}")
         return engine
+
+    def _connect_in_child(self) -> None:
+        """Starts a client for the first call of a forked child, if the child runs an event loop of its own."""
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:
+            return
+        if self._starting is None and self._inherited is not None and loop is not self._inherited.loop:
+            self._run_client(self._access.open_in_child())
 
     def _known(self) -> Engine:
         """Returns the engine, even after its end. Raises NodeClosed if the node was not started."""

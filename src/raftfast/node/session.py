@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import os
 from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import Any, Self
 
 from ..errors import Busy, Dropped, Expired, ProposalTimeout, RaftError, TimedOut
 from ..hot import batch
-from ..replica.proposals import ClientSession, Proposals
+from ..replica.proposals import ClientSession, Proposals, SessionOver
 from ..runtime.engine import Engine
 
 __all__ = ["Session", "gave_up"]
@@ -43,6 +44,10 @@ class Session:
         self._running = running
         self._window = window
         self._client = ClientSession(client_id)
+        """Numbers the commands."""
+        self._opened = self._client
+        """Names them. It is replaced if the cluster closes the session."""
+        self._pid = os.getpid()
         self._room = asyncio.Event()
 
     async def __aenter__(self) -> Self:
@@ -54,7 +59,7 @@ class Session:
     ) -> None:
         """Does nothing: the session can still be used afterwards.
 
-        The cluster drops unused sessions when it needs room for new ones.
+        The cluster drops unused sessions when it needs room for new ones. The next command then opens it again.
         """
 
     async def propose(self, command: bytes, *, timeout: float | None = None, wait: bool = False) -> bytes | None:
@@ -64,7 +69,7 @@ class Session:
           `TimedOut` if it was never sent.
         - `wait`: if too many commands are pending in the session or node, wait for room instead of raising `Busy`.
 
-        Raises UnknownOutcome if the cluster has dropped the session.
+        Raises UnknownOutcome if the cluster has dropped the session, and the command may have been applied before.
         """
         batch.measure(command)
         sent: set[int] = set()
@@ -126,24 +131,40 @@ class Session:
         self._take_back(sequence)
         _ = call.cancelled() or call.exception()
 
+    def _open_again(self, engine: Engine) -> None:
+        self._pid = os.getpid()
+        self._opened = ClientSession(engine.member.new_session_id())
+        engine.member.proposals.add_session(self._opened, 0, b"", None, engine.loop.time())
+
     async def _decide(self, sequence: int, command: bytes, wait: bool, sent: set[int]) -> bytes | None:
         """Sends a command until it is decided. `sent` collects the numbers of commands that may be in a log."""
         size = batch.measure(command)
         earlier = False  # whether an earlier copy may be in a log and still take effect
+        opened = self._opened
         while True:
             try:
                 engine = self._running()
+                if self._pid != os.getpid():  # the parent goes on with the same numbers
+                    self._open_again(engine)
+                opened = opened if earlier else self._opened  # a second copy must have the same identity
                 proposals = engine.member.proposals
                 future: asyncio.Future[bytes | None] = engine.loop.create_future()
 
-                def add(now: float, proposals: Proposals = proposals, future: Any = future) -> None:
-                    proposals.add_session(self._client, sequence, command, future, now)
+                def add(
+                    now: float, proposals: Proposals = proposals, opened: ClientSession = opened, future: Any = future
+                ) -> None:
+                    proposals.add_session(opened, sequence, command, future, now)
                     sent.add(sequence)
 
                 now = engine.loop.time()
                 proposals.enter(future, 1, size, add, now, wait=wait or earlier)
                 engine.schedule()
                 return await future
+            except SessionOver:
+                if earlier:
+                    raise
+                if opened is self._opened:
+                    self._open_again(self._running())
             except Expired:
                 earlier = True  # sending it again is safe: it has the same number
             except Dropped:

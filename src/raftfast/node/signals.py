@@ -129,6 +129,7 @@ class GracefulTerm:
                 if not task.cancel():
                     self.disarm()
                     signal.raise_signal(signal.SIGTERM)
+                    os._exit(_TERMINATED)  # the kernel drops a signal without a handler if this is process 1
 
         loop.add_signal_handler(signal.SIGTERM, received)
         signal.signal(signal.SIGTERM, _ours)  # marks the handler as ours; the loop still gets the signal

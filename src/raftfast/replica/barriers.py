@@ -107,6 +107,13 @@ class Barriers:
             self.refused(number)
         self._not_before = 0.0
 
+    def take_over(self, former: Barriers, now: float) -> None:
+        """Continues the reads of the client that this process was."""
+        former.gather(now)
+        former.ask_again()
+        self.waiting += former.waiting
+        self.confirmed_reads += former.confirmed_reads
+
     def expire(self, now: float) -> None:
         """Answers the reads that no leader has confirmed in time with an error."""
         if not self.nothing_open:

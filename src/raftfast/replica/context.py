@@ -16,11 +16,13 @@ from ..cluster.sessions import Sessions
 from ..cluster.snapshot import node_lines, session_part
 from ..config import Config
 from ..consensus import Raft, RandomSource, Standing
+from ..errors import SnapshotError
 from ..hot import log as hot_log
 from ..hot import nodesconf
 from ..messages import Module, Publish
 from ..records import Address, NodeRecord, OpenSlots, StoredState
 from ..statemachine import LeveledMachine, LiveSnapshot, StateMachine
+from .ahead import Ahead
 from .commit_watch import CommitWatch
 from .orders import Answer, Capture, Event, Orders
 from .origin import Names, Origin
@@ -39,7 +41,8 @@ _ENTRIES_PER_STEP = 50_000
 class Context:
     """The shared data of one member.
 
-    Invariant: `raft.last_applied` is the index that `state`, `sessions` and the state machine hold.
+    Invariant: `raft.last_applied` is the index that `state` holds. So do `sessions` and the state machine, unless they
+    are `ahead`.
     """
 
     def __init__(
@@ -57,8 +60,9 @@ class Context:
         self.identity = origin.identity
         self.state = origin.state
         self.state_machine = state_machine
+        self.ahead = Ahead()
         if isinstance(state_machine, LeveledMachine):
-            state_machine.cluster_level = lambda: self.state.level
+            state_machine.cluster_level = lambda: max(self.state.level, self.ahead.level)
         self.sessions = sessions if sessions is not None else Sessions.of(config)
         self.cluster_id = origin.cluster_id
         self.names = names
@@ -162,7 +166,7 @@ class Context:
 
         A fresh single-node cluster stays at level 1 until its first command, so that it can join any other cluster.
         """
-        return self.own_level if self.phase is Phase.ALONE else self.state.level
+        return self.own_level if self.phase is Phase.ALONE else max(self.state.level, self.ahead.level)
 
     def greeting(self, *, to_raftfast: bool) -> tuple[str, str, str | None, int]:
         """Returns the fields of HELLO and HI: id, address, cluster and level.
@@ -226,6 +230,8 @@ class Context:
         being installed.
         """
         index = self.raft.last_applied
+        if index < self.ahead.index:
+            raise SnapshotError("the log has not caught up with the state yet")
         pieces = live = None
         if self.state_machine is not None:
             table = map(session_part, [self.sessions.copy()])  # encoded when it is read: the results may take gigabytes

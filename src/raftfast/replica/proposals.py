@@ -10,13 +10,14 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Any
 
-from ..cluster.sessions import Duplicate, Sessions
+from ..cluster.sessions import CLOSING, Duplicate, Sessions
 from ..config import Config
 from ..errors import Busy, Dropped, Expired, RaftError, Rejected, StorageError, UnknownOutcome
 from ..hot import batch as hot_batch
+from ..messages import Reject
 from .orders import Answer
 
-__all__ = ["ClientSession", "Proposal", "Proposals"]
+__all__ = ["ClientSession", "Proposal", "Proposals", "SessionOver"]
 
 _MAX_ENTRY_BYTES = (1 << 20) - 128
 """The maximum size of one entry's commands, unless it has only one: an entry cannot be split."""
@@ -24,6 +25,10 @@ _MAX_ENTRY_BYTES = (1 << 20) - 128
 
 ClientSession = hot_batch.ClientSession
 Proposal = hot_batch.Proposal
+
+
+class SessionOver(UnknownOutcome):
+    """The session of a command is closed for good. No copy that this proposal has sent was or will be applied."""
 
 
 class Proposals:
@@ -115,9 +120,7 @@ class Proposals:
         self.pending.clients.append(client)
         opening = self._opening(client, None, now)
         opening.client = client
-        self.intake.count += opening.count
-        self.intake.nbytes += opening.nbytes
-        self._append(opening)
+        self._count_and_append(opening)
         return client
 
     def _opening(self, client: ClientSession, token: Any, now: float) -> Proposal:
@@ -249,9 +252,21 @@ class Proposals:
         else:
             self._add(self._opening(client, token, now), now)
 
+    def add_forwarded(self, key: bytes, entry: bytes, token: Any, now: float) -> None:
+        """Adds a client's entry, which counts as one command. The caller must make sure that there is room."""
+        self._add(self._alone(key, entry, token, now), now)
+
+    def close_session(self, client_id: str, now: float) -> None:
+        """Adds the entry that closes a session. Needs level 3."""
+        key = ClientSession(client_id).key(CLOSING)
+        self._add(self._alone(key, b"APP %b -" % key, None, now), now)
+
     def _add(self, proposal: Proposal, now: float) -> None:
         """Adds a proposal after everything that was accepted earlier."""
         self._pack(now)
+        self._count_and_append(proposal)
+
+    def _count_and_append(self, proposal: Proposal) -> None:
         self.intake.count += proposal.count
         self.intake.nbytes += proposal.nbytes
         self._append(proposal)
@@ -271,7 +286,42 @@ class Proposals:
         """Sends everything outstanding again, in order, after a new link to the leader or a snapshot."""
         self.unsent = list(self.pending)
 
+    def on_session_over(self, key: bytes) -> None:
+        """Handles an entry that had no effect, because its session is closed for good (PROTOCOL 6.3).
+
+        This node has seen each earlier entry, so no open proposal of that session was applied. Those of its own
+        sessions are proposed again in a new one, in their order.
+        """
+        for proposal in self.pending.under(key)[:1]:
+            closed = proposal.client
+            if closed is None:
+                self._fail(proposal, SessionOver("the session was closed meanwhile"))
+                return
+            if closed in self.pending.clients:
+                self.pending.clients.remove(closed)
+            for old in [each for each in self.pending if each.client is closed]:
+                self.pending.end(old)
+                if old.sequence:
+                    self._count_and_append(_moved(old, self._client(self.now)))
+
+    def take_over(self, former: Proposals, now: float) -> None:
+        """Continues the proposals of the client that this process was, in their sessions."""
+        for token, (_, _, add) in former.waiting.items():
+            if not token.done():
+                add(now)
+        former.waiting.clear()
+        former._pack(now)
+        self.pending.clients = former.pending.clients
+        for proposal in former.pending:
+            self._count_and_append(proposal)
+
     # ------------------------------------------------------------------ outcomes
+
+    def on_reject(self, message: Reject) -> None:
+        """Handles a REJECT of commands. After `transfer` the proposal stays, because the next leader gets it."""
+        if message.reason != "transfer":
+            reason = "its disk is nearly full" if message.reason == "full" else message.reason
+            self.refused(message.entry, Rejected(f"the leader refused the proposal: {reason}"))
 
     def outstanding(self) -> list[Proposal]:
         """Returns all outstanding proposals that have an identity, in order."""
@@ -290,17 +340,21 @@ class Proposals:
     def complete_duplicate(self, key: bytes, known: Duplicate) -> None:
         """Finishes the proposal of `key`, which was already applied, with what is left of its result."""
         for proposal in self.pending.under(key)[:1]:
-            result = None if known.result is None else hot_batch.unpack_results(known.result, proposal.count)
+            result = None
+            if known.result is not None and isinstance(proposal.token, hot_batch.Batch):  # clients find their own
+                result = hot_batch.unpack_results(known.result, proposal.count)
             lost = UnknownOutcome("the command was applied, but its result is no longer kept")
             self.complete(key, result, None if known.kept else lost)
 
-    def settle(self, sessions: Sessions) -> None:
-        """Finishes the proposals that an installed snapshot covers, and sends the others again (PROTOCOL 7)."""
+    def settle(self, sessions: Sessions, index: int) -> None:
+        """Finishes the proposals that the snapshot at `index` covers, and sends the others again (PROTOCOL 7)."""
         for proposal in self.outstanding():
             client_id, _, sequence = proposal.key.partition(b":")
             look = sessions.look(client_id.decode(), int(sequence))
             if isinstance(look, Duplicate):
                 self.complete_duplicate(proposal.key, look)
+            elif proposal.sent_count and sessions.is_over(client_id.decode(), index + 1):
+                self._fail(proposal, UnknownOutcome("the session was closed meanwhile"))
         self.send_all_again()
 
     def expire(self, now: float) -> None:
@@ -340,3 +394,11 @@ class Proposals:
         for proposal in list(self.pending):
             self._fail(proposal, error(proposal.sent_count > 0))
         self.pending.clients = []
+
+
+def _moved(old: Proposal, client: ClientSession) -> Proposal:
+    """Returns a proposal with the same commands and callers in another session."""
+    *_, commands = hot_batch.unpack(b"0 " + old.entry) or ([],)
+    batch = hot_batch.Batch()
+    batch.add((old.token, old.count), commands, old.nbytes)
+    return client.propose(batch, old.taken_at, old.deadline)

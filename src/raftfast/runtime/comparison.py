@@ -96,6 +96,8 @@ class Comparison:
         compared_state = getattr(self._member.state_machine, "compared_state", None)
         if compared_state is None or self._engine.driver.states_running or self._member.installing:
             return False
+        if self._member.raft.last_applied < self._member.ahead.index:
+            return False
         try:
             compared = compared_state()
         except Exception as error:

@@ -26,11 +26,12 @@ from ..member import (
     StoreJob,
     steady_path,
 )
-from ..messages import AppendEntries, Message
+from ..messages import AppendEntries, Message, Module
 from ..records import AppFile, StoredState
 from ..statemachine import LeveledMachine, LiveSnapshot, StateMachine
 from ..storage import Storage
 from .command_context import new_command_context
+from .feeds import Feeds
 from .group_commit import Rewrite, join_jobs
 from .node_log import NodeLog
 from .reserve import LOOK_INTERVAL, Reserve
@@ -102,6 +103,7 @@ class Driver:
         self._jobs: deque[StoreJob | Rewrite] = deque()
         self._jobs_taken = 0
         self.transfers = Transfers(self, member, storage, room, world)
+        self.feeds = Feeds(self, self._wake)
         self._wants_rewrite = False
         self._is_filling = False
         """Whether a job that makes the file a filled one is waiting or running."""
@@ -153,6 +155,8 @@ class Driver:
         now = world.clock()
         try:
             if path is not None and now <= path.latest and self._goes_on(path, path.commands_came(now), now):
+                if member.proposals.unsent:  # entries of clients, which the path has left
+                    self.schedule()
                 return
             self._path = None
             self._is_due = False
@@ -249,6 +253,9 @@ class Driver:
                 self._node_log.slow(_SLOW_DISK, each, self.world.clock())
 
     def link_messages(self, link: Link, messages: list[Message]) -> None:
+        if link.id in self.feeds.by_link or (type(messages[0]) is Module and self.feeds.adopt(link, messages[0])):
+            self.feeds.on_messages(link, messages)
+            return
         now = self.world.clock()
         for at, message in enumerate(messages):
             path = self._path
@@ -333,6 +340,8 @@ class Driver:
             self.apply_times.add(seconds)
             if seconds > _LONG_STEP or member.proposals.intake.most_entry_commands < batch.MOST_COMMANDS:
                 self._resize_entries(member.raft.last_applied - first, seconds, world.processor_clock() - began, now)
+            if self.feeds.by_link:
+                self.feeds.on_applied()
         return more
 
     def _resize_entries(self, count: int, seconds: float, busy_seconds: float, began: float) -> None:
@@ -370,6 +379,7 @@ class Driver:
 
     def link_closed(self, link: Link, reason: str) -> None:
         self.links.pop(link.id, None)
+        self.feeds.on_link_closed(link)
         info = self.member.links.infos.get(link.id)  # absent if this node closed the link; such reasons say little
         self.guard(self.member.link_closed, link.id, reason, self.world.clock())
         if link.key is not None and not self.member.closed:
@@ -390,6 +400,7 @@ class Driver:
             self._node_log.slow("the event loop was blocked", now - self._wakes_at, now)
         self._node_log.tick(now)
         self._wakes_at = float("inf")
+        self.feeds.tick(now)
         if self._path is not None and now < min(self._path.wake_at, self._look_at):
             self._wake(self._path.wake_at)
             return
@@ -399,8 +410,7 @@ class Driver:
 
     def _tick_member(self, now: float) -> None:
         member = self.member
-        # Polled here, so that reading from a link costs nothing more.
-        member.on_partial_frames({link.id: size for link in self.links.values() if (size := link.partial_bytes)}, now)
+        member.on_partial_frames(self._partial_frames(), now)
         if member.raft.leadership is not None and member.keeps_log_for_silent_members and not member.installing:
             member.raft.leadership.snapshot_bytes = self._estimate_snapshot_bytes()
         stored_bytes = self.storage.state_bytes
@@ -410,6 +420,10 @@ class Driver:
         member.tick(now)
         if self._waiting_since is not None:
             self._compact_if_grown()
+
+    def _partial_frames(self) -> dict[int, int]:
+        """Returns the arrived bytes of each incomplete frame. Polled, so that reading a link costs nothing more."""
+        return {link.id: size for link in self.links.values() if (size := link.partial_bytes)}
 
     def guard(self, call: Callable[..., Any], *args: Any) -> None:
         """Passes an event to the member. Any exception ends the node; an `Exception` does not reach the event loop."""
@@ -460,7 +474,10 @@ class Driver:
             self._node_log.cluster_changed(event)
         for severity, text in orders.log:
             world.log(severity, text)
-        self._wants_rewrite = self._wants_rewrite or orders.wants_rewrite
+        self._maintain_file(wants_rewrite=orders.wants_rewrite)
+
+    def _maintain_file(self, *, wants_rewrite: bool) -> None:
+        self._wants_rewrite = self._wants_rewrite or wants_rewrite
         if self._wants_rewrite:
             self._compact_in_turn(moves=False)
         elif not self.storage.is_filled and self._is_filled_at(self.member.state.level):

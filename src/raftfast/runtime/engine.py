@@ -17,11 +17,12 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar, cast
 
 from ..errors import NodeClosed, RaftError, StorageError, TimedOut
-from ..hot import Lane
-from ..member import Event, Member
-from ..messages import AppendEntries
+from ..hot import Lane, batch, wire
+from ..member import Client, Event, Member
+from ..messages import AppendEntries, Publish
 from ..net import Dialer, Link, Trust
 from ..pubsub import PubSub
+from .client_driver import ClientDriver
 from .driver import Driver
 from .opening import Opened
 from .procedures import Procedure
@@ -54,13 +55,13 @@ class Engine:
 
     def __init__(
         self,
-        opened: Opened,
+        opened: Opened | Client,
         rng: random.Random,
         disk_worker: ThreadPoolExecutor,
         on_event: Callable[[Event], None],
         trust: Trust | None,
     ) -> None:
-        self.member: Member = opened.member
+        self._rng = rng
         self.loop = asyncio.get_running_loop()
         self.failed: asyncio.Future[None] = self.loop.create_future()
         self.closing: asyncio.Future[None] = self.loop.create_future()
@@ -82,26 +83,77 @@ class Engine:
             worker.submit(int)  # starts its thread now, because later the process may have reached its limit
         self._timer: asyncio.TimerHandle | None = None
         self._given_back: asyncio.Future[None] | None = None
-        self.driver = Driver(opened.member, opened.storage, opened.room, self, opened.extra_vars)
-        self.schedule = self.driver.schedule
         self._appended: Done
-        self._writer = opened.storage.writer
         self._lent: Link | None = None
         """The leader's link, while the writer's thread has it."""
-        self.loop.add_reader(self._writer, self._on_written)
         self.trust = trust
+        self.pubsub = PubSub(self._pubsub_links)
+        self._drive(opened)
+
+    def _drive(self, opened: Opened | Client) -> None:
+        if isinstance(opened, Client):
+            self.driver: Driver = ClientDriver(opened, self)
+        else:
+            self.driver = Driver(opened.member, opened.storage, opened.room, self, opened.extra_vars)
+            self._writer = opened.storage.writer
+            self.loop.add_reader(self._writer, self._on_written)
+        self.member: Member = self.driver.member
+        self.schedule = self.driver.schedule
         self.links = cast(dict[int, Link], self.driver.links)
-        self.dialer = Dialer(self.driver, opened.member.config, rng=rng, trust=trust)
+        self.dialer = Dialer(self.driver, self.member.config, rng=self._rng, trust=self.trust)
         self.dial = self.dialer.want
         self.greeted = self.dialer.succeeded
-        self.pubsub = PubSub(self._outbound_links)
-        self.member.publish_came = self.pubsub.receive
+        self.member.publish_came = self._on_publish
+        self.driver.feeds.on_publish = self._on_publish
+        new_future = batch.future_factory(self.loop)
+        self.member.proposals.intake.serve(new_future, self.driver.commands_came)
+        self.member.barriers.intake.serve(new_future, self.schedule)
 
-    def _outbound_links(self) -> Iterator[Link]:
-        """Yields the links that this node opened to other members."""
+    # ------------------------------------------------------------------ a client
+
+    @property
+    def is_client(self) -> bool:
+        """Whether the node is a client now."""
+        return isinstance(self.member, Client)
+
+    async def say_goodbye(self) -> None:
+        """Tells the client's member that it ends. The caller then stops the driver."""
+        cast(Client, self.member).say_goodbye()
+        self.schedule()
+        await self.turn()
+
+    async def stop_client(self) -> None:
+        """Makes the client stop following, and waits until nothing uses its state machine."""
+        cast(Client, self.member).stop_following()
+        self.schedule()
+        await self.turn()
+        while self.driver.states_running and not self.member.closed:
+            await self.turn()
+        await self.dialer.close()
+
+    def take_over(self, opened: Opened) -> None:
+        """Replaces the stopped client by a member. Everything that holds this engine goes on."""
+        opened.member.take_over(self.member, self.clock(), keeps_state=opened.keeps_state)
+        self._drive(opened)
+        self.schedule()
+
+    # ------------------------------------------------------------------ Pub/Sub
+
+    def _pubsub_links(self) -> Iterator[Link]:
+        """Yields the links that this node opened to members, and those of its clients."""
         for info in self.member.links.outbound.values():
             if info.link in self.links:
                 yield self.links[info.link]
+        yield from cast(Iterator[Link], self.driver.feeds.links())
+
+    def _on_publish(self, message: Publish, client: WorldLink | None = None) -> None:
+        """Delivers the message of a member here and to the clients. That of a `client` goes to all members too."""
+        self.pubsub.receive(message)
+        if self.driver.feeds.by_link:
+            frames = wire.encode(message)
+            for link in self.driver.feeds.links() if client is None else self._pubsub_links():
+                if link is not client:
+                    cast(Link, link).offer(frames, (message,))
 
     # ------------------------------------------------------------------ `World`
 
@@ -198,7 +250,8 @@ class Engine:
     def node_ends(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self.loop.remove_reader(self._writer)
+        if not self.is_client:
+            self.loop.remove_reader(self._writer)
         self.turn_is_over()
         if not self.closing.done():
             self.closing.set_result(None)

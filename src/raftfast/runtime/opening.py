@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 import secrets
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from concurrent.futures import Future
 from dataclasses import replace
 from typing import NamedTuple
@@ -16,14 +16,32 @@ from ..cluster.sessions import Sessions
 from ..cluster.snapshot import split_sessions
 from ..config import Config
 from ..errors import SnapshotError, StorageError
-from ..member import Identity, Member, Names, Origin
+from ..member import Client, Identity, Member, Names, Origin
 from ..net import is_ours
 from ..records import Address, AppFile, NodesConf
 from ..statemachine import StateMachine
 from ..storage import Loaded, Storage
 from .reserve import Reserve
 
-__all__ = ["Opened", "give_up", "new_id", "open_member", "restore_state"]
+__all__ = [
+    "Loading",
+    "Opened",
+    "give_up",
+    "load_folder",
+    "new_id",
+    "open_member",
+    "restore_member",
+    "restore_pieces",
+    "restore_state",
+]
+
+
+class Loading(NamedTuple):
+    """A folder that is locked and read."""
+
+    storage: Storage
+    loaded: Loaded
+    origin: Origin
 
 
 class Opened(NamedTuple):
@@ -33,6 +51,8 @@ class Opened(NamedTuple):
     storage: Storage
     room: Reserve
     extra_vars: Mapping[str, int | str]
+    keeps_state: bool = False
+    """Whether the state machine was left as a client had it; see `Member.take_over`."""
 
 
 def new_id() -> str:
@@ -54,6 +74,16 @@ def open_member(
     Raises StorageError if the folder is locked, damaged or not writable, or if the state machine refuses the stored
     state. The folder is then unchanged and unlocked.
     """
+    loading = load_folder(directory, address)
+    try:
+        return restore_member(loading, state_machine, config, rng, names, now)
+    except BaseException:
+        loading.storage.close()
+        raise
+
+
+def load_folder(directory: str, address: Address) -> Loading:
+    """Does the first half of `open_member`. The caller must close the storage. Blocking."""
     found: list[Origin] = []
 
     def check(conf: NodesConf) -> None:
@@ -64,18 +94,30 @@ def open_member(
             raise StorageError(f"{directory}: {error}; the file was not changed") from error
 
     storage, loaded = Storage.open(directory, check=check, claims=True)
-    try:
-        sessions = _restored(storage, loaded, state_machine, config)
-        origin = found[0] if found else Origin.fresh(Identity(new_id(), new_id(), address))
-        member = Member(origin, config, rng, new_id, state_machine, sessions, names, now=now)
-        for warning in loaded.warnings:
-            member.report(warning)
-        room = Reserve(storage, config.disk_reserve_bytes)
-        room.look()
-        return Opened(member, storage, room, loaded.stored.extra if loaded.stored is not None else {})
-    except BaseException:
-        storage.close()
-        raise
+    return Loading(storage, loaded, found[0] if found else Origin.fresh(Identity(new_id(), new_id(), address)))
+
+
+def restore_member(
+    loading: Loading,
+    state_machine: StateMachine | None,
+    config: Config,
+    rng: random.Random,
+    names: Names,
+    now: float,
+    client: Client | None = None,
+) -> Opened:
+    """Does the second half of `open_member`. `client` has used the state machine so far, and has stopped. Blocking."""
+    storage, loaded, origin = loading
+    keeps_state = client is not None and client.is_ahead_of(origin)
+    sessions = None
+    if not keeps_state and (loaded.app is not None or client is not None):
+        sessions = _restored(storage, loaded.app, state_machine, config)
+    member = Member(origin, config, rng, new_id, state_machine, sessions, names, now=now)
+    for warning in loaded.warnings:
+        member.report(warning)
+    room = Reserve(storage, config.disk_reserve_bytes)
+    room.look()
+    return Opened(member, storage, room, loaded.stored.extra if loaded.stored is not None else {}, keeps_state)
 
 
 def _at_home(origin: Origin, address: Address) -> Origin:
@@ -89,13 +131,12 @@ def _at_home(origin: Origin, address: Address) -> Origin:
     return replace(origin, identity=replace(origin.identity, address=replace(stored, ip="")))
 
 
-def _restored(storage: Storage, loaded: Loaded, state_machine: StateMachine | None, config: Config) -> Sessions | None:
-    if loaded.app is None:
-        return None
+def _restored(storage: Storage, app: AppFile | None, state_machine: StateMachine | None, config: Config) -> Sessions:
     try:
-        return restore_state(storage, loaded.app, state_machine, config)
+        return restore_state(storage, app, state_machine, config)
     except SnapshotError as error:
-        raise StorageError(f"{storage.file(loaded.app.name)} can't be restored: {error}") from error
+        path = storage.path if app is None else storage.file(app.name)
+        raise StorageError(f"{path} can't be restored: {error}") from error
 
 
 def restore_state(
@@ -106,6 +147,11 @@ def restore_state(
     Raises SnapshotError if the file or the state machine refuses the state; the state machine is then unchanged.
     StorageError and MemoryError pass through.
     """
+    return restore_pieces(None if app is None else storage.read_app(app), state_machine, config)
+
+
+def restore_pieces(app: Iterable[bytes] | None, state_machine: StateMachine | None, config: Config) -> Sessions:
+    """Does the same as `restore_state` with the bytes of an app state."""
     try:
         if app is None:
             if state_machine is not None:
@@ -113,7 +159,7 @@ def restore_state(
             return Sessions.of(config)
         if state_machine is None:
             raise SnapshotError("it holds the state of a state machine, but this node has none")
-        table, rest = split_sessions(storage.read_app(app))
+        table, rest = split_sessions(app)
         sessions = Sessions.decode(table, config.session_window, config.session_result_bytes, config.max_sessions)
         state_machine.restore(rest)
         return sessions
@@ -123,7 +169,7 @@ def restore_state(
         raise SnapshotError(f"the state machine refuses it: {error!r}") from error
 
 
-def give_up(opening: Future[Opened]) -> None:
+def give_up(opening: Future[Opened] | Future[Loading]) -> None:
     """Closes the folder if it was opened."""
     if not opening.cancelled() and opening.exception() is None:
         opening.result().storage.close()

@@ -40,6 +40,10 @@ class TransfersOwner(Protocol):
     def has_new_state(self) -> None: ...
 
 
+def _head_of(stored: StoredState) -> bytes:
+    return node_lines(ClusterState.from_records(stored.nodes, stored.level))
+
+
 class Transfers:
     """The snapshots of one node.
 
@@ -65,7 +69,7 @@ class Transfers:
         """Carries out a turn's orders about snapshots."""
         if orders.build_snapshot:
             stored = self._storage.stored_state
-            if self._can_send(stored):
+            if self.can_send(stored) and stored.app != self._offered_app:
                 self._offer_stored(stored)
             else:
                 self._build()
@@ -104,23 +108,16 @@ class Transfers:
 
         self._owner.run_state(lambda: self._owner.tried(lambda: self.write_snapshot(capture)), built, capture.live)
 
-    def _can_send(self, stored: StoredState) -> bool:
+    def can_send(self, stored: StoredState) -> bool:
         """Returns whether the stored state and the log in memory can bring any member up to date."""
-        member = self._member
-        is_usable = stored.level >= UNNAMED_LEVEL and not stored.joining and stored.app not in (None, self._offered_app)
-        return is_usable and stored.last_applied >= member.raft.log.boundary_index
+        is_usable = stored.level >= UNNAMED_LEVEL and not stored.joining and stored.app is not None
+        return is_usable and stored.last_applied >= self._member.raft.log.boundary_index
 
     def _offer_stored(self, stored: StoredState) -> None:
         """Makes the stored state the snapshot to send, which costs neither a pause nor a second file."""
         self._offered_app = stored.app
-        head = node_lines(ClusterState.from_records(stored.nodes, stored.level))
-        capture = Capture(stored.last_applied, stored.snapshot_term, head, None, stored)
+        capture = Capture(stored.last_applied, stored.snapshot_term, _head_of(stored), None, stored)
         sender = self._member.snapshot_sender
-
-        def open_file() -> SnapshotFile:
-            file = self._storage.open_outgoing(head, stored.app)
-            self._lent.append(file)
-            return file
 
         def opened(file: SnapshotFile | Exception) -> None:
             if isinstance(file, Exception):  # a rewrite has replaced the file meanwhile
@@ -129,7 +126,13 @@ class Transfers:
             for unused in sender.built(capture, file.total, file, is_stored=True):
                 self.take_back(unused)
 
-        self._owner.run("pieces", lambda: self._owner.tried(open_file), opened)
+        self._owner.run("pieces", lambda: self._owner.tried(lambda: self.open_stored(stored)), opened)
+
+    def open_stored(self, stored: StoredState) -> SnapshotFile:
+        """Opens the stored state as a snapshot, which is kept like that of `write_snapshot`. Runs in a worker."""
+        file = self._storage.open_outgoing(_head_of(stored), stored.app)
+        self._lent.append(file)
+        return file
 
     def write_snapshot(self, capture: Capture) -> SnapshotFile:
         """Writes a snapshot to a file, which is kept until `take_back` or until the node ends.
@@ -223,6 +226,9 @@ class Transfers:
         member = self._member
 
         def restore() -> Sessions | SnapshotError:
+            ahead = member.ahead
+            if name.last_included_index <= ahead.index and member.cluster_id == ahead.cluster_id:
+                return member.sessions
             try:
                 return restore_state(self._storage, app, member.state_machine, member.config)
             except SnapshotError as error:

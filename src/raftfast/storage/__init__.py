@@ -9,9 +9,9 @@ from __future__ import annotations
 from .backup_file import BackupFile, BackupHead, BackupWriter, is_backup
 from .conffile import app_of, inspect, refusal_of
 from .disk import Disk
-from .folder import CONF_NAME, LOCK_NAME, check_app, refuse_if_in_use
+from .folder import CONF_NAME, LOCK_NAME, FolderInUse, check_app, refuse_if_in_use
 from .repair import copy_aside, repair_tail
-from .snapshot_files import IncomingSnapshot, SnapshotFile
+from .snapshot_files import IncomingSnapshot, SnapshotFile, SnapshotHead
 from .store import Loaded, Storage
 
 __all__ = [
@@ -21,9 +21,11 @@ __all__ = [
     "BackupHead",
     "BackupWriter",
     "Disk",
+    "FolderInUse",
     "IncomingSnapshot",
     "Loaded",
     "SnapshotFile",
+    "SnapshotHead",
     "Storage",
     "app_of",
     "check_app",

@@ -20,7 +20,7 @@ from ..hot import nodesconf
 from ..records import AppFile
 from .disk import PIECE_BYTES, Disk, error_at, read_pieces, write_all
 
-__all__ = ["CONF_NAME", "LOCK_NAME", "AppWriter", "Folder", "check_app", "refuse_if_in_use"]
+__all__ = ["CONF_NAME", "LOCK_NAME", "AppWriter", "Folder", "FolderInUse", "check_app", "refuse_if_in_use"]
 
 CONF_NAME = "nodes.conf"
 LOCK_NAME = "raftfast.lock"
@@ -55,19 +55,28 @@ def check_app(directory: str, app: AppFile, disk: Disk | None = None) -> None:
         disk.close(fd)
 
 
+class FolderInUse(StorageError):
+    """Another process has locked the folder. `pid` is its id, or 0 if that is not known."""
+
+    pid = 0
+
+
 def _lock(disk: Disk, fd: int, folder: str) -> None:
     if not disk.lock(fd):
         pid = disk.pread(fd, 32, 0).partition(b"\n")[0]
         who = f" (pid {pid.decode()})" if pid.isdigit() else ""
         if pid == b"%d" % os.getppid():
-            raise StorageError(
+            error = FolderInUse(
                 f"{folder} is in use by the parent of this process{who}: if a reloader runs the program twice, turn it "
-                "off (Flask: use_reloader=False, Django: --noreload)"
+                'off (Flask: use_reloader=False, Django: --noreload), or pass mode="auto"'
             )
-        raise StorageError(
-            f"{folder} is in use by another process{who}: each node needs its own folder; run one worker, or "
-            "let the workers connect to one node"
-        )
+        else:
+            error = FolderInUse(
+                f"{folder} is in use by another process{who}: each member needs its own folder; workers that share one "
+                'need mode="auto", and scripts mode="client"'
+            )
+        error.pid = int(pid) if pid.isdigit() else 0
+        raise error
 
 
 def refuse_if_in_use(directory: str) -> None:

@@ -41,6 +41,7 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--changes", action="store_true", help="check the calls that change slots, shards and members, on delayed links"
     )
+    parser.add_argument("--clients", action="store_true", help="add clients, which also take over folders")
     parser.add_argument("--trace", type=int, default=60, help="trace lines to print for each failure")
     return parser.parse_args(arguments)
 
@@ -56,6 +57,8 @@ def main(arguments: list[str] | None = None) -> int:
         os.environ["RAFTFAST_SIM_LOCKS"] = "1"
     if options.changes:
         os.environ["RAFTFAST_SIM_CHANGES"] = "1"
+    if options.clients:
+        os.environ["RAFTFAST_SIM_CLIENTS"] = "1"
     sizes = [int(size) for size in options.nodes.split(",")]
     if options.seed is not None:
         outcomes = [run_seed((options.seed, size, 1_000_000)) for size in sizes]

@@ -98,7 +98,7 @@ class ClusterTruth:
         self.committed_in.append(term)
         raw = line.split(b" ", 1)[1]
         if carries_commands(raw):
-            self.sessions.learn(line)
+            self.sessions.learn(line, index, self.state.level)
         elif raw != b"NOOP":
             self._learn_entry(index, raw)
 

@@ -54,6 +54,7 @@ class End:
         "close_reason",
         "closed",
         "id",
+        "is_of_client",
         "is_sending",
         "key",
         "last_arrival",
@@ -83,6 +84,8 @@ class End:
         self.unsent = SendBuffer()
         self.part_size = 0
         """How many bytes of an incomplete frame the process has read here, in any thread."""
+        self.is_of_client = site.is_client or peer.is_client
+        """Whether one end is a client. Its protocol relies on TCP: links fail, but no single message is lost."""
         self.is_sending = False
         """Whether a slow path serves this end now."""
         self.was_slow = False
@@ -207,7 +210,7 @@ class Network:
         if end.backlog or (self.blocked and end.pair in self.blocked):
             end.backlog.append(messages)
             return
-        if self._faults.message_chaos:
+        if self._faults.message_chaos and not end.is_of_client:
             messages = self._shuffle(messages)
         if self.codec:
             messages = wire.FrameDecoder().feed(b"".join(map(wire.encode, messages)))
@@ -218,7 +221,7 @@ class Network:
 
     def _travel(self, end: End, messages: list[Message], part: memoryview) -> None:
         arrival = self._timeline.now + self.delay()
-        may_overtake = self._faults.message_chaos and not end.was_slow
+        may_overtake = self._faults.message_chaos and not (end.was_slow or end.is_of_client)
         if arrival < end.last_arrival and not (may_overtake and self._rng.random() < 0.3):
             arrival = end.last_arrival
         end.last_arrival = max(arrival, end.last_arrival)

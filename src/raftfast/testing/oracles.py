@@ -25,9 +25,9 @@ class BrokenInvariant(BaseException):
 class SessionOracle:
     """Tracks which sessions are open, with unlimited memory (PROTOCOL 6.3).
 
-    The real session table remembers a limited number of closed sessions. A late copy of an opening can therefore reopen
-    a session that was closed long ago, and late copies of its commands are applied again. Only that is allowed to
-    happen, and only for the clients in `opened_again`.
+    Below level 3, the real session table remembers a limited number of closed sessions. A late copy of an opening can
+    therefore reopen a session that was closed long ago, and late copies of its commands are applied again. Only that is
+    allowed to happen, and only for the clients in `opened_again`. From level 3 no session opens twice.
     """
 
     def __init__(self, max_sessions: int) -> None:
@@ -36,14 +36,40 @@ class SessionOracle:
         self.opened_again: set[bytes] = set()
         self._closed_at: dict[bytes, int] = {}
         self._closings = 0
+        self._stamps: dict[bytes, int] = {}
+        self._floor = 0
 
-    def learn(self, line: bytes) -> None:
+    def learn(self, line: bytes, index: int, level: int) -> None:
         """Records a committed entry of commands: `<term> <TYPE> <identity> ...`."""
         client, _, sequence = line.split(b" ", 3)[2].partition(b":")
-        if client in self.open:
+        if client in self.open and level >= 3 and int(sequence) == (1 << 64) - 1:
+            self._close_for_good(client)
+        elif client in self.open:
             self.open.move_to_end(client)
         elif sequence == b"0":
-            self._open(client)
+            stamp = int(client[:16], 16)
+            self._stamps[client] = stamp if stamp < index else 0
+            if level >= 3:
+                self._open_once(client, index)
+            else:
+                self._open(client)
+
+    def _open_once(self, client: bytes, index: int) -> None:
+        if self._closings:  # the first opening at level 3 refuses all older ones
+            self._closings = 0
+            self._floor = index
+        if self._stamps[client] < self._floor:
+            return
+        if client in self._closed_at:
+            raise BrokenInvariant(f"entry {index} opens the session {client!r} a second time")
+        self.open[client] = None
+        if len(self.open) > self.max_sessions:
+            self._close_for_good(next(iter(self.open)))
+
+    def _close_for_good(self, client: bytes) -> None:
+        del self.open[client]
+        self._closed_at[client] = 0
+        self._floor = max(self._floor, self._stamps[client] + 1)
 
     def _open(self, client: bytes) -> None:
         closed_at = self._closed_at.get(client)

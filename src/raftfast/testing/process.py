@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ..errors import NodeClosed, RaftError, Replaced
 from ..hot import Lane
-from ..member import Event, Identity, Member, Orders, Origin, Phase, StoreJob
+from ..member import Client, Event, Identity, Member, Orders, Origin, Phase, StoreJob
 from ..messages import AppendEntries, Message
 from ..net.dialer import backoff_delay
 from ..records import Address
@@ -107,6 +107,7 @@ class SimulatedNode:
     """The driver of the latest start."""
 
     lends_after = 1
+    is_client = False
 
     def __init__(self, simulation: Simulation, number: int) -> None:
         self.number = number
@@ -250,9 +251,15 @@ class SimulatedNode:
             origin = Origin.fresh(Identity(simulation.new_id(), simulation.new_id(), self.address))
         else:
             origin = Origin.of_file(conf, self.address)
-            if (app := app_of(conf)) is not None:
-                self._loading_cluster = origin.cluster_id
-                sessions = restore_state(storage, app, machine, config)
+        self._loading_cluster = origin.cluster_id
+        app = None if conf is None else app_of(conf)
+        successor = simulation.successor_of(self, origin)
+        client = None if successor is None else cast(Client, successor.member)
+        keeps_state = client is not None and client.is_ahead_of(origin)
+        if successor is not None and (machine := successor.machine) is not None:
+            machine._watch = MachineWatch(self._checks, self)
+        if not keeps_state and (app is not None or client is not None):
+            sessions = restore_state(storage, app, machine, config)
         self.node_id = origin.identity.node_id
         names = simulation.names_of(self)
         now = self.clock()
@@ -265,6 +272,11 @@ class SimulatedNode:
         member.proposals.intake.serve(lambda: None, self.driver.commands_came)
         self.note("start", (origin.standing.value, origin.hard_state.current_term, self.node_id[:8]))
         self._checks.started(self)
+        if successor is not None and client is not None:
+            self.note("takeover", f"by client {successor.number} at {client.raft.last_applied}")
+            simulation.workload.move(successor, self)
+            member.take_over(client, now, keeps_state=keeps_state)
+            successor.crash()
         self.now(self._run_procedure, procedures.start(self.driver))
 
     def crash(self, *, power: bool = False) -> None:
@@ -613,7 +625,7 @@ class SimulatedNode:
 
     def send(self, end: End, messages: list[Message]) -> None:
         """Sends messages in one write, after checking them."""
-        for message in messages:
+        for message in () if end.is_of_client else messages:
             self._checks.message_sent(self, end, message)
         self.simulation.network.send(end, messages)
 

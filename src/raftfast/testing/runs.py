@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from .administrators import Administrators
 from .callers import Callers
+from .client_runs import ClientSimulation
 from .simulation import Simulation, SimulationFailure, drawn_machine
 
 __all__ = ["Outcome", "run_seed"]
@@ -37,7 +38,10 @@ def run_seed(task: tuple[int, int, int]) -> Outcome:
         simulation = run.simulation
     else:
         by_name = bool(os.environ.get("RAFTFAST_SIM_BY_NAME"))
-        run = Simulation(seed, nodes, state_machine=drawn_machine(seed, nodes), by_name=by_name, keep=keep)
+        if os.environ.get("RAFTFAST_SIM_CLIENTS"):
+            run = ClientSimulation(seed, nodes, by_name=by_name, keep=keep)
+        else:
+            run = Simulation(seed, nodes, state_machine=drawn_machine(seed, nodes), by_name=by_name, keep=keep)
         simulation = run
     failure = ""
     try:

@@ -17,7 +17,7 @@ from ..cluster.entries import NodeForget
 from ..cluster.state import ClusterState
 from ..config import Config
 from ..consensus import Standing
-from ..member import Names, Phase
+from ..member import Names, Origin, Phase
 from ..runtime.ready import is_ready
 from ..statemachine import StateMachine
 from ..typed.state import State
@@ -144,6 +144,7 @@ class Simulation:
         self.storm = Storm(self)
         self.operators = Operators(self)
         self.cluster_id: str | None = None
+        self.is_healed = False
         self._small_budget = self.rng.random() < 0.3
         self.padding = 0
         """Bytes that are added to each snapshot of a state machine, so that it takes long on a slow link."""
@@ -167,6 +168,10 @@ class Simulation:
         if not self.names.listed or node.name in self.names.listed:
             return self.names
         return Names(tuple(sorted((*self.names.listed, node.name))))
+
+    def successor_of(self, node: SimulatedNode, origin: Origin) -> SimulatedNode | None:
+        """Returns the client that takes over the folder of a node which starts, or None if a new process does."""
+        return None
 
     def node_at(self, host: str) -> SimulatedNode | None:
         """Returns the node with this IP address or host name. If two nodes share a name, picks one at random."""
@@ -430,6 +435,7 @@ class Simulation:
     def heal(self) -> None:
         """Ends all faults: starts all nodes, unblocks all links, and makes links, processes and disks fast."""
         self.trace.note(self.timeline.now, 0, "healed")
+        self.is_healed = True
         self.network.unthrottle()
         self.network.unblock()
         self.faults = Faults(delay=min(self.faults.delay, 0.002), disk_delay=min(self.faults.disk_delay, 0.001))

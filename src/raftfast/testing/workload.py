@@ -10,11 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ..cluster.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
 from ..cluster.state import ClusterState, Kind
 from ..errors import Busy, Dropped, Expired, NodeClosed, NotLinearizable, RaftError
+from ..member import Member
 from ..replica.proposals import ClientSession
 from .invariants import BrokenInvariant, ClusterTruth
 from .machine import Registers
@@ -170,6 +171,8 @@ class Workload:
         self._sessions: list[_Session] = []
         self._never: list[Operation] = []
         self._rate = 1.0
+        self.callers: Callable[[], list[SimulatedNode]] = simulation.members
+        """Returns the processes at which random calls begin."""
 
     @property
     def truth(self) -> ClusterTruth:
@@ -199,7 +202,7 @@ class Workload:
     def _call(self) -> None:
         self._next_call()
         rng = self.simulation.rng
-        nodes = self.simulation.members()
+        nodes = self.callers()
         if not nodes or not self.running:
             return
         node = rng.choice(nodes)
@@ -271,7 +274,7 @@ class Workload:
         rng = self.simulation.rng
         simulation = self.simulation
         if not self._sessions or (len(self._sessions) < 4 and rng.random() < 0.1):
-            session = _Session(simulation.new_id())
+            session = _Session(cast(Member, node.member).new_session_id())
             self._sessions.append(session)
             node.now(self._send, self._operation(node, b"", session), node)
             return
@@ -433,6 +436,12 @@ class Workload:
                 session.client.done(operation.sequence)
                 if state != "done" and session in self._sessions:
                     self._sessions.remove(session)
+
+    def move(self, former: SimulatedNode, node: SimulatedNode) -> None:
+        """Notes that `node` answers the open operations of `former` from now on."""
+        for operation in self.open:
+            if operation.node is former:
+                operation.node = node
 
     def node_died(self, node: SimulatedNode) -> None:
         """Handles operations that the dead node will not answer: those in sessions are retried, others end."""

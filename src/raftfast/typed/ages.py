@@ -14,6 +14,7 @@ from contextlib import suppress
 
 from ..errors import RaftError
 from ..member import Member
+from ..runtime.engine import Engine
 from ..runtime.ready import leads
 from .tables import Tables
 
@@ -65,7 +66,7 @@ class Ages:
 
         return age
 
-    async def keep(self, member: Member) -> None:
+    async def keep(self, engine: Engine) -> None:
         """Writes marks while this member leads. Runs until it is cancelled.
 
         A new leader then shortens the lifetimes that it has counted only since its own start.
@@ -73,6 +74,7 @@ class Ages:
         term = 0
         while True:
             await asyncio.sleep(_POLL_SECONDS)
+            member = engine.member
             now = self._now()
             if not (leads(member) and self._tables.is_waiting and self._tables.level() >= 3):
                 continue

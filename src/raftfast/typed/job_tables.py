@@ -92,8 +92,16 @@ class JobTables(Tables):
     def begin(self, engine: Engine) -> None:
         self.is_closing = False
         super().begin(engine)
-        marking = engine.loop.create_task(self.ages.keep(engine.member))
+        marking = engine.loop.create_task(self.ages.keep(engine))
         engine.closing.add_done_callback(lambda _: marking.cancel())
+
+    def in_child(self) -> None:
+        """Forgets the tasks of the parent process that watch tables or wait for jobs."""
+        self._of_parent = [self._watchers, *(vars(workers).copy() for workers in self.workers.values())]
+        """Kept alive, because their finalizers would run on this object."""
+        self._watchers = {}
+        for workers in self.workers.values():
+            workers.__init__(workers.access, workers.queue)
 
     def between_commands(self, read: Callable[[], _T]) -> _T:
         """Returns what `read` returns while no command moves a job. May be called from any thread.

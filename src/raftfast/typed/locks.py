@@ -8,6 +8,7 @@ the lock. Members count the time to live from when they *applied* the last renew
 from __future__ import annotations
 
 import asyncio
+import os
 import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -54,6 +55,7 @@ class Held:
         """
         self._access = access
         self._ttl = ttl
+        self._pid = os.getpid()
         self._until = 0.0
         """When the safe part of the time to live ends, by the engine's `lease_clock`. 0 if this is not held."""
         self._renewing: asyncio.Handle | asyncio.Task[None] | None = None
@@ -64,13 +66,18 @@ class Held:
         if not self._is_valid():
             raise self._lost()
 
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether this process is a forked child of the holder. It must neither rely on this nor end it."""
+        return self._pid != os.getpid()
+
     def _is_valid(self) -> bool:
         """Returns whether the time to live is certainly not over."""
         return self._left() > 0
 
     def _left(self) -> float:
         """Returns the seconds for which the time to live is certainly not over."""
-        return self._until - self._access.running().lease_clock()
+        return 0.0 if self._is_inherited else self._until - self._access.running().lease_clock()
 
     def _lost(self) -> LeaseLost:
         raise NotImplementedError
@@ -96,7 +103,7 @@ class Held:
 
     async def renew(self) -> bool:
         """Restarts the time to live. If another task may hold this, returns False and cancels the body at once."""
-        return await self._renew_by(self._propose_renewal)
+        return not self._is_inherited and await self._renew_by(self._propose_renewal)
 
     async def _renew_by(self, propose: Callable[[], Awaitable[bool]]) -> bool:
         renewing = self._renewing
@@ -190,6 +197,8 @@ class Lease(Held):
 
         If the cluster can't be reached, the lock becomes free when its time to live is over.
         """
+        if self._is_inherited:
+            return
         self._until = 0.0
         self._stop_renewing()
         with suppress(RaftError, TimeoutError):

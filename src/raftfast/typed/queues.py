@@ -258,6 +258,8 @@ class Job(Held, Generic[T]):
 
         Raises LeaseLost if another worker may have the job.
         """
+        if self._is_inherited:
+            return
         if error is not None:
             await self._fail(error)
             return

@@ -50,6 +50,8 @@ class Router(LeveledMachine):
             own._inner.forms.join(vars(own))
             self.tables.listen(PROGRAM, self._agree)
         self._longest = longest
+        self.skips_own = False
+        """Whether this is a client without `state`, which uses only the ready-made types of its cluster."""
         try:
             self._skipped = frozenset(map(int, os.environ.get(_SKIP, "").replace(",", " ").split()))
         except ValueError:
@@ -65,6 +67,8 @@ class Router(LeveledMachine):
             if index in self._skipped:
                 raise ValueError(f"this command is skipped by {_SKIP}")
             if command.startswith(OWN):
+                if self.skips_own:
+                    return None
                 if self.own is None:
                     raise InvariantViolation("other members have a state: start this node with the same state=")
                 return self.own.apply(index, command[len(OWN) :])
@@ -79,6 +83,15 @@ class Router(LeveledMachine):
             took = perf_counter() - began
             if took > self._longest:
                 _log.warning("a command blocked the event loop for %.0f ms: %s", 1000 * took, _described(command))
+
+    def in_child(self) -> None:
+        """Prepares the copy of a forked child for a restore. The parent may have been in the middle of a command."""
+        self.tables.in_child()
+        if self.own is not None:
+            self.tables.listen(PROGRAM, self._agree)
+        for state in (self.tables,) if self.own is None else (self.tables, self.own):
+            state._inner.applying = 0
+            state._inner.writable = state._inner.writable_at_rest
 
     @property
     def agreed(self) -> Program | None:
@@ -145,7 +158,7 @@ class Router(LeveledMachine):
             except BaseException:
                 forms.use(before)
                 raise
-        elif any(of_own):
+        elif not self.skips_own and any(of_own):
             raise SnapshotError("the snapshot holds a state, but this node has none: start it with state=")
         self.tables.replace(tables)
 

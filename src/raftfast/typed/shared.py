@@ -15,6 +15,9 @@ from ..config import Config
 from ..errors import Busy, ConfigError
 from ..runtime.engine import Engine
 from ..statemachine import StateMachine
+from . import stale
+from .client_programs import digest_of
+from .commands import CommandSpec
 from .containers import SharedCounter, SharedDict, SharedSet, T, TableAccess, Transaction, transaction
 from .locks import Lease, Lock, singleton
 from .queues import SharedQueue
@@ -158,10 +161,38 @@ class Machine:
         if self.machine is not None:
             self.machine.restore(())
 
+    @property
+    def program(self) -> str:
+        """A digest of the program of the typed state; empty if there is none."""
+        return "" if self.state is None else digest_of(self.state._inner.forms.program.text())
+
+    def skip_unknown_state(self) -> None:
+        """Lets a client without `state` use the ready-made types of a cluster that has one."""
+        if self._router is not None:
+            self._router.skips_own = self.state is None
+
+    def in_child(self, on_read: Callable[[], object]) -> None:
+        """Makes each local read of a forked child call `on_read` first, until `begin`. Its copy is the parent's."""
+        self._versions = None
+        if self._router is not None:
+            self._router.in_child()
+            stale.guard(self._router.tables, {"_tables"}, on_read)
+        own = self.machine if self._router is None else self.state
+        if own is not None:
+            stale.guard(own, set(getattr(own, "__dict__", ())), on_read)
+        if self.state is not None:
+            self.state._inner.adapt = self._encode_once_connected
+
+    async def _encode_once_connected(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+        await self._node.barrier()
+        return spec.encode(args, kwargs) if self._versions is None else await self._versions.encode(spec, args, kwargs)
+
     def begin(self, engine: Engine) -> None:
         """Starts expiry and version checks, once the node runs."""
+        stale.unguard(self.machine if self._router is None else self.state)
         if self._router is None:
             return
+        stale.unguard(self._router.tables)
         self._router.tables.begin(engine)
         if self._router.own is not None and self._router.own._inner.plan.commands:
             self._versions = Versions(self._router.tables, engine, self._router.own)

@@ -5,6 +5,8 @@ members can read them, and a call that uses something new raises Rejected. Once 
 program, one of them records it as the agreed one. Applying that record is the moment from which everything new may be
 used, and it is the same on all members.
 
+A client neither publishes nor records. Its member speaks for it: see `client_programs`.
+
 Members with raftfast 0.1 publish checksums instead (see `released`), and read those of others.
 """
 
@@ -17,6 +19,7 @@ from typing import Any
 from ..errors import Dropped, InvariantViolation, RaftError, Rejected
 from ..runtime.engine import Engine
 from ..runtime.ready import is_ready
+from .client_programs import ClientPrograms, digest_of
 from .commands import CommandSpec
 from .encoding import Lacking, Tree, Unwritten
 from .program import Program, common, is_same, with_recorded_defaults
@@ -49,6 +52,7 @@ class Versions:
         """The commands as all members can read them. None if a published program has changed since."""
         self._has_tried = False
         self._recording = asyncio.Lock()
+        self._clients = ClientPrograms(tables, engine, digest_of(self._text))
         tables.listen(_TABLE, self._changed, engine.closing)
         tables.listen(PROGRAM, self._changed, engine.closing)
         self._changed()
@@ -58,7 +62,7 @@ class Versions:
     @property
     def is_published(self) -> bool:
         """Whether this program is published, need not be, or could not be when this node tried."""
-        return self._has_tried or self._is_alone or self._is_written
+        return self._has_tried or self._engine.is_client or self._is_alone or self._is_written
 
     @property
     def _is_written(self) -> bool:
@@ -77,8 +81,14 @@ class Versions:
 
     async def encode(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Returns a command as all members can read it. Raises Rejected if it uses something that one of them lacks."""
+        give_up_at = self._engine.clock() + self._engine.member.config.proposal_timeout + 2 * _RETRY_SECONDS
         while self._forms.agreed is None:
-            await self._record()
+            if not self._engine.is_client:
+                await self._record()
+            elif self._engine.clock() < give_up_at:
+                await asyncio.sleep(_RETRY_SECONDS / 10)
+            else:
+                raise Rejected("the members have agreed on no program: start them with the same state= as this client")
         try:
             return self._encode(spec, args, kwargs)
         except Lacking:
@@ -130,7 +140,8 @@ class Versions:
                 self._encoded(self._specs_for(common(self._own, other).commands), spec, args, kwargs)
             except Lacking as error:
                 return Rejected(f"{place} runs another version of the program that lacks {error}: update it first")
-        return Rejected(f"{lacking} can't be used until all members run the same version of the program: update them")
+        who = "members and clients" if self._engine.is_client or self._clients.are_delaying else "members"
+        return Rejected(f"{lacking} can't be used until all {who} run the same version of the program: update them")
 
     # ------------------------------------------------------------------ what the members have
 
@@ -154,7 +165,10 @@ class Versions:
 
     async def _keep_publishing(self) -> None:
         while True:
-            if not self._is_done() and is_ready(self._engine.member):
+            is_due = is_ready(self._engine.member) and not self._engine.is_client
+            if is_due:
+                await self._clients.list_own()
+            if is_due and not self._is_done():
                 try:
                     await self.publish()
                 except InvariantViolation as error:
@@ -170,10 +184,12 @@ class Versions:
         """
         if self._forms.agreed is not None and not self._is_done():
             self._forms.check_additions(self._forms.agreed)
+        if self._engine.is_client:
+            return
         try:
             if not (self._is_alone or self._is_written):
                 await self._write_own()
-            if not (self._is_alone and self._forms.agreed is None):
+            if not (self._is_alone and self._forms.agreed is None) or self._clients.are_connected:
                 await self._record()
         except RaftError:
             self._has_tried = True
@@ -202,8 +218,9 @@ class Versions:
     async def _record(self) -> None:
         """Records the program that the cluster agrees on, if it is another one than before."""
         async with self._recording:
-            program = self._next()
-            if program is None:
+            program = None if self._engine.is_client else self._next()
+            is_change = program is not None and self._forms.agreed is not None
+            if self._clients.delay(is_due=is_change) or program is None:
                 return
             tables = self._tables
             published = {node_id: tables.rev(_TABLE, node_id) for node_id in self._engine.member.state.nodes}

@@ -1,0 +1,92 @@
+"""The messages that only clients and their members exchange (PROTOCOL 17).
+
+They travel as MODULE messages with the id of tools, so that a member of an older release answers with a refusal.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, NamedTuple
+
+from ..messages import Module
+from .links import TOOLS
+
+__all__ = ["BEGIN", "BYE", "OFFER", "PIECE", "POLL", "REFUSAL", "WINDOW_BYTES", "Offer", "Poll", "module"]
+
+PIECE = 2
+REFUSAL = 3
+POLL = 4
+OFFER = 5
+BEGIN = 6
+BYE = 7
+"""The types of the messages. PIECE and REFUSAL are those of tools."""
+
+WINDOW_BYTES = 1 << 20
+"""A member sends no more entries or pieces while a client has not acknowledged this many bytes."""
+
+
+def module(kind: int, data: bytes = b"") -> Module:
+    return Module(TOOLS, kind, data)
+
+
+class Poll(NamedTuple):
+    """What a client sends first, and then several times in each node timeout.
+
+    - `program`: a digest of its typed state's program; empty if it has none.
+    - `after`: the index of its last entry, or None if it does not follow this member.
+    - `needs_state`: whether it needs a snapshot, of index `after` or later.
+    - `received`: the bytes of entries and pieces that it has taken from this link.
+    """
+
+    program: str
+    after: int | None
+    needs_state: bool
+    received: int
+    ask: str = "client"
+
+    def encode(self) -> Module:
+        return module(POLL, json.dumps(self._asdict()).encode())
+
+    @classmethod
+    def decode(cls, data: bytes) -> Poll:
+        """Raises ValueError if the message is malformed."""
+        return cls(*_fields(data, program=str, after=int | None, needs_state=bool, received=int))
+
+
+class Offer(NamedTuple):
+    """A member's answer to each `Poll`.
+
+    - `waits_for`: why the member can't serve now; empty if it can.
+    - `applied`: the index of its last applied entry.
+    - `limits`: its `session_window`, `session_result_bytes` and `max_sessions`.
+    """
+
+    node_id: str
+    cluster_id: str | None
+    waits_for: str
+    term: int
+    leader_id: str | None
+    applied: int
+    limits: list[int]
+
+    def encode(self) -> Module:
+        return module(OFFER, json.dumps(self._asdict()).encode())
+
+    @classmethod
+    def decode(cls, data: bytes) -> Offer:
+        """Raises ValueError if the message is malformed."""
+        optional = str | None
+        return cls(
+            *_fields(
+                data, node_id=str, cluster_id=optional, waits_for=str, term=int, leader_id=optional, applied=int,
+                limits=list,
+            )
+        )  # fmt: skip
+
+
+def _fields(data: bytes, **types: Any) -> list[Any]:
+    """Returns the named fields of a JSON object. Skips others, so that a newer release may add some."""
+    found = json.loads(data)
+    if not isinstance(found, dict) or not all(isinstance(found.get(name), kind) for name, kind in types.items()):
+        raise ValueError("a field is missing or has a wrong type")
+    return [found.get(name) for name in types]

@@ -1,0 +1,86 @@
+"""The driver of a client. It stores nothing, and restores snapshots from memory."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from typing import cast
+
+from ..cluster.sessions import Sessions
+from ..cluster.snapshot import state_of
+from ..cluster.state import ClusterState
+from ..errors import SnapshotError
+from ..hot import nodesconf
+from ..member import Client, Orders
+from ..storage import SnapshotHead, Storage
+from .driver import Driver
+from .opening import restore_pieces
+from .reserve import Reserve
+from .world import World
+
+__all__ = ["ClientDriver"]
+
+
+class _NoStorage:
+    """What a driver asks of its storage although its member never orders a job."""
+
+    state_bytes = 1
+
+    def descriptors(self) -> list[int]:
+        return []
+
+    def close(self) -> None:
+        pass
+
+
+class ClientDriver(Driver):
+    """Runs a `Client` in a `World`."""
+
+    member: Client
+
+    def __init__(self, client: Client, world: World) -> None:
+        storage = cast(Storage, _NoStorage())
+        super().__init__(client, storage, Reserve(storage, 0), world)
+        self._look_at = float("inf")
+
+    def dial_failed(self, key: str, reason: str) -> None:
+        self.member.unanswered(key, reason)
+
+    def _tick_member(self, now: float) -> None:
+        self.member.on_partial_frames(self._partial_frames(), now)
+        self.member.tick(now)
+
+    def _maintain_file(self, *, wants_rewrite: bool) -> None:
+        pass
+
+    def _bytes_of_app(self) -> None:
+        return None
+
+    def _carry_out(self, orders: Orders) -> None:
+        super()._carry_out(orders)
+        if self.member.to_restore is not None:
+            index, pieces = self.member.to_restore
+            self.member.to_restore = None
+            self.run_state(lambda: self._restore(pieces), lambda found: self.member.restored(index, *found))
+
+    def _restore(self, pieces: deque[bytes]) -> tuple[ClusterState, Sessions]:
+        """Restores the state machine. Raises SnapshotError, which ends the client: no other snapshot would fit."""
+        client = self.member
+        head = SnapshotHead(sum(map(len, pieces)))
+        crc = 0
+        for _ in range(len(pieces)):
+            pieces.append(head.take(pieces.popleft()))
+            crc = nodesconf.crc64(pieces[-1], crc)
+        try:
+            head.check(crc)
+            state = state_of(bytes(head.nodes), client.config.known_level)
+            app = None if head.app_length is None else _drained(pieces)
+            return state, restore_pieces(app, client.state_machine, client.config)
+        except SnapshotError as error:
+            raise SnapshotError(f"this client can't load the cluster's state: {error}") from error
+
+
+def _drained(pieces: deque[bytes]) -> Iterator[bytes]:
+    """Yields the pieces and drops them, so that the memory is freed while the state grows."""
+    while pieces:
+        yield pieces.popleft()

@@ -1,0 +1,151 @@
+"""Simulated runs with clients: processes that follow a cluster, call it, die, and take over the folder of a member."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+from ..member import Client, Names, Origin
+from ..runtime.client_driver import ClientDriver
+from .invariants import BrokenInvariant, MachineWatch
+from .machine import WatchedMachine
+from .process import SimulatedNode
+from .simulation import Simulation
+
+__all__ = ["ClientSimulation", "SimulatedClient"]
+
+_FIRST_NUMBER = 101
+
+
+class SimulatedClient(SimulatedNode):
+    """A process with a real client and its driver. `home` is the node whose folder it shares, if any."""
+
+    is_client = True
+
+    def __init__(self, simulation: Simulation, number: int, home: SimulatedNode | None) -> None:
+        super().__init__(simulation, number)
+        self.home = home
+        self._applied = 0
+
+    def start(self) -> None:
+        simulation = self.simulation
+        if simulation.new_machine is None:
+            raise ValueError("a client needs a state machine")
+        self.life += 1
+        self._clear()
+        self._applied = 0
+        machine = WatchedMachine(simulation.new_machine, MachineWatch(self._checks, self), simulation.state_of)
+        names = Names(tuple(sorted({node.name for node in simulation.nodes})))
+        client = self.member = Client(self.config, simulation.rng, simulation.new_id, machine, names, now=self.clock())
+        client.cluster_id = simulation.cluster_id  # a node that was wiped may be a cluster of its own for a while
+        if self.home is not None:
+            client.set_home(self.home.node_id, (self.home.ip, 17000))
+        self.driver = ClientDriver(client, self)
+        client.proposals.intake.serve(lambda: None, self.driver.commands_came)
+        self.note("start", "client")
+        self.driver.schedule()
+
+    def say_goodbye(self) -> None:
+        """Ends the process as a script does."""
+        self.now(cast(Client, self.member).say_goodbye)
+        self.later(0.001, self.stop)
+
+    def turn_is_over(self) -> bool:
+        """Checks that the copy never goes back, and is what the log says."""
+        member = self.member
+        truth = self._checks.truth_of(self)
+        if member is None or truth is None or self.driver.states_running:
+            return False
+        applied = member.raft.last_applied
+        if applied < self._applied:
+            raise BrokenInvariant(f"client {self.number} went back from entry {self._applied} to {applied}")
+        if applied > self._applied and self.digest != truth.digest_at(member.sessions.revision_after(applied)):
+            raise BrokenInvariant(f"client {self.number} has another state than the members after entry {applied}")
+        self._applied = applied
+        return False
+
+    def node_fails(self, error: BaseException) -> None:
+        raise error
+
+
+class ClientSimulation(Simulation):
+    """A simulation with clients. They make calls and suffer faults. A node often restarts by a client's take-over."""
+
+    def __init__(self, seed: int, nodes: int = 3, *, clients: int = 4, **options: Any) -> None:
+        """`options` are those of `Simulation`."""
+        self.clients: list[SimulatedClient] = []
+        self.takeovers = 0
+        super().__init__(seed, nodes, **options)
+        self._client_count = clients
+        if not options.keys() - {"keep", "by_name"}:
+            by_name = " --by-name" if options.get("by_name") else ""
+            self.again = f"python -m raftfast.testing --clients --seed {seed} --nodes {nodes}{by_name} runs it again"
+
+    def form(self) -> None:
+        super().form()
+        for number in range(_FIRST_NUMBER, _FIRST_NUMBER + self._client_count):
+            self.clients.append(SimulatedClient(self, number, self.rng.choice([None, *self.nodes])))
+            self.clients[-1].start()
+        self.workload.callers = lambda: [*self.members(), *(client for client in self.clients if client.is_up)]
+        self._disturb_later()
+
+    def _disturb_later(self) -> None:
+        self.timeline.at(self.timeline.now + self.rng.expovariate(1.0) * self.config.node_timeout, self._disturb)
+
+    def _disturb(self) -> None:
+        if self.is_healed:
+            return
+        self._disturb_later()
+        rng = self.rng
+        client = rng.choice(self.clients)
+        node = rng.choice(self.nodes)
+        seconds = self.config.node_timeout * rng.choice((0.3, 2.0, 12.0)) * rng.random()
+        kind = rng.randrange(7)
+        if not client.is_up:
+            client.start()
+        elif kind == 0:
+            client.crash(power=rng.random() < 0.3)
+        elif kind == 1:
+            client.say_goodbye()
+        elif kind == 2:
+            client.pause(seconds)
+        elif kind == 3:
+            self.cut(client, node)
+        elif kind == 4:
+            self.half_open(*rng.sample([client, node], 2))
+        elif kind == 5 and client.home is not None and client.home.is_up:
+            client.home.crash()
+            self.restart_later(client.home, 0.1 * rng.random())
+        else:
+            node.trim()
+
+    def successor_of(self, node: SimulatedNode, origin: Origin) -> SimulatedNode | None:
+        for process in self.clients:
+            client = process.member
+            is_idle = process.paused_until <= self.timeline.now and not process.driver.states_running
+            if process.home is node and isinstance(client, Client) and is_idle and self.rng.random() < 0.8:
+                if origin.cluster_id != client.cluster_id and not (origin.cluster_id is None and self.names.listed):
+                    return None
+                self.takeovers += 1
+                client.stop_following()
+                return process
+        return None
+
+    def converge(self) -> None:
+        """Also waits until each client has the cluster's state, and can write."""
+        for client in self.clients:
+            client.recover()
+            if not client.is_up:
+                client.start()
+        super().converge()
+        if self.checks.truth(self.cluster_id or "").state.level < 3:
+            return
+        for client in self.clients:
+            self._write_through(client)
+
+    def _write_through(self, client: SimulatedClient) -> None:
+        for _ in range(5):
+            operation = self.propose(client, self.workload.new_command())
+            self.run_until(lambda: not self.workload.open, 10 * self.config.node_timeout)
+            if operation.state == "done":
+                return
+        self.fail(f"client {client.number} can't write after healing: {operation!r}")

@@ -1,0 +1,158 @@
+"""Processes that share a folder in the mode "auto", and clients during an update of the program."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from client_cluster import Ledger, on_a_loop, site, until
+from node_cluster import PATIENCE, Journal
+
+import raftfast
+from raftfast import Node, Rejected, StorageError
+
+
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("end", ["close", "abort"])
+@on_a_loop
+async def test_client_takes_over_with_its_calls_lock_and_watch(tmp_path: Path, size: int, end: str) -> None:
+    async with site(tmp_path, size, settings={"node_timeout": 1.0}, mode="auto") as s:
+        first = s.members[0]
+        node_id = first.node_id
+        second = await s.server(0)
+        assert (first.is_member, second.is_member) == (True, False)
+        await until(lambda: second.linked == {node_id})
+        counter = second.dict("counter", int)
+        watched: list[int] = []
+        sizes: list[int] = []
+
+        async def watch() -> None:
+            async for change in counter.watch():
+                watched.append(change.value)
+
+        async def write(caller: int) -> None:
+            for number in range(40):
+                await second.state.add(f"{caller}:{number}")
+                sizes.append(len(second.state.entries))
+
+        await counter.set("n", 1)
+        watching = asyncio.create_task(watch())
+        async with second.lock("report", ttl=60) as lease:
+            writing = asyncio.gather(*map(write, range(4)))
+            await until(lambda: len(sizes) > 10)
+            await getattr(first, end)()
+            await until(lambda: sizes.append(len(second.state.entries)) or (second.is_member and second.ready))
+            await writing
+            assert await lease.renew()
+            third = await s.server(0)
+            assert await third.lock("report").try_acquire() is None
+        await third.dict("counter", int).set("n", 2)
+        await until(lambda: watched == [1, 2])
+        watching.cancel()
+        assert sizes == sorted(sizes)
+        assert sorted(third.state.entries) == sorted(f"{caller}:{n}" for caller in range(4) for n in range(40))
+        assert (second.node_id, len(second.members)) == (node_id, size)
+
+
+@on_a_loop
+async def test_state_of_the_client_is_stored_by_the_member_that_it_becomes(tmp_path: Path) -> None:
+    journals = [Journal() for _ in range(3)]
+    first, second, third = (Node(tmp_path / "n", mode="auto", state_machine=journal) for journal in journals)
+    async with asyncio.timeout(PATIENCE), first, second:  # without peers, only the folder says where the member is
+        await second.propose(b"a")
+        await first.abort()
+        assert await second.propose(b"b") == b"2"
+    assert [command for _, command in journals[1].applied] == [b"a", b"b"]
+    async with third:
+        assert journals[2].commands == [b"a", b"b"]
+
+
+@on_a_loop
+async def test_folder_that_is_newer_than_the_client_is_restored(tmp_path: Path) -> None:
+    async with site(tmp_path, 1, settings={"node_timeout": 20.0}, mode="auto") as s:
+        (first,) = s.members
+        second = await s.server(0)
+        await second.state.add("a")
+        for link in second._known().links.values():
+            link._transport.pause_reading()
+        unanswered = asyncio.ensure_future(second.state.add("b"))
+        await until(lambda: len(first.state.entries) == 2)
+        await first.close()
+        assert await unanswered == 2
+        assert second.state.entries == ["a", "b"]
+
+
+@on_a_loop
+async def test_error_about_a_folder_in_use_names_the_other_modes(tmp_path: Path) -> None:
+    async with Node(tmp_path / "n"):
+        with pytest.raises(StorageError, match=r'mode="auto".*mode="client"'):
+            await Node(tmp_path / "n").start()
+
+
+@on_a_loop
+async def test_damaged_folder_ends_the_start(tmp_path: Path) -> None:
+    (tmp_path / "nodes.conf").write_text("no line of a node\n")
+    with pytest.raises(StorageError, match=r"nodes\.conf"):
+        await Node(tmp_path, mode="auto").start()
+
+
+# ---------------------------------------------------------------------- updates
+
+
+class NewLedger(Ledger):
+    note: str = ""
+
+    @raftfast.command
+    def annotate(self, note: str) -> None:
+        self.note = note
+
+
+async def is_agreed(node: Node[NewLedger]) -> bool:
+    try:
+        await node.state.annotate("new")
+    except Rejected:
+        return False
+    return True
+
+
+@on_a_loop
+async def test_old_worker_delays_the_new_program_and_never_takes_the_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with site(tmp_path, 1, settings={"node_timeout": 0.5}, mode="auto") as s:
+        (first,) = s.members
+        old = await s.server(0)
+        await old.state.add("a")
+        await until(lambda: first._machine.access().tables.table("clients"))
+        new = await s.server(0, state=NewLedger())
+        with monkeypatch.context() as patch:  # the new worker wins the race for the folder
+            patch.setattr(old._takeover, "_try", lambda client: asyncio.sleep(0, False))
+            await asyncio.sleep(0.2)
+            await first.close()
+            await until(lambda: new.is_member and new.ready and old.ready)
+        assert await old.state.add("b") == 2
+        with pytest.raises(Rejected, match="members and clients"):
+            await new.state.annotate("too early")
+
+        await new.close()
+        await asyncio.sleep(0.5)  # five tries
+        assert not old.is_member
+        newest = await s.server(0, state=NewLedger())
+        assert not await is_agreed(newest)
+        assert await old.state.add("c") == 3
+        await old.close()
+        while not await is_agreed(newest):
+            await asyncio.sleep(0.05)
+
+
+@on_a_loop
+async def test_old_client_ends_alone_after_the_grace(tmp_path: Path) -> None:
+    async with site(tmp_path, 1, settings={"node_timeout": 0.5, "client_grace": 0.5}) as s:
+        old = await s.client()
+        await old.state.add("a")
+        await s.members[0].close()
+        new = await s.server(0, state=NewLedger())
+        with pytest.raises(raftfast.RaftError, match=r"Ledger: .*docs/updating\.md"):
+            await old.wait_failed()
+        assert await is_agreed(new)

@@ -1,0 +1,222 @@
+"""Forked children in the modes "client" and "auto", a reload of gunicorn, and SIGTERM for process 1."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import time
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from real_cluster import PATIENCE
+
+from raftfast.cli.node_process import HOST, unused_ports
+
+
+def output_of(script: str, *arguments: object) -> list[str]:
+    command = [sys.executable, "-c", script, *map(str, arguments)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert done.returncode == 0, done.stderr
+    assert "Traceback" not in done.stderr, done.stderr
+    return done.stdout.splitlines()
+
+
+BLOCKING = """
+import os, sys, raftfast
+from raftfast import blocking
+
+class Visits(blocking.State):
+    count: int = 0
+
+    @raftfast.command
+    def add(self) -> int:
+        self.count += 1
+        return self.count
+
+def attempt(call):
+    try:
+        return call()
+    except raftfast.RaftError as error:
+        return type(error).__name__ + " --preload" * ("--preload" in str(error))
+
+node = blocking.Node(sys.argv[1], mode=sys.argv[2], state=Visits(), secret="0123456789abcdef")
+node.start()
+names, jobs = node.dict("names", str), node.queue("jobs", str)
+names.set("k", "old")
+jobs.put("one")
+wait, go = os.pipe()
+with node.lock("report") as lease, jobs.take() as job:
+    child = os.fork()
+    if child == 0:
+        os.read(wait, 1)
+        calls = lambda: names["k"], lambda: node.state.count, node.state.add, lease.check, job.check
+        print(*map(attempt, calls), sep=", ", flush=True)
+        sys.exit()  # leaves both blocks
+    names.set("k", "new")
+    node.state.add()
+    os.write(go, b"x")
+    os.waitpid(child, 0)
+    print(node.lock("report").try_acquire(), node.state.add(), len(jobs))
+"""
+
+
+def test_forked_child_connects_again_and_inherits_no_lease_or_job(tmp_path: Path) -> None:
+    assert output_of(BLOCKING, tmp_path / "n", "auto") == ["new, 1, 2, LeaseLost, LeaseLost", "None 3 0"]
+
+
+def test_forked_child_of_a_member_serves_no_local_reads(tmp_path: Path) -> None:
+    script = BLOCKING.replace("sys.exit()", "os._exit(0)")
+    refused = "NodeClosed --preload"
+    assert output_of(script, tmp_path / "n", "member") == [f"{refused}, " * 3 + "LeaseLost, LeaseLost", "None 2 0"]
+
+
+ASYNCIO = """
+import asyncio, multiprocessing, sys, raftfast
+
+class Visits(raftfast.State):
+    count: int = 0
+
+    @raftfast.command
+    def add(self) -> int:
+        self.count += 1
+        return self.count
+
+async def by_a_call(node):
+    try:
+        node.state.count
+    except raftfast.NodeClosed as error:
+        print("node.start()" in str(error))
+    print(await node.state.add(), node.state.count, flush=True)
+
+async def by_a_start(node):
+    async with node:
+        print(node.state.count, node.is_member, flush=True)
+
+async def main():
+    async with raftfast.Node(sys.argv[1], mode="auto", state=Visits()) as node:
+        await node.state.add()
+        for work in (by_a_call, by_a_start):
+            child = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(work(node)))
+            child.start()
+            await asyncio.to_thread(child.join)
+        print(await node.state.add())
+
+asyncio.run(main())
+"""
+
+
+def test_forked_child_connects_in_its_own_event_loop(tmp_path: Path) -> None:
+    assert output_of(ASYNCIO, tmp_path / "n") == ["True", "2 2", "2 False", "3"]
+
+
+ORPHAN = """
+import os, sys, time
+from raftfast import blocking
+
+node = blocking.Node(sys.argv[1], mode="auto")
+node.start()
+wait, go = os.pipe()
+if os.fork():
+    os.read(wait, 1)
+    os._exit(0)
+print(node.counter("n").add(1), node.is_member)
+os.write(go, b"x")
+while not node.is_member:
+    time.sleep(0.01)
+print(node.counter("n").add(1))
+"""
+
+
+def test_forked_child_takes_over_when_its_parent_dies(tmp_path: Path) -> None:
+    assert output_of(ORPHAN, tmp_path / "n") == ["1 False", "2"]
+
+
+APP = """
+import os, time
+from raftfast import blocking
+
+node = blocking.Node.from_env()
+node.start()
+
+def app(environ, start_response):
+    while environ["PATH_INFO"] == "/long" and not os.path.exists("go"):
+        open("began", "w").close()
+        time.sleep(0.01)
+    start_response("200 OK", [])
+    return [b"%d" % node.counter("visits").add(1)]
+"""
+
+
+def wait_for_text(path: Path, text: str = "") -> None:
+    deadline = time.monotonic() + PATIENCE
+    while not (path.exists() and text in path.read_text()):
+        assert time.monotonic() < deadline, f"{path.name} lacks {text!r}"
+        time.sleep(0.01)
+
+
+@pytest.mark.parametrize("mode", ["member", "auto"])
+def test_hup_during_a_long_request_does_not_end_gunicorn(tmp_path: Path, mode: str) -> None:
+    pytest.importorskip("gunicorn")
+    (tmp_path / "app.py").write_text(APP)
+    address = f"{HOST}:{unused_ports(1)[0]}"
+    log = tmp_path / "log"
+
+    def get(path: str) -> int:
+        with urllib.request.urlopen(f"http://{address}{path}", timeout=PATIENCE) as answer:
+            return int(answer.read())
+
+    command = [sys.executable, "-m", "gunicorn", "-w1", "--threads=4", "-b", address, "app:app"]
+    environment = {**os.environ, "RAFTFAST_DIR": "data", "RAFTFAST_MODE": mode, "HOME": str(tmp_path)}
+    with (
+        log.open("w") as file,
+        subprocess.Popen(command, cwd=tmp_path, env=environment, stderr=file) as server,
+        ThreadPoolExecutor() as threads,
+    ):
+        try:
+            wait_for_text(log, "Listening at")
+            long = threads.submit(get, "/long")
+            wait_for_text(tmp_path / "began")
+            time.sleep(0.6)  # workers that start within half a second count as started together
+            server.send_signal(signal.SIGHUP)
+            if mode == "member":
+                wait_for_text(log, "waiting for the worker")
+            else:
+                wait_for_text(log, "Hang up")
+                while log.read_text().count("Booting worker") < 2:
+                    time.sleep(0.01)
+                assert get("/") == 1
+            (tmp_path / "go").touch()
+            assert long.result() + 1 == get("/")
+            assert server.poll() is None
+        finally:
+            (tmp_path / "go").touch()
+            server.terminate()
+
+
+HOOK = """
+import asyncio, os, signal, sys, raftfast
+
+async def main():
+    node = raftfast.Node(sys.argv[1])
+    await asyncio.create_task(node.__aenter__())
+    assert os.getpid() == 1
+    os.kill(1, signal.SIGTERM)
+    await asyncio.sleep(60)
+
+asyncio.run(main())
+"""
+
+
+def test_sigterm_ends_process_1_if_a_start_up_hook_entered_the_node(tmp_path: Path) -> None:
+    as_process_1 = ["unshare", "--user", "--pid", "--fork"]
+    if subprocess.run([*as_process_1, "true"], capture_output=True, check=False).returncode:
+        script = HOOK.replace("os.getpid() == 1", "signal.raise_signal").replace("os.kill(1,", "os.kill(os.getpid(),")
+        # Without a namespace, imitate the kernel: it drops the signals of process 1 that have no handler.
+        command = [sys.executable, "-c", f"import signal\nsignal.raise_signal = id\n{script}"]
+    else:
+        command = [*as_process_1, sys.executable, "-c", HOOK]
+    assert subprocess.run([*command, str(tmp_path / "n")], timeout=PATIENCE, check=False).returncode == 143
