@@ -405,6 +405,27 @@ def test_commands_below_level_3_give_the_results_that_they_gave() -> None:
         member(Shop, 2, b'put [{"cents":-1,"tags":[]}]')
 
 
+class OwnSnapshot(State):
+    @raftfast.command
+    def cents(self, price: Price) -> int:
+        return price.cents
+
+    def snapshot(self) -> list[bytes]:
+        return []
+
+    def restore(self, pieces: Any) -> None:
+        pass
+
+
+def test_state_with_its_own_snapshot_applies_an_old_log_again_as_before() -> None:
+    router = member(OwnSnapshot, 3)
+    command = OWN + OwnSnapshot.cents.encode(Price(5))
+    assert router.apply(2, command) == b"500"
+    router.restore(())
+    router.cluster_level = lambda: 2
+    assert router.apply(2, command) == b"50000"
+
+
 def test_snapshot_of_any_level_opens_although_a_constructor_refuses_it() -> None:
     for level in (1, 2, 3):
         stored = member(Shop, level, Shop.put.encode(Price(5)), b"lower []")

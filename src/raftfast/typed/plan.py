@@ -140,6 +140,8 @@ class Forms:
         """
         if agreed is not None:
             self._check(check_changes, agreed)
+        if self._is_joined and not self._plan.fields:
+            self.level = 1  # a state's own snapshot does not say its level, so the next command asks for it
         self.agreed = agreed
         self._left_out = {}
         if agreed == self.program:
