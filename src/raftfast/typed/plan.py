@@ -205,7 +205,7 @@ class Forms:
                 return False
         return True
 
-    def write(self, values: dict[str, Any], _: object = None) -> Iterator[bytes]:
+    def write(self, values: dict[str, Any]) -> Iterator[bytes]:
         """Yields the fields as JSON, and does the work for one piece in each step. They must not change meanwhile.
 
         Raises SnapshotError if one has a value of the wrong type.

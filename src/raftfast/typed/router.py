@@ -126,7 +126,7 @@ class Router(LeveledMachine):
         """Returns the size of the tables in bytes and LF, then the tables, then the user's own state."""
         own = self.own
         if own is not None and self.needs_pause():
-            live = own._inner.forms.write(vars(own), own._inner.level())
+            live = own._inner.forms.write(vars(own))
             return LiveSnapshot(_joined(self.tables.snapshot(), ()), live)
         return _joined(self.tables.snapshot(), () if own is None else own.snapshot())
 
