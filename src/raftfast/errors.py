@@ -148,7 +148,7 @@ class Forgotten(Rejected, NodeClosed):
 
 
 class ClusterReset(RaftError):
-    """CLUSTER RESET discarded the node's state before the answer was known.
+    """The node discarded its state before the answer was known: by CLUSTER RESET, or because it gave up joining.
 
     `may_take_effect` is true if the command had already left this node.
     """

@@ -13,11 +13,12 @@ from raftfast.cluster.state import ClusterState
 from raftfast.config import Config
 from raftfast.consensus import Standing
 from raftfast.consensus.leading import Leadership
-from raftfast.errors import Busy, NodeClosed
+from raftfast.errors import Busy, ClusterReset, NodeClosed
 from raftfast.hot import RaftLog, nodesconf
 from raftfast.member import Identity, Member, Origin, Phase
 from raftfast.messages import AppendEntries, Hi, PreVoteRequest, Vote, VoteRequest
 from raftfast.records import Address, HardState, NodeRecord, NodesConf
+from raftfast.runtime.world import answer_callers
 from raftfast.testing import Registers
 from raftfast.testing.invariants import ClusterTruth
 from raftfast.testing.oracles import ShardOracle
@@ -74,6 +75,18 @@ def test_joiner_without_its_own_join_entry_gives_up() -> None:
     member = joiner(FOUNDED)
     pass_time(member, 5 * T)
     assert member.phase is Phase.ALONE
+
+
+def test_joiner_that_gives_up_fails_its_waiting_commands() -> None:
+    """They were meant for the cluster that it wanted to join, not for its new cluster of one."""
+    member = joiner(FOUNDED)
+    pass_time(member, 3 * T)
+    waiting = Change()
+    member.proposals.intake.submit(b"r0 x", waiting)
+    pass_time(member, 5 * T)
+    answer_callers(member.answers)
+    assert isinstance(waiting.error, ClusterReset)
+    assert not waiting.error.may_take_effect
 
 
 def test_joiner_that_is_a_voter_in_its_own_log_does_not_give_up() -> None:

@@ -90,7 +90,9 @@ class Member(Context):
         self.snapshot_sender = SnapshotSender(self, self.links)
         self.snapshot_receiver = SnapshotReceiver(self, self.links)
         drops = (self.peers.reread, self.snapshot_receiver.give_up, self.snapshot_sender.reset, self._drop_state)
-        self.lifecycle = Lifecycle(self, self.links, self.peers, self.changes, drops, new_id, self.fail_waiting)
+        self.lifecycle = Lifecycle(
+            self, self.links, self.peers, self.changes, drops, new_id, self.fail_waiting, self._fail_commands
+        )
         self.meetings = Meetings(self, self.links, self.peers, self.proposals, self.changes, self.lifecycle)
         self.founding = Founding(self, self.links, self.peers, self.lifecycle)
         self._leader = LeaderWork(self, self.links, self.proposals, self.changes)
@@ -503,13 +505,16 @@ class Member(Context):
 
     def fail_waiting(self, error: Callable[[bool], Exception], reason: str) -> None:
         """Answers all waiting callers with an error; see `close`. `reason` is the text for pending MEETs."""
-        self.proposals.fail_all(error)
+        self._fail_commands(error)
         self.changes.fail_all(error)
-        self.barriers.fail_all(error(False))
         self.meetings.fail_all(reason)
         for _, _, token in self.awaited:
             self.answer(token, None, error(True))  # what it wanted may still reach the disk
         self.awaited = []
+
+    def _fail_commands(self, error: Callable[[bool], Exception]) -> None:
+        self.proposals.fail_all(error)
+        self.barriers.fail_all(error(False))
 
     def reset(self, token: Any, now: float) -> None:
         """Implements CLUSTER RESET: starts over as a fresh node under a new id (PROTOCOL 8).

@@ -74,6 +74,8 @@ class Lifecycle:
     """Returns 40 new hex digits."""
     _fail_waiting: Callable[[Callable[[bool], Exception], str], None]
     """`fail_waiting(error, reason)` answers all waiting callers of this node with an error."""
+    _fail_commands: Callable[[Callable[[bool], Exception]], None]
+    """Does that only for the commands and reads."""
     _loopback_ip: str = ""
     """The announced address if it is a loopback address and was taken from a connection. Otherwise empty."""
 
@@ -203,6 +205,8 @@ class Lifecycle:
         context = self._context
         if not context.installing:
             self._empty_state_machine()
+            if not context.names.listed:  # its new cluster of one would answer calls that were meant for the other one
+                self._fail_commands(lambda sent: ClusterReset(why).once_sent(sent))
             self._begin_anew(context.claimed_slots or context.state.slots_of(context.node_id), why, now)
             context.report(f"{why}: started over as {context.node_id}")
 
