@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
+from math import inf
 from typing import Any
 
 import pytest
 
-from raftfast.membership.leader import LeaderWork
+from raftfast.errors import Expired, RaftError, Rejected
 from raftfast.node import changes
 from raftfast.testing import SimulationFailure
 from raftfast.testing.administrators import Administrators
+from raftfast.testing.change_history import Call, Goal, check_history
+from raftfast.testing.oracles import BrokenInvariant
 
 SLOTS, SHARDS, MEMBERS, ALL = range(4)
 
@@ -26,6 +30,31 @@ def test_calls_are_linearizable_on_delayed_links(topic: int) -> None:
     assert sum(bool(call.effects) for call in run.calls) > 2
 
 
+@pytest.mark.parametrize(
+    ("moves", "error", "ended", "is_right"),
+    [
+        ("ba", None, 5, True),
+        ("bab", None, 6, False),  # applied twice
+        ("ba", Rejected("no"), 5, False),  # refused although it was applied
+        ("ba", Expired("late"), inf, True),
+        ("bab", Expired("late"), inf, False),
+    ],
+)
+def test_check_gives_each_move_in_the_log_to_one_call(
+    moves: str, error: RaftError | None, ended: float, is_right: bool
+) -> None:
+    a, b = "a" * 40, "b" * 40
+    log = [b"", *(f"1 NODE_JOIN {each} h:1@2,,shard-id={each} voter".encode() for each in (a, b))]
+    log += [f"1 SLOT_CHANGE - 0 {owner * 40} 0 1".encode() for owner in "a" + moves]
+    calls = [
+        Call("move_slots", 1, (Goal("owner", 1, a),), 2, 3),
+        Call("move_slots", 2, (Goal("owner", 1, b),), 3, ended, error),
+        Call("move_slots", 1, (Goal("owner", 1, a),), 4, 5),
+    ]
+    with nullcontext() if is_right else pytest.raises(BrokenInvariant, match="no call may have that effect"):
+        check_history(calls, log, {})
+
+
 async def do_not_wait(*args: Any) -> None:
     """Stands for a wait that is left out."""
 
@@ -38,7 +67,6 @@ def pause_only_once(call: Any, *args: Any, wait: Callable[..., Any] = changes._w
 
 BROKEN = {
     "no barrier": (changes._Call, "_catch_up", do_not_wait, SLOTS, "never held then"),
-    "no guard": (LeaderWork, "_may_be_in_log", lambda *args: False, SLOTS, "no call may have that effect"),
     "no second pause": (changes, "_wait_for_writes", pause_only_once, SHARDS, r"lost \d+ writes"),
 }
 

@@ -13,7 +13,7 @@ from math import inf
 from random import Random
 from typing import TYPE_CHECKING, cast
 
-from ..cluster.entries import Failover
+from ..cluster.entries import Failover, SlotChange, parse_entry
 from ..cluster.members import ClusterMember
 from ..errors import RaftError
 from ..member import Member
@@ -128,7 +128,7 @@ class Administrators:
         self._rng = self.simulation.rng
         self._servers: dict[int, _Server] = {}
         self._is_over = False
-        slot_calls = [self._add_slots, self._del_slots, *[self._move_slots] * 4]
+        slot_calls = [self._add_slots, self._del_slots, *[self._move_slots, self._move_back] * 3]
         shard_calls = [self._replicate, self._replicate, *[self._failover] * 4]
         member_calls = [self._announce, self._announce, self._announce, self._change_voter, self._forget]
         topics = (slot_calls, shard_calls, member_calls, slot_calls + shard_calls + member_calls)
@@ -241,6 +241,16 @@ class Administrators:
         to = self._any_member()
         slots, goals = self._slots_for(to)
         return "move_slots", goals, partial(server.valkey.move_slots, slots, to)
+
+    def _move_back(self, server: _Server) -> _Plan:
+        """Undoes the last move, so that a late copy of it could take effect again."""
+        line = self.simulation.workload.truth.committed[-1]
+        entry = parse_entry(line.split(b" ", 1)[1]) if b" SLOT_CHANGE " in line else None
+        if not isinstance(entry, SlotChange) or entry.source_id is None:
+            return self._move_slots(server)
+        slots = [slot for first, last in entry.ranges for slot in range(first, last + 1)]
+        goals = tuple(Goal("owner", slot, entry.source_id) for slot in slots)
+        return "move_slots", goals, partial(server.valkey.move_slots, slots, entry.source_id)
 
     def _replicate(self, server: _Server) -> _Plan:
         to = None if self._rng.random() < 0.2 else self._any_member()
