@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from wiring import Wiring
 
-from raftfast.cluster.entries import NodeForget
+from raftfast.cluster.entries import DelVoter, NodeForget
 from raftfast.errors import Rejected
 from raftfast.messages import AppendEntriesAck
+from raftfast.runtime.ready import waits_for
 
 
 def test_voter_is_not_removed_if_another_one_has_just_lost_its_folder() -> None:
@@ -52,3 +53,22 @@ def test_leader_promotes_no_learner_while_only_old_answers_make_a_majority() -> 
     assert len(a.member.raft.voters) == 3
     world.release()
     world.until(lambda: len(a.member.raft.voters) == 4)
+
+
+def test_status_names_recover_if_one_of_two_voters_has_lost_its_folder() -> None:
+    world = Wiring("abc", peers="abc")
+    world.start("abc")
+    world.until(lambda: all(len(host.member.state.voters()) == 3 for host in world.hosts.values()))
+    world.run(1.0)
+    leader = world.leader
+    kept, removed = (host for host in world.hosts.values() if host is not leader)
+    removed.crash()
+    kept.disk_held = True
+    leader.entry(DelVoter(removed.id))
+    world.until(lambda: len(leader.member.raft.voters) == 2)
+    kept.lose()
+    kept.disk_held = False
+    kept.start()
+    removed.start()
+    world.run(5.0)
+    assert "1 of 2 voters respond: bring the folders back, or see `raftfast recover`" in waits_for(leader.member)

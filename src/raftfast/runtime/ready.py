@@ -62,7 +62,9 @@ def waits_for(member: Member) -> str:
         if 2 * len(absent) >= len(raft.voters) > 0:
             why = [f"{name} ({'has lost its folder' if name in lost else 'no answer'})" for name in absent]
             there = f"{len(raft.voters) - len(absent)} of {len(raft.voters)} voters respond"
-            return f"waiting for a majority: {', '.join(why)}; {there}"
+            is_hopeless = 2 * sum(name in lost for name in absent) >= len(raft.voters)
+            advice = ": bring the folders back, or see `raftfast recover`" if is_hopeless else ""
+            return f"waiting for a majority: {', '.join(why)}; {there}{advice}"
         return joining or "waiting for a leader"
     heard = member.links.heard_addresses.get(raft.leader_id)
     leader = "this node" if raft.is_leader else member.called(raft.leader_id, heard)
