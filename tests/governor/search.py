@@ -5,9 +5,10 @@
 A *strike* begins a switch, and causes one more fault right after its n-th step, which is a decision or an order. The
 search goes through all strikes in an order that the seed defines. A *storm* causes random faults at random times.
 
-No server may ever have to give up a confirmed write, or one that it has received as a replica. The group must recover
-by itself if only one server has lost its memory, unless only that server counted. Otherwise it may ask for an operator,
-who then does what the log says.
+No server may have to give up a confirmed write, or one that it has received as a replica. The exception is that of
+docs/failover.md: all servers crash, with append-only files that are not synced at each write. The group must recover by
+itself from the crash of one server, unless that has such a file. Otherwise it may ask for an operator, who then does
+what the log says.
 """
 
 from __future__ import annotations
@@ -40,6 +41,8 @@ class Faults:
     def __init__(self, world: World) -> None:
         self.world = world
         self.killed = 0
+        self.has_only_files = False
+        """Whether all servers have crashed with append-only files that may lack their last writes."""
         self.over_at = 0.0
         self.outcomes: Counter[str] = Counter()
         for server in world.servers.values():
@@ -57,6 +60,8 @@ class Faults:
             case "kill" | "restart" if server.is_alive:
                 self.killed += 1
                 server.kill()
+                in_memory = any(each.is_alive and each.offset for each in world.servers.values())
+                self.has_only_files |= world.appendfsync == "everysec" and not in_memory
                 world.later(seconds, server.start)
             case "hang":
                 self._set(process, "hangs", seconds)
@@ -103,17 +108,22 @@ class Faults:
                 break
             self._operate()
         await world.settle()
+        if self.has_only_files and world.overwritten:
+            self.outcomes["all crashed, and another file was newer than the primary's"] += 1
+            world.overwritten.clear()
+        assert not world.overwritten, f"confirmed writes were overwritten: {world.overwritten}"
         if self.killed <= 1:
             assert world.confirmed <= world.primary.writes, "a confirmed write is lost"
         world.confirmed &= world.primary.writes
         self.killed = 0
+        self.has_only_files = False
 
     def _operate(self) -> None:
         world = self.world
         governor = world.processes[world.leader].governor
         advice = " ".join(concerns(world.log[-1], governor.reports, world.log[-1].members))
         if "can't be compared" in advice:
-            assert self.killed > 1 or len(world.log[-1].synced) == 1 or world.level < 3, advice
+            assert self.killed > 1 or (self.killed and world.appendfsync == "everysec") or world.level < 3, advice
             self.outcomes["an operator chose the data"] += 1
             chosen = max(world.servers.values(), key=lambda each: len(each.writes & world.confirmed))
             for server in world.servers.values():
