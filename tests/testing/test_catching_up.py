@@ -10,6 +10,7 @@ from raftfast.config import Config
 from raftfast.consensus.core import Core
 from raftfast.member import Member
 from raftfast.replica import snapshot_sender
+from raftfast.replica.pause import Pause
 from raftfast.runtime.ready import is_ready
 from raftfast.testing import CALM, SimulatedNode, Simulation, SimulationFailure
 
@@ -100,6 +101,27 @@ def test_member_is_not_ready_while_its_link_carries_less_than_is_written() -> No
             assert slow.member.raft.last_applied >= committed[-9]
     assert not is_ready(slow.member)
     simulation.catch_up(slow)
+
+
+def write_during_pause() -> None:
+    simulation, _, large = formed()
+    large.compact_slowly(10.0)
+    operation = simulation.propose(large, b"r0 x")
+    simulation.run_for(9.0)
+    assert large.member is not None
+    assert is_ready(large.member)
+    assert operation.state == "open"
+    assert simulation.run_until(lambda: operation.state == "done", 5.0)
+
+
+def test_member_that_stores_a_large_state_stays_ready_and_keeps_its_calls() -> None:
+    write_during_pause()
+
+
+def test_simulator_detects_a_call_that_expires_during_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Pause, "excuses", lambda pause, now: False)
+    with pytest.raises(SimulationFailure, match="expired while the node paused"):
+        write_during_pause()
 
 
 @pytest.mark.usefixtures("slow_is_silent")

@@ -39,6 +39,7 @@ class Faults:
     - `voter_change`: a voter is added or removed.
     - `forget`, `join`: a node is forgotten, or a new one joins.
     - `compact`, `trim`: a node compacts its file, or drops all applied entries from its log in memory.
+    - `large_state`: a node compacts its file, and applies nothing for a while, as if its state were large.
     - `stop`: a node stops gracefully, and starts again later.
     - `entry`: a random cluster entry is proposed, such as a change of slots.
     - `reset`: CLUSTER RESET.
@@ -74,6 +75,7 @@ class Faults:
     slow_link: float = 0.0
     starve: float = 0.0
     power_cut: float = 0.0
+    large_state: float = 0.0
 
     @classmethod
     def kinds(cls) -> tuple[str, ...]:

@@ -14,7 +14,7 @@ from ..cluster.snapshot import node_lines
 from ..cluster.state import ClusterState, Kind
 from ..consensus import Progress, Standing
 from ..consensus.voters import founds_at, voter_change
-from ..errors import EntryError
+from ..errors import EntryError, Expired
 from ..hot import batch
 from ..member import Member, StoreJob
 from ..messages import (
@@ -295,6 +295,11 @@ class Checks:
             if applied != seen.verified:
                 seen.verified = applied
                 self._check_applied(node, member)
+
+    def check_timers_in_pause(self, node: SimulatedNode, errors: list[Exception | None]) -> None:
+        """Checks the errors that a member's timers gave to callers while it paused applying: no call expires then."""
+        if any(isinstance(error, Expired) for error in errors):
+            raise BrokenInvariant(f"a call of node {node.number} expired while the node paused applying")
 
     def check_ready(self, node: SimulatedNode, member: Member) -> None:
         """Checks what `ready` says now. Nobody can ask a process that does not run."""

@@ -11,7 +11,7 @@ from hashlib import blake2b
 from itertools import chain
 
 from ..errors import InvariantViolation, RaftError, SnapshotError
-from ..statemachine import LeveledMachine, StateMachine
+from ..statemachine import LeveledMachine, LiveSnapshot, StateMachine
 from ..typed.router import Router
 from ..typed.state import State
 from .states import MachineFault, excerpt
@@ -97,6 +97,8 @@ class WatchedMachine(LeveledMachine):
         self._new = new
         self._watch = watch
         self._state_of = state_of
+        self.is_large = False
+        """Whether snapshots are read from the live state, as those of a large `State` are."""
 
     def apply(self, index: int, command: bytes) -> bytes:
         """Applies one command. Its index must be higher than those applied before."""
@@ -138,8 +140,24 @@ class WatchedMachine(LeveledMachine):
         """Returns the hash and the machine's state, both as of now."""
         state = self.look()
         head = b"%d %s%s\n" % (self.index, self.digest.hex().encode(), b" " * self._watch.padding())
+        if self.is_large:
+            return LiveSnapshot((), self._live(head, self.index, state))
+        return self._copied(head, state)
+
+    def needs_pause(self) -> bool:
+        """Returns whether snapshots are live ones."""
+        return self.is_large
+
+    def _live(self, head: bytes, index: int, state: bytes) -> Iterator[bytes]:
+        if self.index != index:
+            raise InvariantViolation(f"command {self.index} was applied during a pause that began after {index}")
+        yield from self._copied(head, state)
+
+    def _copied(self, head: bytes, state: bytes) -> Iterator[bytes]:
         try:
             pieces = self.inner.snapshot()
+            if isinstance(pieces, LiveSnapshot):
+                pieces.freeze()
         except Exception as error:
             raise MachineFault(f"snapshot() raised {error!r} after the command at index {self.index}") from error
         return self._stream(head, self.index, pieces, state if self._state_of is None else None)

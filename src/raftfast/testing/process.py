@@ -82,6 +82,14 @@ class _Driver(Driver):
         if self._path is not None:  # otherwise a turn follows
             checks.check_ready(self._node, self.member)
 
+    def _tick_member(self, now: float) -> None:
+        is_paused = self.member.pause.readers > 0
+        answered = len(self.member.answers)
+        super()._tick_member(now)
+        if is_paused:
+            errors = [error for _, _, error in self.member.answers[answered:]]
+            self._node.simulation.checks.check_timers_in_pause(self._node, errors)
+
     def _took(self, message: AppendEntries | None, *, is_stored: bool = True) -> None:
         self._node.simulation.checks.readiness.on_read(self._node, self.member, message)
         super()._took(message, is_stored=is_stored)
@@ -419,6 +427,17 @@ class SimulatedNode:
     def compact(self) -> bool:
         """Stores the state as applied now, and drops the log before it. Returns whether that has begun."""
         return self.is_up and self.driver.compact()
+
+    def compact_slowly(self, seconds: float) -> None:
+        """Compacts as a node with a large state does: it applies nothing for some seconds.
+
+        Its later snapshots need a pause too, until the process ends.
+        """
+        if self.is_up and self.machine is not None:
+            self.note("large", f"{seconds:.3f}")
+            self.machine.is_large = True
+            self._workers["state"].busy_until = self._timeline.now + seconds
+            self.now(self.driver.compact)
 
     def trim(self) -> None:
         """Drops all applied entries from the log in memory, even if peers still need them: always allowed."""

@@ -100,6 +100,9 @@ class Storm:
     def _compact(self, node: SimulatedNode) -> None:
         node.now(node.compact)
 
+    def _large_state(self, node: SimulatedNode) -> None:
+        node.compact_slowly(self._time(0.1, 5.0))
+
     def _trim(self, node: SimulatedNode) -> None:
         node.now(node.trim)
 

@@ -29,6 +29,8 @@ class SimulatedWorker:
         self._reported_at = 0.0
         self.interrupt: Callable[[], None] | None = None
         """If set, it is called once, at a random moment of the next job."""
+        self.busy_until = 0.0
+        """No job ends before this virtual time."""
 
     def put(self, work: Callable[[], Any], done: Done) -> None:
         """Adds a job to the queue."""
@@ -51,8 +53,9 @@ class SimulatedWorker:
     def _end(self) -> None:
         node = self._node
         now = self._node.simulation.timeline.now
-        if node.disk_stalled_until > now:
-            node.later(node.disk_stalled_until - now, self._end)
+        free_at = max(node.disk_stalled_until, self.busy_until)
+        if free_at > now:
+            node.later(free_at - now, self._end)
             return
         (work, done) = self._jobs[0]
         result = None
