@@ -661,6 +661,8 @@ class Node(Changes, Shared[S]):
         self._machine.check_bytes()
         futures = self._take_in(list(commands), as_list=True)
         proposals = self._member().proposals
+        if timeout is None and len(futures) == 1:  # nearly always; `wait` would take one more step of the event loop
+            return _answers(await futures[0])
         try:
             async with asyncio.timeout(timeout):
                 await asyncio.wait(futures) if futures else None
@@ -673,13 +675,7 @@ class Node(Changes, Shared[S]):
                     future.cancel()
                 elif not future.cancelled():
                     future.exception()
-        results = []
-        for future in futures:
-            for result in future.result():
-                if isinstance(result, Exception):
-                    raise result
-                results.append(result)
-        return results
+        return [answer for future in futures for answer in _answers(future.result())]
 
     def _take_in(self, commands: list[bytes], *, as_list: bool) -> list[asyncio.Future[Any]]:
         """Queues commands until there is room.
@@ -947,3 +943,10 @@ class Node(Changes, Shared[S]):
 
     def _member(self) -> Member:
         return self._known().member
+
+
+def _answers(results: list[Any]) -> list[bytes | None]:
+    """Returns the results of a list of commands, or raises the first one that is an error."""
+    if any(issubclass(kind, Exception) for kind in set(map(type, results))):  # faster than a look at each result
+        raise next(result for result in results if isinstance(result, Exception))
+    return results
