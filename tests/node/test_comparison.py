@@ -100,7 +100,7 @@ def test_different_states_are_logged_with_both_members(caplog) -> None:
 
 
 def test_new_members_get_the_state_of_a_leader_that_was_restarted() -> None:
-    """This is how docs/operating-a-service.md repairs members with different states."""
+    """This is how docs/runbook.md repairs members with different states."""
 
     async def main() -> None:
         async with Cluster(3, state=Account) as cluster:

@@ -174,7 +174,7 @@ class Comparison:
                     logging.ERROR,
                     f"{self._called(self._member.node_id)} and {self._called(node_id)} have different states after log "
                     f"entry {self._index}: find the command whose effect differs between members, as described "
-                    'under "Members have different states" in docs/operating-a-service.md',
+                    'under "Members have different states" in docs/runbook.md',
                 )
 
     def _called(self, node_id: str) -> str:

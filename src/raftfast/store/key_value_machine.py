@@ -87,7 +87,7 @@ class KeyValueStore(Keyspace, LeveledMachine):
             look(index)
 
     def compared_state(self) -> tuple[str, Iterable[bytes]]:
-        """Returns the state for the comparison of members; see docs/operating-a-service.md."""
+        """Returns the state for the comparison of members; see docs/runbook.md."""
         return VERSION, self.snapshot()
 
     def digest(self) -> str:
