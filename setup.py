@@ -1,7 +1,7 @@
 """Builds the Cython extensions. All other settings are in pyproject.toml.
 
-RAFTFAST_NO_EXTENSIONS=1 builds the pure package, and so does a machine without a C compiler. RAFTFAST_CFLAGS replaces
-the compiler flags. RAFTFAST_URL is the address of the repository, for the links in the metadata.
+RAFTFAST_NO_EXTENSIONS=1 builds the pure package, and so does a machine without Linux or a C compiler. RAFTFAST_CFLAGS
+replaces the compiler flags. RAFTFAST_URL is the address of the repository, for the links in the metadata.
 """
 
 import os
@@ -64,6 +64,8 @@ def is_translated(folder):
 def extensions():
     """Returns the extensions to build, or none for the pure package."""
     if os.environ.get("RAFTFAST_NO_EXTENSIONS", "").lower() not in ("", "0", "false", "f", "no", "n", "off"):
+        return []
+    if sys.platform != "linux":  # the compiled disk thread needs eventfd and unnamed semaphores
         return []
     if not can_compile():
         print(PURE, file=sys.stderr)

@@ -25,6 +25,7 @@ FLOORS = {
     "config": 0,
     "descriptors": 0,
     "patterns": 0,
+    "portable": 0,
     "spelling": 0,
     "status": 0,
     "statemachine": 0,

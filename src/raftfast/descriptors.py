@@ -81,7 +81,7 @@ def close(fd: int) -> None:
 
 
 def _open_for_nothing() -> int:
-    return os.eventfd(0, os.EFD_CLOEXEC)
+    return os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
 
 
 def _give_one() -> bool:

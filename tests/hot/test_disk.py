@@ -181,9 +181,9 @@ def test_calls_in_the_wrong_order_raise_invariant_violation(writer, file):
 def test_take_returns_none_while_the_write_runs(writer, file):
     writer.write(file.fileno(), 0, b"x")
     select.select([writer], [], [])
-    os.eventfd_read(writer.fileno())  # as if the write were still running
+    signal = os.read(writer.fileno(), 8)  # as if the write were still running
     assert writer.take() is None
-    os.eventfd_write(writer.fileno(), 1)
+    os.write(writer.descriptors()[-1], signal)
     assert writer.take() == 1
 
 

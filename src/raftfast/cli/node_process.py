@@ -22,7 +22,7 @@ __all__ = ["HOST", "NodeProcess", "ProcessFailed", "poll", "serve_command", "unu
 
 HOST = "127.0.0.1"
 _PAUSE = 0.02
-_MAX_HELD = 256
+_MAX_HELD = 256 if sys.platform == "linux" else 0  # on macOS, no server can listen on a reserved port
 _held: deque[int] = deque()
 """Descriptors of the sockets that reserve the ports returned by `unused_ports`."""
 

@@ -12,6 +12,7 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import Any, NoReturn, final
 
+from .. import portable as _portable
 from ..errors import InvariantViolation
 from ..errors import ProtocolError as _ProtocolError
 from ..messages import AppendEntries
@@ -177,7 +178,7 @@ _Job = tuple[int, int, bytes, int]
 
 class _SystemCalls:
     pwrite = os.pwrite
-    fdatasync = os.fdatasync
+    fdatasync = staticmethod(_portable.fdatasync)
 
     @staticmethod
     def size(fd: int) -> int:
@@ -197,7 +198,7 @@ class Writer:
     Raises: InvariantViolation for a call in the wrong order.
     """
 
-    __slots__ = ("_done_fd", "_is_busy", "_jobs", "_process", "_results", "_thread")
+    __slots__ = ("_done_fd", "_is_busy", "_jobs", "_process", "_results", "_signal_fd", "_thread")
 
     def __init__(self, calls: Any = _SystemCalls) -> None:
         """`calls` provides `size`, `pwrite` and `fdatasync`. Only this twin has the argument, which tests use to fail
@@ -206,13 +207,16 @@ class Writer:
         self._results: SimpleQueue[int] = SimpleQueue()
         self._is_busy = False
         self._process = os.getpid()
-        self._done_fd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        work = (calls, self._jobs, self._results, self._done_fd)  # not `self`: the thread would keep the writer alive
+        self._done_fd, self._signal_fd = os.pipe()
+        os.set_blocking(self._done_fd, False)
+        # Without `self`, because the thread would keep the writer alive.
+        work = (calls, self._jobs, self._results, self._done_fd, self._signal_fd)
         self._thread = Thread(target=_run, args=work, name="raftfast-writer", daemon=True)
         try:
             self._thread.start()
         except BaseException:
             os.close(self._done_fd)
+            os.close(self._signal_fd)
             raise
 
     def __del__(self) -> None:
@@ -227,7 +231,7 @@ class Writer:
 
     def descriptors(self) -> list[int]:
         """Returns the open descriptors. A forked process must not keep them."""
-        return [self._done_fd]
+        return [self._done_fd, self._signal_fd]
 
     def write(self, fd: int, offset: int, data: bytes, salt: int = 0) -> None:
         """Writes `data` at `offset` of an open file with one system call and syncs it (fdatasync), in the thread.
@@ -258,7 +262,7 @@ class Writer:
         if not self._is_busy:
             return None
         try:
-            os.eventfd_read(self._done_fd)
+            os.read(self._done_fd, 1)
         except BlockingIOError:
             return None
         self._is_busy = False
@@ -290,6 +294,7 @@ class Writer:
         Remove the writer from the event loop first.
         """
         self._done_fd = -1
+        self._signal_fd = -1
         self._jobs.put(None)
         self._thread.join()
 
@@ -300,8 +305,8 @@ class Writer:
             raise InvariantViolation("the writer belongs to another process")
 
 
-def _run(calls: Any, jobs: SimpleQueue[_Job | None], results: SimpleQueue[int], done_fd: int) -> None:
-    """Runs in the thread. It closes `done_fd` itself, because only the thread knows when it is no longer needed."""
+def _run(calls: Any, jobs: SimpleQueue[_Job | None], results: SimpleQueue[int], done_fd: int, signal_fd: int) -> None:
+    """Runs in the thread. It closes the pipe itself, because only the thread knows when it is no longer needed."""
     while (job := jobs.get()) is not None:
         fd, offset, data, salt = job
         try:
@@ -315,5 +320,6 @@ def _run(calls: Any, jobs: SimpleQueue[_Job | None], results: SimpleQueue[int], 
             result = -(error.errno or EIO)
         del job, data
         results.put(result)
-        os.eventfd_write(done_fd, 1)
+        os.write(signal_fd, b"1")
+    os.close(signal_fd)
     os.close(done_fd)

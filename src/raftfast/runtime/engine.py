@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar, cast
 
+from .. import portable
 from ..errors import NodeClosed, RaftError, StorageError, TimedOut
 from ..hot import Lane, batch, wire
 from ..member import Client, Event, Member
@@ -41,11 +42,6 @@ _LONGEST_STEP = 0.002
 """Seconds for which one turn may apply entries. The rest waits for the next turn."""
 
 
-def _lease_clock() -> float:
-    """Returns the time for leases. It also counts while the machine sleeps, which the event loop's clock does not."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-
 class Engine:
     """Runs a driver on the event loop.
 
@@ -69,7 +65,7 @@ class Engine:
         self._watching: list[asyncio.Future[None]] = []
         self.clock = self.loop.time
         self.processor_clock = time.thread_time
-        self.lease_clock = _lease_clock
+        self.lease_clock = portable.uptime
         self.lends_after = 8
         self.soon = self.loop.call_soon
         self.tell = on_event

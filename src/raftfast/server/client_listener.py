@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable
 from ssl import SSLContext
 from typing import Any
 
+from .. import portable
 from ..commands import Row, put
 from ..errors import ConfigError
 from ..net import Acceptor
@@ -211,7 +212,7 @@ def _keep_alive(client: socket.socket) -> None:
     Otherwise the client would keep its place, and its blocking pop would take an element that is then lost.
     """
     client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_SECONDS)
+    client.setsockopt(socket.IPPROTO_TCP, portable.TCP_KEEPIDLE, _KEEPALIVE_SECONDS)
     client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _KEEPALIVE_SECONDS // 3)
     client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 

@@ -9,6 +9,7 @@ import os
 import platform
 import re
 import resource
+import sys
 import time
 from collections.abc import Callable, Iterable
 
@@ -68,7 +69,8 @@ def _memory(client: Client) -> Lines:
     except OSError:
         kib = {}
     # `ru_maxrss` may be the peak of the process that started this one
-    resident = int(kib.get(b"VmRSS", resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)) << 10
+    most = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss >> (10 if sys.platform == "darwin" else 0)  # in KiB
+    resident = int(kib.get(b"VmRSS", most)) << 10
     peak = int(kib.get(b"VmHWM", resident >> 10)) << 10
     return [
         ("used_memory", resident),

@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Iterator
 
-from .. import descriptors
+from .. import descriptors, portable
 from ..errors import StorageError
 from ..hot import PythonWriter, Writer
 
@@ -95,10 +95,10 @@ class Disk:
         os.ftruncate(fd, size)
 
     def fsync(self, fd: int) -> None:
-        os.fsync(fd)
+        portable.fsync(fd)
 
     def fdatasync(self, fd: int) -> None:
-        os.fdatasync(fd)
+        portable.fdatasync(fd)
 
     def rename(self, source: str, target: str) -> None:
         os.rename(source, target)
@@ -116,7 +116,7 @@ class Disk:
         """Makes the names in a folder durable, after files were created, renamed or removed."""
         fd = descriptors.use(lambda: os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
         try:
-            os.fsync(fd)
+            portable.fsync(fd)
         finally:
             descriptors.close(fd)
 

@@ -32,10 +32,18 @@ MAX_SECONDS = 4
 MAX_BYTES = 128 << 20
 """How much memory a script may use."""
 
+_STATM = Path("/proc/self/statm")
+_HAS_STATM = _STATM.exists()
+"""Whether the limit can apply to the whole process. Otherwise, as on macOS, Lua counts its own memory."""
+
 
 def _new_interpreter() -> Any:
     return lua51.LuaRuntime(
-        encoding=None, register_eval=False, register_builtins=False, attribute_filter=_refuse_attribute
+        encoding=None,
+        register_eval=False,
+        register_builtins=False,
+        attribute_filter=_refuse_attribute,
+        max_memory=None if _HAS_STATM else MAX_BYTES,
     )
 
 
@@ -120,9 +128,9 @@ def _receive(stream: BinaryIO) -> bytes:
 def main() -> None:
     """Runs scripts until the node closes the stream."""
     chunks = [_precompile(name) for name in ("sandbox.lua", "cjson.lua", "reply.lua")]
-    with open("/proc/self/statm", encoding="ascii") as file:
-        used = int(file.read().split()[0]) * resource.getpagesize()
-    resource.setrlimit(resource.RLIMIT_AS, (used + MAX_BYTES, used + MAX_BYTES))
+    if _HAS_STATM:
+        used = int(_STATM.read_bytes().split()[0]) * resource.getpagesize()
+        resource.setrlimit(resource.RLIMIT_AS, (used + MAX_BYTES, used + MAX_BYTES))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl+C is for the node, which then closes the stream
     signal.signal(signal.SIGALRM, signal.SIG_DFL)

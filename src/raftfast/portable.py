@@ -1,0 +1,49 @@
+"""System calls that differ between Linux and macOS. Each is chosen by the names that Python has on this system."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import socket
+import time
+
+__all__ = ["TCP_KEEPIDLE", "fdatasync", "fsync", "uptime"]
+
+TCP_KEEPIDLE: int = getattr(socket, "TCP_KEEPIDLE", None) or vars(socket)["TCP_KEEPALIVE"]
+"""The socket option for the idle time before the first keepalive probe."""
+
+_FULL_FSYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+
+# On macOS, CLOCK_MONOTONIC counts during sleep. `time.monotonic` reads another clock there, which does not.
+_UPTIME_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+
+_UNSUPPORTED = (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
+
+
+def fsync(fd: int) -> None:
+    """Makes a file or folder durable. Raises OSError.
+
+    The `fsync` of macOS leaves the data in the drive's cache. It is used only if the file system has nothing better.
+    """
+    if _FULL_FSYNC is not None:
+        try:
+            fcntl.fcntl(fd, _FULL_FSYNC)
+            return
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:  # after an I/O error, a second sync may wrongly succeed
+                raise
+    os.fsync(fd)
+
+
+def fdatasync(fd: int) -> None:
+    """Makes the content of a file durable, perhaps without its times. Raises OSError."""
+    if _FULL_FSYNC is None and hasattr(os, "fdatasync"):
+        os.fdatasync(fd)
+    else:
+        fsync(fd)
+
+
+def uptime() -> float:
+    """Returns seconds that also count while the machine sleeps, which those of the event loop's clock do not."""
+    return time.clock_gettime(_UPTIME_CLOCK)
