@@ -8,12 +8,13 @@ import math
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
-from concurrent.futures import CancelledError, Future, wait
+from concurrent.futures import Future, InvalidStateError
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
 from ..errors import NodeClosed, TimedOut
 from . import forked, signals
+from .inbox import Call, Inbox
 
 __all__ = ["LoopThread", "timeout"]
 
@@ -71,7 +72,7 @@ class LoopThread:
         self._ending: asyncio.Task[None] | None = None
         self._ended = False
         self._left = False
-        self._calls: set[Future[Any]] = set()
+        self._inbox: Inbox | None = None
         self.absent = "the node is not started"
         """Error text of calls while there is no loop."""
 
@@ -134,6 +135,7 @@ class LoopThread:
             with runner:
                 with self._lock:
                     self._left = self._ended
+                    self._inbox = Inbox(loop)
                     self._loop = loop
                 self._ending = loop.create_task(self._end())
                 self._ready.set_result(None)
@@ -159,21 +161,40 @@ class LoopThread:
             self._loop.stop()
 
     def submit(self, work: Coroutine[Any, Any, _R]) -> Future[_R]:
-        """Starts a coroutine in the loop. Raises NodeClosed if there is no loop."""
+        """Starts a coroutine in the loop. Cancelling the future cancels it. Raises NodeClosed if there is no loop."""
+        future: Future[_R] = Future()
+
+        def on_end() -> None:
+            with contextlib.suppress(InvalidStateError):  # it was cancelled
+                try:
+                    result = call.result()
+                except asyncio.CancelledError:
+                    future.cancel()
+                except BaseException as error:
+                    future.set_exception(error)
+                else:
+                    future.set_result(result)
+            if future.cancelled():
+                future.set_running_or_notify_cancel()  # wakes `concurrent.futures.wait`
+
+        call = Call(work, on_end)
+        inbox = self._put(call)
+        future.add_done_callback(lambda _: inbox.cancel(call))
+        return future
+
+    def _put(self, call: Call) -> Inbox:
         try:
             self._check_thread()
             self.restart_in_child()
         except BaseException:
-            work.close()
+            call.work.close()
             raise
         with self._lock:
-            if self._loop is None or self._ended:
-                work.close()
+            if self._loop is None or self._inbox is None or self._ended:
+                call.work.close()
                 raise NodeClosed(self.absent)
-            future = asyncio.run_coroutine_threadsafe(work, self._loop)
-            self._calls.add(future)
-        future.add_done_callback(self._calls.discard)
-        return future
+            self._inbox.put(call)
+            return self._inbox
 
     def call_soon(self, function: Callable[[], object]) -> None:
         """Calls a function in the loop if it still runs. Takes no lock, because finalizers may call it at any point."""
@@ -186,19 +207,24 @@ class LoopThread:
 
         Raises `late` when the time of an enclosing `timeout` is over. With None, ignores the timeout.
         """
-        future = self.submit(work)
+        running = threading.Lock()
+        running.acquire()
+        call = Call(work, running.release)
+        inbox = self._put(call)
         try:
-            left = None if late is None or _deadline.get() == math.inf else _deadline.get() - time.monotonic()
-            if late is not None and not wait([future], left).done:
+            if late is None or _deadline.get() == math.inf:
+                running.acquire()
+            elif not running.acquire(timeout=min(max(_deadline.get() - time.monotonic(), 0), threading.TIMEOUT_MAX)):
                 raise late("not done in time")
-            return future.result()
-        except CancelledError:
+            result: _R = call.result()
+        except asyncio.CancelledError:
             error = NodeClosed("the node is closed")
             error.may_take_effect = True  # unknown here, so assume that it may
             raise error from None
         except BaseException:
-            future.cancel()  # has no effect if the coroutine itself raised
+            inbox.cancel(call)  # has no effect if the coroutine itself raised
             raise
+        return result
 
     def call(self, function: Callable[[], _R], late: type[TimedOut] | None = None) -> _R:
         """Calls a function in the loop and returns its result, like `run`."""
@@ -213,9 +239,8 @@ class LoopThread:
         self._check_thread()
         with self._lock:
             self._ended = True
-            calls = list(self._calls)
-        for call in calls:
-            call.cancel()
+        if self._inbox is not None:
+            self._inbox.cancel_all()
         self.call_soon(self._leave)
         if self._thread is not None:
             with contextlib.suppress(RuntimeError):  # not started yet: it will end at once
@@ -229,7 +254,7 @@ class LoopThread:
             self._restart_lock = threading.RLock()
         else:
             self._lock = threading.Lock()
-            self._calls = set()
+            self._inbox = None
             self.absent = forked.REFUSAL
             self._loop = None
             self._ended = True

@@ -1,0 +1,88 @@
+"""Passes coroutines from other threads to an event loop.
+
+`asyncio.run_coroutine_threadsafe` wakes the loop for each call, and waits on a condition that is written in Python.
+That costs several times as much as a command. Here one wake-up starts all calls that have come, and a caller can wait
+on a plain lock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Callable, Coroutine
+from contextvars import copy_context
+from typing import Any
+
+__all__ = ["Call", "Inbox"]
+
+
+class Call:
+    """A coroutine of another thread. It runs as a task, in a copy of that thread's context."""
+
+    __slots__ = ("context", "is_cancelled", "on_end", "task", "work")
+
+    def __init__(self, work: Coroutine[Any, Any, Any], on_end: Callable[[], object]) -> None:
+        """`on_end` is called once: when the task has ended, or when the call is cancelled."""
+        self.work = work
+        self.on_end = on_end
+        self.context = copy_context()
+        self.task: asyncio.Task[Any] | None = None
+        self.is_cancelled = False
+
+    def result(self) -> Any:
+        """Returns the result of a call that has ended. Raises its error, or CancelledError."""
+        if self.task is None or not self.task.done():
+            raise asyncio.CancelledError
+        return self.task.result()
+
+
+class Inbox:
+    """The calls of other threads to one loop. They start in the order in which they were put."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._waiting: deque[Call] = deque()
+        self._open: dict[Call, bool] = {}
+        """The calls that have not ended. The thread that removes a call is the one that ends it."""
+        self._is_scheduled = False
+
+    def put(self, call: Call) -> None:
+        """Has the loop start a call. Only one thread at a time may do this."""
+        self._open[call] = True
+        self._waiting.append(call)
+        if not self._is_scheduled:
+            try:
+                self._is_scheduled = True
+                self._loop.call_soon_threadsafe(self._start_all)
+            except BaseException:  # such as KeyboardInterrupt: the next call must wake the loop
+                self._is_scheduled = False
+                raise
+
+    def _start_all(self) -> None:
+        self._is_scheduled = False
+        for _ in range(len(self._waiting)):
+            call = self._waiting.popleft()
+            task = call.task = self._loop.create_task(call.work, context=call.context)
+            task.add_done_callback(lambda _, call=call: self._end(call), context=call.context)  # type: ignore[misc]
+            if call.is_cancelled:
+                task.cancel()
+
+    def _end(self, call: Call) -> None:
+        if self._open.pop(call, False):
+            call.on_end()
+        elif call.task is not None and call.task.done() and not call.task.cancelled():
+            call.task.exception()  # nobody waits for it any more, so asyncio must not warn
+
+    def cancel(self, call: Call) -> None:
+        """Ends a call at once, and cancels its task. Has no effect if it has ended. Any thread may do this."""
+        if call in self._open:
+            call.is_cancelled = True
+            with contextlib.suppress(RuntimeError):  # the loop has closed meanwhile
+                self._loop.call_soon_threadsafe(lambda: call.task and call.task.cancel())
+            self._end(call)
+
+    def cancel_all(self) -> None:
+        """Cancels all calls. Any thread may do this."""
+        for call in list(self._open):
+            self.cancel(call)
