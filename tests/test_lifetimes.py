@@ -60,9 +60,9 @@ def test_lifetimes_of_deleted_and_replaced_values_are_not_kept() -> None:
     site = Site()
     for ttl in range(1, 1000):
         site.put("x", 1.0 * ttl)
-    assert len(site.tables._lifetimes._keys) == 1
+    assert len(site.tables._rows.lifetimes._keys) == 1
     site.apply(Tables.write.encode("t", {}, {"x": None}, 0.0))
-    assert not site.tables._lifetimes._keys
+    assert not site.tables._rows.lifetimes._keys
     assert site.over_after(1000.0) == []
 
 

@@ -273,7 +273,8 @@ def test_snapshot_of_state_and_tables_can_be_restored_in_pieces_of_any_size() ->
     for size in (1, 7, len(data)):
         other.restore(data[at : at + size] for at in range(0, len(data), size))
         assert b"".join(other.snapshot()) == data
-    assert other.tables.table("dict:\n")["2"][:3] == (4, "[1]\n", 0.5)
+    item = other.tables.table("dict:\n")["2"]
+    assert (item.rev, item.text, item.ttl) == (4, "[1]\n", 0.5)
     for wrong in (data[:40], data[:-3], b"x\n"):
         with pytest.raises(ValueError, match=r"ends in the middle|JSON|invalid literal|delimiter|Unterminated"):
             other.restore([wrong])
@@ -446,11 +447,15 @@ WRONG = {
     "raftfast.Node.from_env(port='x')": "[arg-type]",
     "t['a'] = 5": "[assignment]",
     "await config.set('a', 5)": "[arg-type]",
+    "await config.set_many({'a': 5})": "[dict-item]",
+    "await node.call_many([Counter.add.call('abc')])": "[arg-type]",
+    "text = (await node.call_many([Counter.add.call(5)]))[0]": "[assignment]",
     "text = await config.get('a')": "[assignment]",
 }
 WRONG_IN_THREADS = {
     'node.state.add("abc")': "[arg-type]",
     "config.set('a', 5)": "[arg-type]",
+    "config.set_many([('a', 5)])": "[list-item]",
     "t['a'] = 5": "[",
     "number = config['a']": "[assignment]",
     "jobs.put('a')": "[arg-type]",

@@ -14,7 +14,7 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import TracebackType
@@ -34,6 +34,7 @@ from .typed import containers, locks, queues
 from .typed.containers import D, T, Transaction, TransactionDict
 from .typed.queues import MAX_PAUSE, PAUSE, FailedJob
 from .typed.state import BlockingState as State
+from .typed.state import Call
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -179,6 +180,21 @@ class SharedDict(_Wrapper[containers.SharedDict[T]]):
         Raises NotLinearizable if no leader confirms the read in time.
         """
         return self._thread.run(self._inner.get(key, default), TimedOut)
+
+    # These read their iterable in the caller's thread, because it may block: it may be the query of a database.
+
+    def get_many(self, keys: Iterable[str]) -> dict[str, T]:
+        """Returns the current values of those keys that exist, all from the same moment. Raises as `get` does."""
+        return self._thread.run(self._inner.get_many(containers.key_list(keys)), TimedOut)
+
+    def set_many(self, items: Mapping[str, T] | Iterable[tuple[str, T]], *, ttl: float | None = None) -> None:
+        """Sets any number of values, like `raftfast.SharedDict.set_many`. It is no transaction."""
+        pairs = list(items.items() if isinstance(items, Mapping) else items)
+        self._thread.run(self._inner.set_many(pairs, ttl=ttl), ProposalTimeout)
+
+    def delete_many(self, keys: Iterable[str]) -> None:
+        """Deletes any number of keys, as `set_many` sets them. Missing keys are skipped."""
+        self._thread.run(self._inner.delete_many(containers.key_list(keys)), ProposalTimeout)
 
 
 class SharedSet(_Wrapper[containers.SharedSet[T]]):
@@ -471,6 +487,10 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
         `node.state.add(5)` runs a command. `node.state.value` reads the local copy.
         """
         return self._inner.state  # type: ignore[no-any-return]
+
+    def call_many(self, calls: Iterable[Call[T]]) -> list[T]:
+        """Runs any number of commands of `state` in order, like `raftfast.Node.call_many`. Returns their results."""
+        return self._thread.run(self._inner.call_many(list(calls)), ProposalTimeout)
 
     def dict(self, name: str, kind: type[T]) -> SharedDict[T]:
         """Returns the replicated dict `name`, whose values have the type `kind`."""

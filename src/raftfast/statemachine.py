@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import zlib
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -9,6 +11,12 @@ from collections.abc import Callable, Iterable, Iterator
 from .errors import StorageError
 
 __all__ = ["LeveledMachine", "LiveSnapshot", "StateMachine"]
+
+_MAX_PLAIN_BYTES = 64 << 20
+"""Bytes of a `LiveSnapshot` beyond which it is held compressed. That saves memory, but makes the pause longer."""
+
+_MIN_COMPRESSION = 3
+"""Compression ends once a piece shrinks by less than this factor: such data is also ten times slower to compress."""
 
 
 class StateMachine(ABC):
@@ -90,6 +98,13 @@ class LeveledMachine(StateMachine):
     itself which form it has, because `restore` may run before the level is known.
     """
 
+    defer: Callable[[Callable[[], None]], None] = staticmethod(lambda work: work())
+    """Takes long work that a command has left. A node runs it in a thread, and applies no later entry until it ends.
+
+    Later commands of the same entry are applied before that, and a snapshot may be asked for. The machine must then do
+    the work itself.
+    """
+
     def needs_pause(self) -> bool:
         """Returns whether `snapshot` would return a `LiveSnapshot` now."""
         return False
@@ -105,7 +120,8 @@ class LiveSnapshot:
     def __init__(self, fixed: Iterable[bytes], live: Iterable[bytes]) -> None:
         self._fixed = fixed
         self._live: Iterable[bytes] | None = live
-        self._frozen: deque[bytes] = deque()
+        self._frozen: deque[tuple[bytes, bool]] = deque()
+        """The pieces, each with whether it is compressed."""
         self._error: Exception | None = None
 
     def freeze(self, is_cancelled: Callable[[], bool] = bool) -> None:
@@ -115,11 +131,19 @@ class LiveSnapshot:
         """
         live = self._live or ()
         self._live = None
+        room: float = _MAX_PLAIN_BYTES
         try:
             for piece in live:
                 if is_cancelled():
                     raise StorageError("writing the state was cancelled")
-                self._frozen.append(piece)
+                room -= len(piece)
+                if room >= 0:
+                    self._frozen.append((piece, False))
+                    continue
+                compressed = zlib.compress(piece, 1)
+                self._frozen.append((compressed, True))
+                if _MIN_COMPRESSION * len(compressed) > len(piece):
+                    room = math.inf
         except Exception as error:
             self._frozen.clear()
             self._error = error
@@ -134,4 +158,5 @@ class LiveSnapshot:
             raise self._error
         yield from self._fixed
         while self._frozen:
-            yield self._frozen.popleft()
+            piece, is_compressed = self._frozen.popleft()
+            yield zlib.decompress(piece) if is_compressed else piece

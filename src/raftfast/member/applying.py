@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from ..cluster.entries import Level, parse_entry
 from ..cluster.sessions import CLOSING, CLOSING_LEVEL, Duplicate, Look
@@ -39,6 +39,8 @@ class Applier:
     _changes: PendingChanges
     _barriers: Barriers
     _lifecycle: Lifecycle
+    deferred: list[Callable[[], None]] = field(default_factory=list)
+    """Long work that the last entry has left. The driver runs it in a pause. See `LeveledMachine.defer`."""
     _look_at: int = sys.maxsize
     """The index after which to call `_look`."""
     _look: Callable[[], object] = int
@@ -83,7 +85,7 @@ class Applier:
         last = raft.last_applied
         end = min(raft.commit_index, last + _MAX_ENTRIES_PER_RUN, self._look_at) + 1
         for line in raft.log.lines(first, max(first, end)):  # an installed snapshot may be newer than `_look_at`
-            if last >= first and is_over(now):
+            if last >= first and (self.deferred or is_over(now)):
                 break
             last = index = last + 1
             try:

@@ -659,7 +659,10 @@ class Node(Changes, Shared[S]):
         all commands together.
         """
         self._machine.check_bytes()
-        futures = self._take_in(list(commands), as_list=True)
+        return await self._propose_many(list(commands), timeout)
+
+    async def _propose_many(self, commands: list[bytes], timeout: float | None = None) -> list[bytes | None]:
+        futures = self._take_in(commands, as_list=True)
         proposals = self._member().proposals
         if timeout is None and len(futures) == 1:  # nearly always; `wait` would take one more step of the event loop
             return _answers(await futures[0])

@@ -121,6 +121,8 @@ class Driver:
         self._wakes_at = float("inf")
         self._node_log = NodeLog(member, world.log, world.clock())
         self._run_in_command_context = new_command_context().run
+        if isinstance(member.state_machine, LeveledMachine):
+            member.state_machine.defer = member.applier.deferred.append
         self._storing_since = 0.0
         """When the write in progress began."""
         self._unlooked_bytes = 0
@@ -333,6 +335,9 @@ class Driver:
         first = member.raft.last_applied
         began = world.processor_clock()
         more = self._run_in_command_context(member.applier.run, now, world.is_over)
+        while member.applier.deferred:
+            self._run_paused(member.applier.deferred.pop(0))
+            more = True
         if member.answers:
             world.answer(member.answers)
         if member.raft.last_applied > first:
@@ -343,6 +348,12 @@ class Driver:
             if self.feeds.by_link:
                 self.feeds.on_applied()
         return more
+
+    def _run_paused(self, work: Callable[[], None]) -> None:
+        """Runs work of the state machine in a thread, and applies nothing meanwhile."""
+        member = self.member
+        self.guard(member.begin_pause, self.world.clock())
+        self.run_state(partial(new_command_context().run, work), lambda _: member.pause.end(self.world.clock()))
 
     def _resize_entries(self, count: int, seconds: float, busy_seconds: float, began: float) -> None:
         """Sets how many commands the next entries get, after `count` entries were applied. An entry is one step.

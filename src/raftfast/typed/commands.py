@@ -8,8 +8,8 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, get_type_hints
 
 from ..errors import InvariantViolation
-from ..hot import codec
-from ..hot.codec_shapes import Fixed, Refused
+from ..hot import codec, typed
+from ..hot.codec_shapes import Fixed
 from .encoding import (
     EXACT_LEVEL,
     MAX_DEPTH,
@@ -44,7 +44,7 @@ class Method(NamedTuple):
         return self.earlier[min(later)] if later else self.function
 
 
-class CommandSpec:
+class CommandSpec(typed.Spec):
     """A command's method, with the forms of its arguments and its return value."""
 
     def __init__(
@@ -59,7 +59,6 @@ class CommandSpec:
 
         `agreed` is the program that the cluster has agreed on, or None if this is the only one.
         """
-        self.function = function
         self.verb = verb
         self.called = f"{owner}.{verb}"
         self.signature = inspect.signature(function)
@@ -76,12 +75,16 @@ class CommandSpec:
             self.forms[name] = form_in(hints, name, f"{self.called}: {name}", known, unwritten)
         self.result = form_in(hints, "return", f"{self.called}: its return value")
         self.hints = [hints[name] for name in names]
-        self.count = len(names)
-        self.uses_level = any(form.uses_level for form in (*self.forms.values(), self.result))
-        """Whether the methods need to be told the cluster's level."""
-        self._prefix = packed(f"{verb} ")
-        self._arguments = codec.Codec(Fixed([form.shape for form in self.forms.values()]))
-        """Converts the tuple of all arguments, at `EXACT_LEVEL` and above."""
+        uses_level = any(form.uses_level for form in (*self.forms.values(), self.result))
+        super().__init__(
+            function,
+            packed(f"{verb} "),
+            len(names),
+            codec.Codec(Fixed([form.shape for form in self.forms.values()])),
+            self.result.codec,
+            EXACT_LEVEL if uses_level else 0,
+            (MAX_DEPTH, MAX_STORED_DEPTH),
+        )
 
     def tree(self, level: int = EXACT_LEVEL) -> dict[str, list[Any]]:
         """Returns the types and defaults of the arguments, as in a `Program`."""
@@ -90,16 +93,8 @@ class CommandSpec:
             for name, form in self.forms.items()
         }
 
-    def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any], level: int = EXACT_LEVEL) -> bytes:
-        """Returns the command with these arguments. Raises TypeError or ValueError for a wrong argument."""
-        if kwargs or len(args) != self.count:
-            args = self.bound(args, kwargs)
-        if level >= EXACT_LEVEL or not self.uses_level:
-            try:
-                return self._prefix + self._arguments.encode(args, MAX_DEPTH + 1)
-            except Refused:
-                pass  # the error needs the name of the argument
-        return self._joined(self._texts(args, level))
+    def _encode_each(self, values: tuple[Any, ...], level: int) -> bytes:
+        return self._joined(self._texts(values, level))
 
     def _texts(self, values: tuple[Any, ...], level: int) -> list[str]:
         named = zip(self.forms.items(), values, strict=True)
@@ -125,19 +120,8 @@ class CommandSpec:
                 raise Lacking(f"the argument {name} of {self.verb}")
         return self._joined(texts)
 
-    def run(self, state: object, text: bytes, level: int = EXACT_LEVEL) -> bytes | None:
-        """Applies the command. Returns its result as JSON, or None if the result is None."""
-        values = None
-        if level >= EXACT_LEVEL or not self.uses_level:
-            try:  # noqa: SIM105  # `suppress` takes as long as the decoding
-                values = self._arguments.decode(text, MAX_STORED_DEPTH)
-            except Unreadable:
-                pass  # another version may have written more or fewer arguments
-        if values is None:
-            values = self._read_each(text, level)
-        result = self.function(state, *values)
-        answer = self.result.at(level).write(result, f"the result of {self.verb}()")
-        return None if answer == "null" else packed(answer)
+    def _encode_result(self, result: Any, level: int) -> bytes:
+        return packed(self.result.at(level).write(result, f"the result of {self.verb}()"))
 
     def _read_each(self, text: bytes, level: int) -> list[Any]:
         stored = parsed(text)

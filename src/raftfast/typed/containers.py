@@ -8,17 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, MutableMapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, MutableMapping
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, Self, TypeVar, overload
 from weakref import WeakKeyDictionary
 
 from ..errors import Conflict
+from ..hot import typed
 from ..runtime.engine import Engine
 from .encoding import EXACT_LEVEL
 from .job_tables import JobTables
-from .tables import Item, Write
+from .tables import Item, Tables, Write
 from .values import SetIndex, values_of
 from .watchers import Watcher
 
@@ -32,6 +33,7 @@ __all__ = [
     "TransactionDict",
     "Typed",
     "checked_ttl",
+    "key_list",
     "transaction",
 ]
 
@@ -46,8 +48,11 @@ _MAX_KINDS = 10_000
 _SET_INDEXES = WeakKeyDictionary[JobTables, dict[str, SetIndex]]()
 """The indexes of each node's sets of records, by name."""
 
-_WATCH_STEP = 500
-"""Number of keys that a watch compares or reports before it lets other tasks run."""
+_STEP = 500
+"""Number of keys that a watch, or a call for many keys, handles before it lets other tasks run."""
+
+_MAX_WRITE_LENGTH = 64_000
+"""Characters of the keys and values that a call for many keys puts into one command, which is applied in one step."""
 
 
 class TableAccess(NamedTuple):
@@ -94,6 +99,7 @@ class Typed(_Shared, Generic[T]):
         """Raises TypeError if `kind` is not a supported type, or not the one with which this process uses the name."""
         super().__init__(access, name)
         self._values = values_of(kind)
+        self._read: Callable[[str], T] = self._values.read
         tree = self._values.form.layout
         known = self._tables.kinds.get(name, tree)
         if known != tree:
@@ -106,10 +112,6 @@ class Typed(_Shared, Generic[T]):
         if level < EXACT_LEVEL:
             level = self._access.running().member.next_level
         return self._values.write(value, level)
-
-    def _read(self, text: str) -> T:
-        value: T = self._values.read(text)
-        return value
 
 
 class SharedDict(Typed[T]):
@@ -129,12 +131,45 @@ class SharedDict(Typed[T]):
 
         With `ttl`, the key is deleted shortly after that many seconds, never earlier, unless it is set again.
         """
-        if not isinstance(key, str):
-            raise TypeError(f"a key must be str, not {type(key).__name__}")
+        if type(key) is not str:
+            _check_key(key)
         if_revs = {} if if_rev is None else {key: if_rev}
         changes: dict[str, str | None] = {key: self._write(value)}
         lifetime = 0.0 if ttl is None else checked_ttl(ttl)
-        return _done([if_revs], *await self._tables.write(self._name, if_revs, changes, lifetime))
+        conflict, rev = await self._tables.write(self._name, if_revs, changes, lifetime)
+        return rev if conflict is None else _done([if_revs], conflict, rev)
+
+    async def set_many(self, items: Mapping[str, T] | Iterable[tuple[str, T]], *, ttl: float | None = None) -> None:
+        """Sets any number of values, in order, much faster than a `set` for each. `ttl` works as in `set`.
+
+        If a key or value is invalid, none is set. It is no transaction: readers may see some of the values before the
+        others, and some may have been set if it raises a RaftError.
+        """
+        lifetime = 0.0 if ttl is None else checked_ttl(ttl)
+        pairs = dict(items).items() if isinstance(items, Mapping) else items  # other tasks may change it meanwhile
+        await self._write_many(((key, self._write(value)) for key, value in pairs), lifetime)
+
+    async def delete_many(self, keys: Iterable[str]) -> None:
+        """Deletes any number of keys, as `set_many` sets them. Missing keys are skipped."""
+        await self._write_many(((key, None) for key in key_list(keys)), 0.0)
+
+    async def _write_many(self, texts: Iterable[tuple[str, str | None]], ttl: float) -> None:
+        calls = []
+        changes: dict[str, str | None] = {}
+        length = 0
+        for key, text in texts:
+            _check_key(key)
+            size = len(key) + len(text or "")
+            if changes and (len(changes) == _STEP or length + size > _MAX_WRITE_LENGTH):
+                calls.append(Tables.write.call(self._name, {}, changes, ttl))
+                changes = {}
+                length = 0
+                await asyncio.sleep(0)
+            changes[key] = text
+            length += size
+        if changes:
+            calls.append(Tables.write.call(self._name, {}, changes, ttl))
+        await self._tables._inner.call_many(calls)
 
     async def delete(self, key: str, *, if_rev: int | None = None) -> bool:
         """Deletes a key. Returns whether it existed. `if_rev` works as in `set`."""
@@ -165,8 +200,20 @@ class SharedDict(Typed[T]):
         the read in time.
         """
         await self._access.barrier()
-        item = self._table.get(key)
+        item = self._tables.table(self._name).get(key)
         return default if item is None else self._read(item.text)
+
+    async def get_many(self, keys: Iterable[str]) -> dict[str, T]:
+        """Returns the current values of those keys that exist, all from the same moment. Raises as `get` does."""
+        wanted = key_list(keys)
+        await self._access.barrier()
+        values = {}
+        for at, (key, item) in enumerate(zip(wanted, list(map(self._table.get, wanted)), strict=True), 1):
+            if item is not None:
+                values[key] = self._read(item.text)
+            if at % _STEP == 0:
+                await asyncio.sleep(0)
+        return values
 
     def watch(self, prefix: str = "") -> Changes[T]:
         """Yields a `Change` for each existing key, then one for each change, until the node stops::
@@ -193,7 +240,7 @@ class SharedDict(Typed[T]):
         return list(self._table)
 
     def items(self) -> list[tuple[str, T]]:
-        return [(key, self._read(item.text)) for key, item in list(self._table.items())]
+        return [(key, self._read(item.text)) for key, item in self._table.copy().items()]
 
     def __getitem__(self, key: str) -> T:
         return self._read(self._table[key].text)
@@ -235,7 +282,7 @@ class Changes(Generic[T]):
             self._ended = values._access.running().closing
             self._watcher = self._watching.enter_context(values._tables.watching(values._name, self._prefix))
         while not self._ended.done():
-            if self._compared >= _WATCH_STEP:
+            if self._compared >= _STEP:
                 await asyncio.sleep(0)
                 self._compared = 0
             key = next(self._keys, None)
@@ -260,6 +307,18 @@ class Changes(Generic[T]):
         self._watching.close()
 
 
+def _check_key(key: object) -> None:
+    if not isinstance(key, str):
+        raise TypeError(f"a key must be str, not {type(key).__name__}")
+
+
+def key_list(keys: Iterable[str]) -> list[str]:
+    """Returns keys as a list. Raises TypeError for a single key, whose characters would be taken for keys."""
+    if isinstance(keys, str):
+        raise TypeError("keys must be a list of keys, not a single str")
+    return list(keys)
+
+
 def _done(if_revs: list[dict[str, int]], key: str | None, rev: int) -> int:
     """Returns the revision of a write. Raises Conflict if the write failed because `key` has the revision `rev`."""
     if key is not None:
@@ -282,14 +341,25 @@ async def transaction(access: TableAccess) -> AsyncIterator[Transaction]:
     t = Transaction(access)
     yield t
     tables = access.tables
-    counts = {name: part.count for name, part in t._parts.items() if part.is_whole}
+    counts = {name: part.count for name, part in t._parts.items() if part.count is not None}
+    wholes = {name: part.whole for name, part in t._parts.items() if part.whole is not None}
+    sums = {}
+    for name, whole in wholes.items():
+        if len(whole) != counts[name]:
+            raise Conflict(f"{name.partition(':')[2]} has got or lost keys")
+        if tables.level() >= 3:
+            sums[name] = typed.rev_sum(whole.values())
+        else:
+            t._parts[name].read = whole | t._parts[name].read
     writes = t._writes()
-    if counts and tables.level() >= 2:
+    if sums:
+        key, rev = await tables.write_unchanged(counts, sums, writes)
+    elif counts and tables.level() >= 2:
         key, rev = await tables.write_counted(counts, writes)
     else:  # a member with raftfast 0.1 would miss a key that is added after this check
         key, rev = tables.other_count(counts) or await tables.write_all(writes)
     if key in counts and rev < 0:
-        raise Conflict(f"{key.partition(':')[2]} has got or lost keys")
+        raise Conflict(f"{key.partition(':')[2]} {'has got or lost keys' if rev == -1 else 'has changed'}")
     _done([if_revs for _, if_revs, _, _ in writes], key, rev)
 
 
@@ -327,13 +397,10 @@ class _Part:
         """The items that the body read. A missing key has revision 0."""
         self.changes: dict[str, tuple[str | None, float]] = {}
         """New texts with their time to live. None deletes the key."""
-        self.is_whole = False
-        """Whether the body read which keys there are."""
-
-    @property
-    def count(self) -> int:
-        """The number of keys that the body read and that exist."""
-        return sum(item.rev > 0 for item in self.read.values())
+        self.count: int | None = None
+        """The number of keys in the table, if the body depends on it."""
+        self.whole: dict[str, Item] | None = None
+        """A copy of the table, if the body read which keys there are."""
 
 
 class TransactionDict(MutableMapping[str, T]):
@@ -341,8 +408,8 @@ class TransactionDict(MutableMapping[str, T]):
 
     Values are current when the transaction starts or later. Reading a key again returns the same value.
 
-    Reading a key makes the transaction depend on that key. `len()`, iteration, `items()` and `clear()` make it depend
-    on the whole dict.
+    Reading a key makes the transaction depend on that key. `len()` makes it depend on the number of keys. Iteration,
+    `items()` and `clear()` make it depend on the whole dict.
     """
 
     def __init__(self, shared: SharedDict[T], part: _Part) -> None:
@@ -353,9 +420,18 @@ class TransactionDict(MutableMapping[str, T]):
         part = self._part
         if key in part.changes:
             return part.changes[key][0]
-        if key not in part.read:
-            part.read[key] = _NOTHING if part.is_whole else self._shared._table.get(key, _NOTHING)
-        return part.read[key].text if part.read[key].rev else None
+        item = self._stored(key)
+        return item.text if item.rev else None
+
+    def _stored(self, key: str) -> Item:
+        """Returns the item of a key without the transaction's changes, and makes the transaction depend on it."""
+        part = self._part
+        if key in part.read:
+            return part.read[key]
+        if part.whole is not None:
+            return part.whole.get(key, _NOTHING)
+        item = part.read[key] = self._shared._table.get(key, _NOTHING)
+        return item
 
     def __getitem__(self, key: str) -> T:
         text = self._text(key)
@@ -368,13 +444,23 @@ class TransactionDict(MutableMapping[str, T]):
 
     def __iter__(self) -> Iterator[str]:
         part = self._part
-        if not part.is_whole:
-            part.read = {**self._shared._table, **part.read}
-            part.is_whole = True
-        return iter([key for key in {**part.read, **part.changes} if key in self])
+        if part.whole is None:
+            part.whole = self._shared._table.copy()
+            part.count = len(part.whole) if part.count is None else part.count
+        keys: dict[str, object] = {**part.whole, **part.read, **part.changes}
+        for key in part.read.keys() | part.changes.keys():
+            if key not in self:
+                del keys[key]
+        return iter(keys)
 
     def __len__(self) -> int:
-        return len(list(iter(self)))
+        part = self._part
+        if part.count is None and self._shared._tables.level() < 2:
+            iter(self)  # members with raftfast 0.1 can check only keys, not their number
+        if part.count is None:
+            part.count = len(self._shared._table)
+        added = sum((text is not None) - (self._stored(key).rev > 0) for key, (text, _) in part.changes.items())
+        return max(0, part.count + added)  # less only if the dict has changed meanwhile, which ends in Conflict
 
     def set(self, key: str, value: T, *, ttl: float | None = None) -> None:
         """Sets a value, like `t[key] = value`.

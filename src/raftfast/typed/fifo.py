@@ -6,9 +6,9 @@ An OrderedDict can do both. But copying or growing one with a million keys block
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
-from typing import TypeVar
+from typing import Generic, TypeVar
 
 __all__ = ["Fifo", "in_order"]
 
@@ -46,15 +46,26 @@ class Fifo(dict[str, _V]):
         return chain(self.front, (key for key in self if key not in self.front))
 
 
-def in_order(table: dict[str, _V]) -> Iterator[tuple[str, _V]]:
+def in_order(table: dict[str, _V]) -> Iterable[tuple[str, _V]]:
     """Returns the items of a Fifo or a dict in order, as they are now. Later changes have no effect on the result.
 
     Does not raise if another thread changes the table during the call, but the result may then be wrong.
 
     **Cost**: the call copies the references to all keys and values, about 20 ms for a million.
     """
-    items = zip(list(table), list(table.values()), strict=False)
-    if not isinstance(table, Fifo):
-        return items
-    front = {key: value for key in list(table.front) if (value := table.get(key)) is not None}
-    return chain(front.items(), (item for item in items if item[0] not in front))
+    return _Copy(table)
+
+
+class _Copy(Generic[_V]):
+    __slots__ = ("_front", "_keys", "_values")
+
+    def __init__(self, table: dict[str, _V]) -> None:
+        self._keys = list(table)
+        self._values = list(table.values())
+        front = list(table.front) if isinstance(table, Fifo) else ()
+        self._front = {key: value for key in front if (value := table.get(key)) is not None}
+
+    def __iter__(self) -> Iterator[tuple[str, _V]]:
+        items = zip(self._keys, self._values, strict=False)
+        front = self._front
+        return chain(front.items(), (item for item in items if item[0] not in front)) if front else items

@@ -147,42 +147,50 @@ class Writer(_Pass):
                 yield self._at(field.name, field.shape, value, depth, packed(key))
 
     def _items(self, shape: Many, items: Any, depth: int) -> Iterator[Iterable[bytes]]:
-        return self._groups(shape, items, shape.kind, depth, lambda at, item: self._at(at, shape.item, item, depth - 1))
+        return self._groups(
+            shape, [items], shape.kind, depth, lambda at, item: self._at(at, shape.item, item, depth - 1)
+        )
 
     def _pairs(self, shape: Mapping, items: dict[Any, Any], depth: int) -> Iterator[Iterable[bytes]]:
-        def alone(_: int, pair: tuple[Any, Any]) -> Iterator[bytes]:
-            key = shape.write_key(pair[0], depth - 1, Room()) + (":" if shape.is_object else ",")
-            return self._at(Key(pair[0]), shape.item, pair[1], depth - 1, packed(key))
+        def alone(_: int, key: Any, item: Any) -> Iterator[bytes]:
+            text = shape.write_key(key, depth - 1, Room()) + (":" if shape.is_object else ",")
+            return self._at(Key(key), shape.item, item, depth - 1, packed(text))
 
-        return self._groups(shape, items.items(), dict, depth, alone)
+        # A tuple for each pair would make the garbage collector visit the whole state, again and again.
+        return self._groups(shape, [items, items.values()], lambda *both: dict(zip(*both, strict=True)), depth, alone)
 
     def _groups(
         self,
         shape: Shape,
-        items: Iterable[Any],
-        kind: Callable[[Any], Any],
+        columns: list[Iterable[Any]],
+        kind: Callable[..., Any],
         depth: int,
-        alone: Callable[[int, Any], Iterable[bytes]],
+        alone: Callable[..., Iterable[bytes]],
     ) -> Iterator[Iterable[bytes]]:
-        """Yields the texts of groups of items. An item that is too large, or is refused, goes to `alone`."""
-        rest = iter(items)
-        taken: list[Any] = []
+        """Yields the texts of groups of items. An item that is too large, or is refused, goes to `alone`.
+
+        `columns` has the items of a list, or the keys and the values of a dict. `kind` makes a group of them.
+        """
+        rests = [iter(column) for column in columns]
+        taken: list[list[Any]] = [[] for _ in columns]
         count = 1
         at = 0
         while True:
-            taken += islice(rest, max(count - len(taken), 0))
-            if not taken:
+            for column, rest in zip(taken, rests, strict=True):
+                column += islice(rest, max(count - len(column), 0))
+            count = min(count, len(taken[0]))
+            if not count:
                 return
-            count = min(count, len(taken))
             try:
-                text = self.whole(shape, kind(taken[:count]), depth)
+                text = self.whole(shape, kind(*[column[:count] for column in taken]), depth)
             except Refused:
                 text = None
             if text is None and count > 1:
                 count //= 2
                 continue
-            yield alone(at, taken[0]) if text is None else [text[1:-1]]
-            del taken[:count]
+            yield alone(at, *[column[0] for column in taken]) if text is None else [text[1:-1]]
+            for column in taken:
+                del column[:count]
             at += count
             if text is not None:
                 count = max(1, min(8 * count, 3 * count * self._size // (4 * len(text))))

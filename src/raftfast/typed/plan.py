@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
+from threading import Lock
 from typing import Any
 
 from ..errors import InvariantViolation, SnapshotError
@@ -12,10 +14,11 @@ from ..hot import codec
 from ..hot.codec_shapes import Refused, TooLarge
 from .commands import CommandSpec, Method, form_in
 from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH, Dialect, Form, Unreadable, Unwritten, form_of, packed
+from .freeing import free
 from .pieces import PIECE_BYTES, Reader, Writer
 from .program import Changed, Program, check_changes, check_methods
 
-__all__ = ["Forms", "Plan"]
+__all__ = ["Conversion", "Forms", "Plan"]
 
 _LEVEL = ""
 """The key under which a snapshot has `Forms.level`, from `EXACT_LEVEL` on. No field has this name."""
@@ -74,6 +77,36 @@ class Plan:
 def _stored(form: Form, value: Any, name: str) -> Any:
     """Returns a value as parsed JSON."""
     return json.loads(form.write(value, name))
+
+
+class Conversion:
+    """Gives the values of fields the types of a new program, by writing them for the old one and reading them again."""
+
+    def __init__(self, values: dict[str, Any], forms: dict[str, tuple[Form, Form]], level: int) -> None:
+        """`forms` has the old and the new form of each field to convert."""
+        self._values = values
+        self._forms = forms
+        self._level = level
+        self._lock = Lock()
+
+    def finish(self) -> None:
+        """Converts the fields in short steps, or waits while another thread does. Idempotent."""
+        with self._lock:
+            for name, (old, new) in list(self._forms.items()):
+                held = [self._values[name]]
+                with suppress(TypeError, ValueError):  # a wrong value stays until a command replaces it
+                    self._values[name] = _decoded(new, self._level, partial(old.at(self._level).pieces, held[0]))
+                del self._forms[name]
+                free(old.shape, held)
+
+
+def _decoded(form: Form, level: int, pieces: Callable[[], Iterable[bytes]]) -> Any:
+    try:
+        return form.at(level).decode_pieces(pieces())
+    except (MemoryError, RecursionError):
+        raise
+    except Exception:  # below `EXACT_LEVEL` constructors run, but they can't refuse what is stored
+        return form.decode_pieces(pieces())
 
 
 class Forms:
@@ -159,39 +192,45 @@ class Forms:
             else:
                 self._fields[name] = form_of(hint, tree)
 
-    def agree(self, agreed: Program, values: dict[str, Any], level: int, *, is_new: bool) -> None:
+    def agree(self, agreed: Program, values: dict[str, Any], level: int, *, is_new: bool) -> Conversion | None:
         """Makes a program the agreed one. Every member calls this at the same command.
 
         Changes `values`, the fields of the state: what is new in the program gets its default, also in dataclasses,
         because members may hold different values there. `is_new` tells that no command has changed the state yet.
+
+        If the type of a field has changed, returns the conversion. It must finish before the next command or snapshot.
         """
         before = Program(1, {}, {}, {}) if self.agreed is None else self.agreed
         if not is_new:
             self._check(check_methods, before.version, agreed)
         self.level = min(level, EXACT_LEVEL)
-        stored: dict[str, list[bytes]] = {}
-        if self.agreed is not None or is_new:
-            for name, (tree, default) in agreed.fields.items():
-                if name not in before.fields:
-                    stored[name] = [packed(json.dumps(default, ensure_ascii=False, separators=(",", ":")))]
-                elif before.fields[name][0] != tree and name in self._fields:
-                    with suppress(TypeError, ValueError):  # a wrong value stays until a command replaces it
-                        stored[name] = list(self._fields[name].at(level).pieces(values[name]))
+        fields = agreed.fields if self.agreed is not None or is_new else {}
+        old_forms = self._fields
         self.use(agreed)
-        for name in stored.keys() & self._fields.keys():
-            form = self._fields[name]
-            try:
-                values[name] = form.at(level).decode_pieces(stored[name])
-            except (MemoryError, RecursionError):
-                raise
-            except Exception:  # below `EXACT_LEVEL` constructors run, but they can't refuse what is stored
-                values[name] = form.decode_pieces(stored[name])
+        changed = {}
+        for name, form in self._fields.items():
+            if name not in fields:
+                continue
+            tree, default = fields[name]
+            if name not in before.fields:
+                text = packed(json.dumps(default, ensure_ascii=False, separators=(",", ":")))
+                values[name] = _decoded(form, level, partial(list, [text]))
+            elif before.fields[name][0] != tree:
+                changed[name] = (old_forms[name], form)
+        return Conversion(values, changed, level) if changed else None
 
     def _check(self, check: Callable[..., None], *args: object) -> None:
         try:
             check(self.program, *args)
         except Changed as error:
             raise InvariantViolation(f"{self._plan.name}: {error}; see docs/updating.md") from None
+
+    def replace(self, values: dict[str, Any], new: dict[str, Any]) -> None:
+        """Replaces fields in `values`, and frees their old values in short steps."""
+        old = [(form.shape, [values[name]]) for name, form in self._fields.items() if name in new and name in values]
+        values.update(new)
+        for shape, held in old:
+            free(shape, held)
 
     def is_small(self, values: dict[str, Any]) -> bool:
         """Returns whether the fields can be written at once on the event loop. Takes no longer than that."""

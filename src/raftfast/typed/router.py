@@ -9,21 +9,22 @@ import logging
 import os
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from time import perf_counter
 
 from ..errors import ConfigError, InvariantViolation, SnapshotError
+from ..hot import typed
 from ..statemachine import LeveledMachine, LiveSnapshot
 from ..version import VERSION
 from .job_tables import JobTables
+from .plan import Conversion
 from .program import Program, is_same
+from .sizes import MAX_STATE_BYTES, MAX_TABLES_BYTES, SizeWatch
 from .state import State
-from .tables import Item, read_tables
+from .tables import Item
 
 __all__ = ["AGREED", "OWN", "PROGRAM", "TABLES", "Router", "state_command"]
 
-OWN = b"state "
-TABLES = b"tables "
-"""The prefixes of commands: those of the user's own state, and those of the ready-made types."""
+OWN = typed.OWN
+TABLES = typed.TABLES
 
 PROGRAM = "program"
 AGREED = "agreed"
@@ -35,7 +36,7 @@ _SKIP = "RAFTFAST_SKIP"
 _log = logging.getLogger("raftfast.node")
 
 
-class Router(LeveledMachine):
+class Router(typed.Dispatcher, LeveledMachine):
     """Combines the user's own state, if there is one, with the tables of the ready-made types.
 
     Logs commands that take longer than `longest` seconds: they block the event loop, and with it heartbeats.
@@ -49,40 +50,38 @@ class Router(LeveledMachine):
             own._inner.level = self.tables.level
             own._inner.forms.join(vars(own))
             self.tables.listen(PROGRAM, self._agree)
-        self._longest = longest
+        self._conversion: Conversion | None = None
+        """What the last agreement has left to do."""
+        self._own_size = SizeWatch("the State", MAX_STATE_BYTES)
+        self._tables_size = SizeWatch("the shared dicts, sets and queues", MAX_TABLES_BYTES)
         self.skips_own = False
         """Whether this is a client without `state`, which uses only the ready-made types of its cluster."""
         try:
-            self._skipped = frozenset(map(int, os.environ.get(_SKIP, "").replace(",", " ").split()))
+            skipped = frozenset(map(int, os.environ.get(_SKIP, "").replace(",", " ").split()))
         except ValueError:
             raise ConfigError(f"{_SKIP} must be a list of command numbers, not {os.environ[_SKIP]!r}") from None
+        super().__init__(None, self.tables._inner, skipped, longest)
+        self._set_conversion(None)
 
-    def apply(self, index: int, command: bytes) -> bytes | None:
-        """Applies a command to the state it belongs to.
-
-        Raises ValueError if no version of the program can have written it.
-        """
-        began = perf_counter()
-        try:
-            if index in self._skipped:
-                raise ValueError(f"this command is skipped by {_SKIP}")
-            if command.startswith(OWN):
-                if self.skips_own:
-                    return None
-                if self.own is None:
-                    raise InvariantViolation("other members have a state: start this node with the same state=")
-                return self.own.apply(index, command[len(OWN) :])
-            if command.startswith(TABLES):
-                return self.tables.apply(index, command[len(TABLES) :])
+    def _apply_other(self, index: int, command: bytes) -> bytes | None:
+        """Applies an unusual command. Raises ValueError if no version of the program can have written it."""
+        if index in self._skipped:
+            raise ValueError(f"this command is skipped by {_SKIP}")
+        if not command.startswith(OWN):
             raise ValueError(f"{command[:80]!r} is not a command of typed state")
-        except (MemoryError, RecursionError, OSError, ImportError):
-            way = f"if it stops every member at each start, start all of them with {_SKIP}={index}"
-            _log.critical("command %d can't be applied; %s", index, way)
-            raise
-        finally:
-            took = perf_counter() - began
-            if took > self._longest:
-                _log.warning("a command blocked the event loop for %.0f ms: %s", 1000 * took, _described(command))
+        if self.skips_own:
+            return None
+        if self.own is None:
+            raise InvariantViolation("other members have a state: start this node with the same state=")
+        self._convert()
+        return self.own.apply(index, command[len(OWN) :])
+
+    def _on_fatal(self, index: int) -> None:
+        way = f"if it stops every member at each start, start all of them with {_SKIP}={index}"
+        _log.critical("command %d can't be applied; %s", index, way)
+
+    def _on_slow(self, command: bytes, seconds: float) -> None:
+        _log.warning("a command blocked the event loop for %.0f ms: %s", 1000 * seconds, _described(command))
 
     def in_child(self) -> None:
         """Prepares the copy of a forked child for a restore. The parent may have been in the middle of a command."""
@@ -91,7 +90,6 @@ class Router(LeveledMachine):
             self.tables.listen(PROGRAM, self._agree)
         for state in (self.tables,) if self.own is None else (self.tables, self.own):
             state._inner.applying = 0
-            state._inner.writable = state._inner.writable_at_rest
 
     @property
     def agreed(self) -> Program | None:
@@ -101,10 +99,32 @@ class Router(LeveledMachine):
     def _agree(self) -> None:
         """Tells the user's own state on which program the cluster has agreed."""
         agreed = self.agreed
-        if self.own is not None and agreed is not None:
-            inner = self.own._inner
-            if agreed != inner.forms.agreed:
-                inner.forms.agree(agreed, vars(self.own), inner.level(), is_new=not (inner.index or inner.forms.stored))
+        if self.own is None or agreed is None or agreed == self.own._inner.forms.agreed:
+            return
+        self._convert()
+        inner = self.own._inner
+        is_new = not (inner.index or inner.forms.stored)
+        is_large = self.needs_pause()
+        self._set_conversion(inner.forms.agree(agreed, vars(self.own), inner.level(), is_new=is_new))
+        if is_large and self._conversion is not None:
+            self.defer(self._convert)
+        else:
+            self._convert()
+
+    def _set_conversion(self, conversion: Conversion | None) -> None:
+        """Sends the user's commands through `_apply_other` during a conversion, or if the class overrides `apply`."""
+        own = self.own
+        self._conversion = conversion
+        self._own_executor = None
+        if own is not None and conversion is None and type(own).apply is State.apply:
+            self._own_executor = own._inner
+
+    def _convert(self) -> None:
+        """Finishes the conversion, if there is one. Any thread may call it while no other applies commands."""
+        conversion = self._conversion
+        if conversion is not None:
+            conversion.finish()
+            self._set_conversion(None)
 
     def makes_room(self, command: bytes) -> bool:
         """Returns whether the command frees space, according to the state it belongs to."""
@@ -120,15 +140,21 @@ class Router(LeveledMachine):
     def needs_pause(self) -> bool:
         """Returns whether the user's own state is too large to be written on the event loop."""
         own = self.own
-        return own is not None and type(own).snapshot is State.snapshot and not own._inner.forms.is_small(vars(own))
+        if own is None or type(own).snapshot is not State.snapshot:
+            return False
+        return self._conversion is not None or not own._inner.forms.is_small(vars(own))
 
     def snapshot(self) -> Iterable[bytes]:
         """Returns the size of the tables in bytes and LF, then the tables, then the user's own state."""
         own = self.own
+        tables = self._tables_size.measured(_with_size(self.tables.snapshot()))
         if own is not None and self.needs_pause():
-            live = own._inner.forms.write(vars(own))
-            return LiveSnapshot(_joined(self.tables.snapshot(), ()), live)
-        return _joined(self.tables.snapshot(), () if own is None else own.snapshot())
+            return LiveSnapshot(tables, self._own_size.measured(self._live(own)))
+        return chain(tables, () if own is None else own.snapshot())
+
+    def _live(self, own: State) -> Iterator[bytes]:
+        self._convert()
+        yield from own._inner.forms.write(vars(own))
 
     def compared_state(self) -> tuple[str, Iterable[bytes]] | None:
         """Returns the state for the comparison of members, with the name of its form.
@@ -143,23 +169,27 @@ class Router(LeveledMachine):
         if own is None or type(own).snapshot is State.snapshot:
             return VERSION, self.snapshot()
         compared = getattr(own, "compared_state", lambda: None)()
-        return None if compared is None else (f"{VERSION} {compared[0]}", _joined(self.tables.snapshot(), compared[1]))
+        if compared is None:
+            return None
+        return f"{VERSION} {compared[0]}", chain(_with_size(self.tables.snapshot()), compared[1])
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Restores the tables and the user's own state. If it raises, both stay unchanged."""
         of_tables, of_own = _split(iter(pieces))
-        tables = read_tables(of_tables)
+        tables = self.tables.read(self._tables_size.measured(of_tables))
         if self.own is not None:
             forms = self.own._inner.forms
             before = forms.agreed
             try:
-                forms.use(_agreed_in(tables.get(PROGRAM, {})))
-                self.own.restore(of_own)
+                forms.use(_agreed_in(tables.tables.get(PROGRAM, {})))
+                is_typed = type(self.own).restore is State.restore
+                self.own.restore(self._own_size.measured(of_own) if is_typed else of_own)
             except BaseException:
                 forms.use(before)
                 raise
         elif not self.skips_own and any(of_own):
             raise SnapshotError("the snapshot holds a state, but this node has none: start it with state=")
+        self._set_conversion(None)
         self.tables.replace(tables)
 
 
@@ -181,26 +211,33 @@ def _described(command: bytes) -> str:
     return f"{kind if is_known else 'unknown'}, {len(command)} bytes"
 
 
-def _joined(tables: Iterable[bytes], own: Iterable[bytes]) -> Iterator[bytes]:
-    pieces = list(tables)
-    yield b"%d\n" % sum(map(len, pieces))
-    yield from pieces
-    yield from own
+def _with_size(tables: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the size of the tables, and their pieces. Writes them twice, so that they need not be held in memory."""
+    yield b"%d\n" % sum(map(len, tables))
+    yield from tables
 
 
-def _split(pieces: Iterator[bytes]) -> tuple[list[bytes], Iterator[bytes]]:
-    """Splits what `_joined` wrote; the pieces may be cut differently. Raises ValueError if the format is wrong."""
+def _split(pieces: Iterator[bytes]) -> tuple[Iterator[bytes], Iterator[bytes]]:
+    """Returns the tables and the user's own state of a snapshot, whose pieces may be cut anywhere.
+
+    Read the tables first, to their end. That raises ValueError if the format is wrong.
+    """
     pieces = filter(None, pieces)
-    head = b""
-    while b"\n" not in head and (piece := next(pieces, None)) is not None:
-        head += piece
-    size, _, last = head.partition(b"\n")
-    tables = []
-    missing = int(size or b"0")
-    while missing > len(last):
-        tables.append(last)
-        missing -= len(last)
-        last = next(pieces, b"")
-        if not last:
-            raise ValueError("the snapshot ends in the middle of the tables")
-    return [*tables, last[:missing]], filter(None, chain((last[missing:],), pieces))
+    rest: list[bytes] = []
+
+    def tables() -> Iterator[bytes]:
+        head = b""
+        while b"\n" not in head and (piece := next(pieces, None)) is not None:
+            head += piece
+        size, _, last = head.partition(b"\n")
+        missing = int(size or b"0")
+        while missing > len(last):
+            yield last
+            missing -= len(last)
+            last = next(pieces, b"")
+            if not last:
+                raise ValueError("the snapshot ends in the middle of the tables")
+        rest.append(last[missing:])
+        yield last[:missing]
+
+    return tables(), filter(None, chain(rest, pieces))

@@ -6,7 +6,7 @@ Both `raftfast.Node` and the blocking node use them.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Protocol
@@ -22,7 +22,7 @@ from .containers import SharedCounter, SharedDict, SharedSet, T, TableAccess, Tr
 from .locks import Lease, Lock, singleton
 from .queues import SharedQueue
 from .router import OWN, TABLES, Router
-from .state import State
+from .state import Call, Link, LinkMany, State
 from .versions import Versions
 from .workers import hand_back
 
@@ -47,6 +47,7 @@ class Proposer(Protocol):
 
     def _submit_typed(self, command: bytes) -> Awaitable[bytes | None]: ...
     def _take_in(self, commands: list[bytes], *, as_list: bool) -> list[asyncio.Future[Any]]: ...
+    async def _propose_many(self, commands: list[bytes]) -> list[bytes | None]: ...
     async def barrier(self) -> None: ...
     def _running(self) -> Engine: ...
 
@@ -63,6 +64,18 @@ class Shared(Generic[S]):
         `await node.state.add(5)` runs a command. `node.state.value` reads the local copy.
         """
         return self._machine.state  # type: ignore[return-value]
+
+    async def call_many(self, calls: Iterable[Call[T]]) -> list[T]:
+        """Runs any number of commands of `state` in order, and returns their results in the same order::
+
+            totals = await node.call_many(Counter.add.call(n) for n in numbers)
+
+        It is faster than awaiting each, but no transaction: other commands may run in between. If an argument is
+        invalid, no command is proposed. Otherwise it waits until all are decided, then raises the first error, if any.
+        """
+        if self._machine.state is None:
+            raise ConfigError("this node has no commands: pass state=")
+        return await self._machine.state._inner.call_many(calls)
 
     # Members that use the same name and type share the same object. These methods raise ConfigError if the node has a
     # `state_machine`, and TypeError for an unsupported type of values.
@@ -152,9 +165,9 @@ class Machine:
         if state is not None and not isinstance(state, State):
             raise TypeError(f"state must be a State, such as Counter(), not {state!r}")
         if state is not None:
-            state.belong(_link(node, OWN))
+            state.belong(*_links(node, OWN))
         self.machine = self._router = Router(state, node.config.heartbeat_interval)
-        self._router.tables.belong(_link(node, TABLES))
+        self._router.tables.belong(*_links(node, TABLES))
 
     def forget(self) -> None:
         """Resets the state machine before the node restarts; the restart restores it from the node's folder."""
@@ -231,8 +244,8 @@ class Machine:
         return TableAccess(self._router.tables, self._node._running, self._node.barrier)
 
 
-def _link(node: Proposer, name: bytes) -> Callable[[bytes], Awaitable[bytes | None]]:
-    """Returns a function that proposes commands with the prefix `name`."""
+def _links(node: Proposer, name: bytes) -> tuple[Link, LinkMany]:
+    """Returns the functions that propose one command and many commands with the prefix `name`."""
 
     def propose(command: bytes) -> Awaitable[bytes | None]:
         command = name + command
@@ -241,7 +254,7 @@ def _link(node: Proposer, name: bytes) -> Callable[[bytes], Awaitable[bytes | No
         except Busy:
             return node._take_in([command], as_list=False)[0]
 
-    return propose
+    return propose, lambda commands: node._propose_many([name + command for command in commands])
 
 
 def checked_state_machine(machine: StateMachine | None) -> StateMachine | None:

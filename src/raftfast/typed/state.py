@@ -6,9 +6,11 @@ sets the `link` through which a state proposes its commands.
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable
+from dataclasses import dataclass
 from threading import get_ident
 from typing import (
     Any,
@@ -26,19 +28,37 @@ from typing import (
 )
 
 from ..errors import ConfigError, InvariantViolation, NodeClosed
+from ..hot import typed
+from ..hot.codec_shapes import Refused
 from ..statemachine import StateMachine
 from .commands import OTHER_VERSION, CommandSpec, Method
-from .encoding import EXACT_LEVEL
+from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH
 from .plan import Forms, Plan
 
-__all__ = ["BlockingState", "Command", "State", "command"]
+__all__ = ["BlockingState", "Call", "Command", "State", "command"]
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 _S = TypeVar("_S")
+_R_co = TypeVar("_R_co", covariant=True)
 _Method: TypeAlias = Callable[Concatenate[_S, _P], _R]
 
+Link: TypeAlias = Callable[[bytes], Awaitable[bytes | None]]
+LinkMany: TypeAlias = Callable[[list[bytes]], Awaitable[list[bytes | None]]]
+
+_STEP = 1000
+"""Number of calls or results that `call_many` converts before it lets other tasks run."""
+
 _set = object.__setattr__
+
+
+@dataclass(slots=True)
+class Call(Generic[_R_co]):
+    """A command with its arguments, for `Node.call_many`. Made by `Command.call`."""
+
+    command: Command[Any, ..., Any]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
 
 
 class Command(Generic[_S, _P, _R]):
@@ -79,6 +99,10 @@ class Command(Generic[_S, _P, _R]):
 
         return register
 
+    def call(self, /, *args: _P.args, **kwargs: _P.kwargs) -> Call[_R]:
+        """Returns the command with these arguments, to pass to `Node.call_many`: `Counter.add.call(5)`."""
+        return Call(self, args, kwargs)
+
     def encode(self, *args: _P.args, **kwargs: _P.kwargs) -> bytes:
         """Returns the command as it is written to the log, for tests of a state: `Counter.add.encode(5)`."""
         return _plan_of(self.owner).commands[self.verb].encode(args, kwargs)
@@ -105,51 +129,41 @@ def command(function: Callable[Concatenate[_S, _P], _R], /) -> Command[_S, _P, _
     return Command(function)
 
 
-class _Inner:
+class _Inner(typed.Executor):
     """The internals of a state, kept apart from its fields."""
 
-    __slots__ = (
-        "adapt",
-        "applying",
-        "calls",
-        "forms",
-        "index",
-        "level",
-        "link",
-        "made_with",
-        "plan",
-        "state",
-        "writable",
-        "writable_at_rest",
-    )
+    __slots__ = ("adapt", "calls", "link", "link_many", "made_with", "plan", "writable")
+
+    forms: Forms
 
     def __init__(self, state: State, plan: Plan, made_with: tuple[tuple[Any, ...], dict[str, Any]]) -> None:
-        self.state = state
+        super().__init__(state, Forms(plan), lambda: EXACT_LEVEL, EXACT_LEVEL)
         self.plan = plan
         self.made_with = made_with
-        self.link: Callable[[bytes], Awaitable[bytes | None]] | None = None
+        self.link: Link | None = None
         """Proposes a command. None until the state belongs to a node."""
+        self.link_many: LinkMany | None = None
+        """Proposes several commands in order."""
         self.adapt: Callable[[CommandSpec, tuple[Any, ...], dict[str, Any]], Awaitable[bytes]] | None = None
         """Encodes a command while other members may have another program. None if all have the same."""
-        self.level: Callable[[], int] = lambda: EXACT_LEVEL
-        """Returns the level that the cluster has agreed on. See `LeveledMachine`."""
-        self.index = 0
-        """Log index of the last command."""
-        self.applying = 0
-        """Id of the thread that is applying a command; 0 if none is."""
         self.writable: Container[str] = plan.fields
-        self.writable_at_rest: Container[str] = plan.fields
-        """The attributes that may be set: at this moment, and between commands."""
+        """The fields that may be set between commands."""
         self.calls = {verb: functools.partial(self._propose, spec) for verb, spec in plan.commands.items()}
         """The functions that a caller gets as attributes of the state, by command name."""
-        self.forms = Forms(plan)
+
+    def _unknown(self, verb: bytes) -> Exception:
+        name = verb[:80].decode(errors="replace")
+        return InvariantViolation(f"{type(self.state).__name__} has no command {name}: {OTHER_VERSION}")
+
+    def _without_node(self) -> NodeClosed:
+        return NodeClosed(f"this {type(self.state).__name__} belongs to no node: give it to one as state=")
 
     def _propose(self, spec: CommandSpec, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
         if self.applying and self.applying == get_ident():
             plain = f"{type(self.state).__name__}.{spec.verb}(self, ...)"
             raise TypeError(f"a command can't await another command: call {plain}")
         if self.adapt is None:
-            answer = self._answer(spec, spec.encode(args, kwargs, self.level() if spec.uses_level else EXACT_LEVEL))
+            answer = self._answer(spec, spec.encode(args, kwargs, self.level() if spec.first_level else 0))
         else:
             spec.encode(args, kwargs)  # a wrong argument raises at the call
             answer = self._adapted_answer(spec, args, kwargs)
@@ -158,15 +172,38 @@ class _Inner:
 
     async def _answer(self, spec: CommandSpec, command: bytes) -> Any:
         if self.link is None:
-            raise NodeClosed(f"this {type(self.state).__name__} belongs to no node: give it to one as state=")
+            raise self._without_node()
         answer = await self.link(command)
-        return None if answer is None else spec.result.decode(answer)
+        return None if answer is None else spec.result.codec.decode(answer, MAX_STORED_DEPTH)
 
     async def _adapted_answer(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        command = (
-            spec.encode(args, kwargs, self.level()) if self.adapt is None else await self.adapt(spec, args, kwargs)
-        )
-        return await self._answer(spec, command)
+        return await self._answer(spec, await self._encoded(spec, args, kwargs))
+
+    async def _encoded(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+        return spec.encode(args, kwargs, self.level()) if self.adapt is None else await self.adapt(spec, args, kwargs)
+
+    async def call_many(self, calls: Iterable[Call[_R]]) -> list[_R]:
+        """Proposes commands in order, and returns their results. See `Node.call_many`."""
+        if self.link_many is None:
+            raise self._without_node()
+        specs = []
+        commands = []
+        for call in calls:
+            if not isinstance(call, Call) or not isinstance(self.state, call.command.owner):
+                given = call.command.owner if isinstance(call, Call) else type(call)
+                kind = type(self.state).__name__
+                raise TypeError(f"a call must be made by {kind}.<command>.call(), not by {given.__name__}")
+            spec = self.plan.commands[call.command.verb]
+            specs.append(spec)
+            commands.append(await self._encoded(spec, call.args, call.kwargs))
+            if len(commands) % _STEP == 0:
+                await asyncio.sleep(0)
+        results: list[Any] = []
+        for spec, answer in zip(specs, await self.link_many(commands), strict=True):
+            results.append(None if answer is None else spec.result.decode(answer))
+            if len(results) % _STEP == 0:
+                await asyncio.sleep(0)
+        return results
 
 
 class State(StateMachine):
@@ -219,22 +256,33 @@ class State(StateMachine):
 
     def __setattr__(self, name: str, value: Any) -> None:
         inner = self._inner
-        if name not in inner.writable:
-            why = "can only be changed by a command" if name in inner.plan.fields else "needs a type hint in the class"
+        form = inner.plan.fields.get(name)
+        if form is None or not (inner.applying or name in inner.writable):
+            why = "needs a type hint in the class" if form is None else "can only be changed by a command"
             raise AttributeError(f"{type(self).__name__}.{name} {why}")
-        if name in inner.plan.fields and value is not vars(self).get(name):
-            value = inner.plan.fields[name].at(inner.forms.level).copy(value, f"{inner.plan.name}.{name}")
+        if value is not self.__dict__.get(name):
+            if form.uses_level:
+                form = form.at(inner.forms.level)
+            try:
+                value = form.codec.copy(value, MAX_STORED_DEPTH)
+            except Refused as refused:
+                raise form.error(refused, f"{inner.plan.name}.{name}") from None
         _set(self, name, value)
 
-    def belong(self, link: Callable[[bytes], Awaitable[bytes | None]]) -> None:
-        """Makes `link` propose the commands of this state.
+    def __getstate__(self) -> dict[str, Any]:
+        """Returns what `copy` and `pickle` take. A copy has the fields, and belongs to no node."""
+        return vars(self)
+
+    def belong(self, link: Link, link_many: LinkMany | None = None) -> None:
+        """Makes `link` propose the commands of this state, and `link_many` several at once.
 
         Raises ConfigError if the state already belongs to a node.
         """
         if self._inner.link is not None:
             raise ConfigError(f"this {type(self).__name__} already belongs to a node: make a new one")
         self._inner.link = link
-        self._inner.writable = self._inner.writable_at_rest = ()
+        self._inner.link_many = link_many
+        self._inner.writable = ()
 
     def called_by(self, run: Callable[[Coroutine[Any, Any, Any]], Any]) -> None:
         """Makes commands blocking: `run` waits for the coroutine, and the caller gets the result."""
@@ -247,23 +295,7 @@ class State(StateMachine):
 
     def apply(self, index: int, command: bytes) -> bytes | None:
         """Applies a committed command and returns its result as JSON. Raises what the command raises."""
-        verb, _, text = command.partition(b" ")
-        inner = self._inner
-        spec = inner.forms.commands.get(verb)
-        if spec is None:
-            raise InvariantViolation(
-                f"{type(self).__name__} has no command {verb[:80].decode(errors='replace')}: {OTHER_VERSION}"
-            )
-        if inner.forms.level < EXACT_LEVEL:
-            inner.forms.level = min(inner.level(), EXACT_LEVEL)
-        inner.index = index
-        inner.applying = get_ident()
-        inner.writable = inner.plan.fields
-        try:
-            return spec.run(self, text, inner.forms.level)
-        finally:
-            inner.applying = 0
-            inner.writable = inner.writable_at_rest
+        return self._inner.apply(index, command)
 
     def snapshot(self) -> Iterable[bytes]:
         """Returns the current fields as JSON. **Cost**: writes all fields at once. A node calls it for small states.
@@ -277,7 +309,7 @@ class State(StateMachine):
         inner = self._inner
         stored = inner.forms.read(pieces)
         args, kwargs = inner.made_with
-        vars(self).update(vars(type(self)(*args, **kwargs)) | stored)
+        inner.forms.replace(vars(self), vars(type(self)(*args, **kwargs)) | stored)
         inner.index = 0
 
 

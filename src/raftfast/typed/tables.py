@@ -8,56 +8,48 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
 
+from ..hot import codec, typed
 from ..runtime.engine import Engine
 from ..runtime.ready import leads
-from .encoding import Tree, form_of, packed, parsed
+from .encoding import Tree, form_of, parsed
 from .fifo import Fifo, in_order
+from .freeing import clear_in_steps
 from .lifetimes import Lifetimes, sweep
+from .pieces import PIECE_BYTES, Writer
 from .state import State, command
 from .watchers import Listener, Watcher, Watchers
 
-__all__ = ["Item", "Tables", "Write", "read_tables"]
+__all__ = ["Item", "Tables", "Write"]
 
-_PIECE_BYTES = 1 << 18
+_ROW = form_of(tuple[str, str, int, str, float])
+"""A line of a snapshot: table, key, revision, text and time to live."""
 
+_ROWS = form_of(list[tuple[str, str, int, str, float]])
 
-_line_form = form_of(tuple[str, str, int, str, float])
-
+Item: TypeAlias = typed.Item
 
 Write: TypeAlias = tuple[str, dict[str, int], dict[str, str | None], float]
 """The arguments of `Tables.write`."""
-
-
-class Item(NamedTuple):
-    """A value as text, with its revision: the log index of the command that wrote it. A `ttl` of 0 means no expiry."""
-
-    rev: int
-    text: str
-    ttl: float = 0.0
-    end: float = 0.0
-    """When the item expires, by this member's `Tables.clock`. Not part of snapshots."""
 
 
 class Tables(State):
     """Tables by name. A missing key has revision 0."""
 
     def __init__(self) -> None:
-        self._tables: dict[str, dict[str, Item]] = {}
         self._watchers: dict[str, Watchers] = {}
         self.kinds: dict[str, Tree] = {}
         """The types of values with which this process uses the tables."""
-        self._nbytes = 0
         self.clock: Callable[[], float] = lambda: 0.0
         """Seconds for which nodes have been running with these tables."""
-        self._lifetimes = Lifetimes(0.0)
-        self._queues = 0
-        """Number of tables that are queues."""
-        self.newest_waiting = 0
-        """No item that has a time to live or is in a queue has a greater revision."""
+        self._rows = self._new_rows()
+        self._tables = self._rows.tables
         self.level: Callable[[], int] = lambda: 1
         """Returns the level that the cluster has agreed on. See `LeveledMachine`."""
+
+    def _new_rows(self) -> typed.TableSet:
+        return typed.TableSet(Lifetimes(self.clock()), self._watchers, Fifo)
 
     def table(self, name: str) -> dict[str, Item]:
         """Returns a table for reading; an empty one if it does not exist."""
@@ -75,30 +67,35 @@ class Tables(State):
     @property
     def is_waiting(self) -> bool:
         """Whether there is an item whose age matters: it has a time to live, or is in a queue."""
-        return bool(self._lifetimes or self._queues)
+        return bool(self._rows.lifetimes or self._rows.queues)
+
+    @property
+    def newest_waiting(self) -> int:
+        """No item whose age matters has a greater revision."""
+        return self._rows.newest_waiting
 
     def over(self) -> list[tuple[str, str, int]]:
         """Returns a batch of keys that have expired by this member's clock, in that order, as `end` takes them."""
-        items = [(self.table(name).get(key), name, key) for name, key in self._lifetimes.over(self.clock())]
+        items = [(self.table(name).get(key), name, key) for name, key in self._rows.lifetimes.over(self.clock())]
         found = sorted((item.end, item.rev, name, key) for item, name, key in items if item is not None)
         return [(name, key, rev) for _, rev, name, key in found]
 
     def shorten_lifetimes(self, age: Callable[[int], float]) -> Iterator[bool]:
         """Lets items expire earlier whose revision is older than this member has counted. Yields after each step."""
-        for keys in self._lifetimes.batches():
+        for keys in self._rows.lifetimes.batches():
             for name, key in keys:
                 item = self.table(name).get(key)
                 if item is not None and item.ttl:
                     left = max(0.0, item.ttl - age(item.rev))
                     end = self.clock() + left
                     if end < item.end:
-                        self._place(name, key, item, item._replace(end=end))
+                        self._rows.place(name, key, Item(item.rev, item.text, item.ttl, end))
             yield True
 
     def makes_room(self, command: bytes) -> bool:
         """Returns whether the command only deletes. Such commands are accepted even when the disk is full."""
         verb, _, text = command.partition(b" ")
-        if verb in (b"write", b"write_all", b"write_counted"):
+        if verb in (b"write", b"write_all", b"write_counted", b"write_unchanged"):
             with contextlib.suppress(Exception):  # `apply` reports malformed commands
                 values = parsed(text)
                 writes = [values] if verb == b"write" else values[-1]
@@ -116,23 +113,25 @@ class Tables(State):
         Returns None and the new revision, or 0 if nothing changed. If a revision differs, changes nothing and returns
         that key with its actual revision.
         """
-        return Tables.write_all(self, [(name, if_revs, changes, ttl)])
+        if if_revs and (conflict := self._other_rev(name, if_revs)):
+            return conflict
+        return None, self._rows.write(name, changes, self._inner.index, ttl, self.clock() + ttl if ttl else 0.0)
 
     @command
     def write_all(self, writes: list[Write]) -> tuple[str | None, int]:
-        """Does several `write` at once, all or none. Costs a microsecond more than `write` for a single one."""
+        """Does several `write` at once, all or none."""
         for name, if_revs, _, _ in writes:
-            for key, rev in if_revs.items():
-                if self.rev(name, key) != rev:
-                    return key, self.rev(name, key)
-        rev = 0
-        for name, _, changes, ttl in writes:
-            for key, text in changes.items():
-                if text is not None:
-                    rev = self._put(name, key, text, ttl)
-                elif key in self.table(name):
-                    rev = self._drop(name, key)
-        return None, rev
+            if conflict := self._other_rev(name, if_revs):
+                return conflict
+        revs = [Tables.write(self, name, {}, changes, ttl)[1] for name, _, changes, ttl in writes]
+        return None, max(revs, default=0)
+
+    def _other_rev(self, name: str, if_revs: dict[str, int]) -> tuple[str, int] | None:
+        """Returns a key that has another revision than `if_revs` says, with that revision. None if there is none."""
+        for key, rev in if_revs.items():
+            if self.rev(name, key) != rev:
+                return key, self.rev(name, key)
+        return None
 
     @command
     def write_counted(self, counts: dict[str, int], writes: list[Write]) -> tuple[str | None, int]:
@@ -143,12 +142,26 @@ class Tables(State):
         return self.other_count(counts) or Tables.write_all(self, writes)
 
     @command
+    def write_unchanged(
+        self, counts: dict[str, int], rev_sums: dict[str, int], writes: list[Write]
+    ) -> tuple[str | None, int]:
+        """Does `write_counted` if the revisions of each table in `rev_sums` have that sum. Needs level 3.
+
+        Otherwise changes nothing and returns the name of the table and -2. A new revision is greater than all before
+        it, so a table with the same number of keys and the same sum has not changed.
+        """
+        changed = (name for name, total in rev_sums.items() if typed.rev_sum(self.table(name).values()) != total)
+        return (
+            self.other_count(counts) or next(((name, -2) for name in changed), None) or Tables.write_all(self, writes)
+        )
+
+    @command
     def renew(self, name: str, key: str) -> bool:
         """Restarts the key's time to live. Returns False if the key is missing. Watchers are not notified."""
         item = self.table(name).get(key)
         if item is None:
             return False
-        self._place(name, key, item, item._replace(rev=self._inner.index, end=self.clock() + item.ttl))
+        self._rows.place(name, key, Item(self._inner.index, item.text, item.ttl, self.clock() + item.ttl))
         return True
 
     @command
@@ -196,42 +209,12 @@ class Tables(State):
 
     def _put(self, name: str, key: str, text: str, ttl: float = 0.0) -> int:
         """Sets a text and returns its revision, the index of the command that is being applied."""
-        end = self.clock() + ttl if ttl else 0.0
-        item = Item(self._inner.index, text, ttl, end)
-        before = self.table(name).get(key)
-        self._nbytes += _size(name, key, item) - (0 if before is None else _size(name, key, before))
-        self._place(name, key, before, item)
-        self._notify(name, key)
-        return item.rev
+        rev = self._inner.index
+        self._rows.put(name, key, Item(rev, text, ttl, self.clock() + ttl if ttl else 0.0))
+        return rev
 
-    def _place(self, name: str, key: str, before: Item | None, item: Item) -> None:
-        """Replaces the item `before` and starts the new item's time to live."""
-        table = self._tables.get(name)
-        if table is None:
-            table = self._tables[name] = _new_table(name)
-            self._queues += type(table) is Fifo
-        table[key] = item
-        if before is not None and before.ttl:
-            self._lifetimes.drop(name, key, before.end)
-        if item.ttl:
-            self._lifetimes.add(name, key, item.end)
-        if (item.ttl or type(table) is Fifo) and item.rev > self.newest_waiting:
-            self.newest_waiting = item.rev
-
-    def _drop(self, name: str, key: str) -> int:
-        """Deletes a key, and its table once that is empty: there may be one table per user."""
-        table = self._tables[name]
-        item = table.remove(key) if isinstance(table, Fifo) else table.pop(key)
-        self._nbytes -= _size(name, key, item)
-        if item.ttl:
-            self._lifetimes.drop(name, key, item.end)
-        if not table:
-            del self._tables[name]
-            self._queues -= type(table) is Fifo
-        elif name.startswith("lock:"):
-            self._notify(name, next(iter(table)))  # the first key holds the lock
-        self._notify(name, key)
-        return self._inner.index
+    def _drop(self, name: str, key: str) -> None:
+        self._rows.drop(name, key)
 
     # ------------------------------------------------------------------ watchers
 
@@ -262,10 +245,6 @@ class Tables(State):
         if not self._watchers[name]:
             del self._watchers[name]
 
-    def _notify(self, name: str, key: str) -> None:
-        if name in self._watchers:
-            self._watchers[name].changed(key)
-
     def _all_watchers(self) -> list[Watcher]:
         return [watcher for watchers in list(self._watchers.values()) for watcher in watchers]
 
@@ -286,75 +265,57 @@ class Tables(State):
 
     def snapshot_bytes(self) -> int:
         """Returns the approximate size of a snapshot: the length of all names, keys and texts."""
-        return self._nbytes
+        return self._rows.nbytes
 
     def snapshot(self) -> Iterable[bytes]:
-        """Returns one line per key. **Cost**: copies each table first, without its texts."""
-        return _pieces({name: in_order(table) for name, table in self._tables.items()})
+        """Returns one line per key. The result can be iterated several times.
+
+        **Cost**: copies each table first, without its texts.
+        """
+        return _Lines({name: in_order(table) for name, table in self._tables.items()})
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Replaces the tables by those of a snapshot. Raises ValueError and keeps the old tables if it is not one."""
-        self.replace(read_tables(pieces))
+        self.replace(self.read(pieces))
 
-    def replace(self, tables: dict[str, dict[str, Item]]) -> None:
-        """Replaces all tables. Watchers are notified of every key that differs."""
-        nbytes = 0
-        queues = 0
-        newest = 0
-        lifetimes = Lifetimes(self.clock())
-        for name, table in tables.items():
-            is_queue = type(table) is Fifo
-            queues += is_queue
-            for key, item in table.items():
-                nbytes += _size(name, key, item)
-                if item.ttl:
-                    table[key] = item = item._replace(end=self.clock() + item.ttl)
-                    lifetimes.add(name, key, item.end)
-                if (item.ttl or is_queue) and item.rev > newest:
-                    newest = item.rev
-        self._nbytes = nbytes
-        self._queues = queues
-        self.newest_waiting = newest
-        self._tables = tables
-        self._lifetimes = lifetimes
+    def read(self, pieces: Iterable[bytes]) -> typed.TableSet:
+        """Returns the tables of a snapshot, for `replace`. Raises ValueError or TypeError if the format is wrong."""
+        rows = self._new_rows()
+        begun: list[bytes] = []
+        for piece in pieces:
+            for at in range(0, len(piece), PIECE_BYTES):
+                lines, newline, rest = piece[at : at + PIECE_BYTES].rpartition(b"\n")
+                if newline:
+                    text = b"".join([b"[", *begun, lines.replace(b"\n", b","), b"]"])
+                    rows.load(_ROWS.decode(text), self.clock())
+                    begun = []
+                begun.append(rest)
+        if any(begun):
+            raise ValueError("the snapshot ends in the middle of a line")
+        return rows
+
+    def replace(self, rows: typed.TableSet) -> None:
+        """Replaces all tables, and frees the old ones in short steps. Watchers learn of every key that differs."""
+        old = [held for table in self._tables.values() for held in (list(table), list(table.values()))]
+        self._rows = rows
+        self._tables = rows.tables
         for watcher in self._all_watchers():
             watcher.all_changed()
+        while old:
+            clear_in_steps(old.pop())
 
 
-def read_tables(pieces: Iterable[bytes]) -> dict[str, dict[str, Item]]:
-    """Reads the tables of a snapshot. Raises ValueError or TypeError if the format is wrong."""
-    tables: dict[str, dict[str, Item]] = {}
-    begun = b""
-    for piece in pieces:
-        *lines, begun = (begun + piece).split(b"\n")
-        for line in lines:
-            name, key, *item = _line_form.read(parsed(line))
-            if name not in tables:
-                tables[name] = _new_table(name)
-            tables[name][key] = Item(*item)
-    if begun:
-        raise ValueError("the snapshot ends in the middle of a line")
-    return tables
+class _Lines:
+    """The snapshot of copied tables. Each iteration writes it again, in pieces."""
 
+    def __init__(self, tables: dict[str, Iterable[tuple[str, Item]]]) -> None:
+        self._tables = tables
 
-def _size(name: str, key: str, item: Item) -> int:
-    return len(name) + len(key) + len(item.text)
+    def __iter__(self) -> Iterator[bytes]:
+        return Writer(codec, PIECE_BYTES).joined(self._texts())
 
-
-def _new_table(name: str) -> dict[str, Item]:
-    return Fifo() if name.startswith("queue:") else {}
-
-
-def _pieces(tables: dict[str, Iterator[tuple[str, Item]]]) -> Iterator[bytes]:
-    lines = []
-    size = 0
-    for name in sorted(tables):
-        for key, item in tables[name]:
-            lines.append(packed(_line_form.write((name, key, *item[:3]))) + b"\n")
-            size += len(lines[-1])
-            if size >= _PIECE_BYTES:
-                yield b"".join(lines)
-                lines = []
-                size = 0
-    if lines:
-        yield b"".join(lines)
+    def _texts(self) -> Iterator[bytes]:
+        for name in sorted(self._tables):
+            items = iter(self._tables[name])
+            while lines := typed.item_lines(name, items, _ROW.codec, PIECE_BYTES):
+                yield lines

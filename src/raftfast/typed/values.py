@@ -11,7 +11,7 @@ from functools import cached_property, lru_cache
 from itertools import takewhile
 from typing import Any
 
-from .encoding import EXACT_LEVEL, Dialect, Form, Unreadable, form_of
+from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH, Dialect, Form, Unreadable, form_of
 from .tables import Item
 
 __all__ = ["SetIndex", "Values", "values_of"]
@@ -43,7 +43,9 @@ class Values:
     def read(self, text: str) -> Any:
         """Returns a new value. Raises Unreadable if this program can't read the text."""
         try:
-            return self._marked.decode(text[1:]) if text.startswith(_MARKED) else self.form.decode(text)
+            if text[:1] == _MARKED:
+                return self._marked.codec.decode(text[1:], MAX_STORED_DEPTH)
+            return self.form.codec.decode(text, MAX_STORED_DEPTH)
         except Unreadable as error:
             raise Unreadable(f"the stored value {error}") from None
 

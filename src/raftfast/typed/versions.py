@@ -82,6 +82,9 @@ class Versions:
     async def encode(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Returns a command as all members can read it. Raises Rejected if it uses something that one of them lacks."""
         give_up_at = self._engine.clock() + self._engine.member.config.proposal_timeout + 2 * _RETRY_SECONDS
+        if self._recording.locked():
+            async with self._recording:
+                pass
         while self._forms.agreed is None:
             if not self._engine.is_client:
                 await self._record()
@@ -226,6 +229,10 @@ class Versions:
             published = {node_id: tables.rev(_TABLE, node_id) for node_id in self._engine.member.state.nodes}
             agreed = {AGREED: tables.rev(PROGRAM, AGREED)}
             unchanged: Write = (_TABLE, published, {}, 0.0)  # else a member may have gone back to another program
+            if self._forms.agreed is not None:
+                # Calls wait from now on. One behind the record in its entry would convert the state on the event loop.
+                self._changed()
+                await asyncio.sleep(0)
             try:
                 await tables.write_all([unchanged, (PROGRAM, agreed, {AGREED: program.text()}, 0.0)])
             except RaftError as error:
