@@ -390,10 +390,11 @@ def test_filling_a_file_keeps_its_content_and_makes_older_releases_refuse_it(tmp
     assert (tmp_path / CONF_NAME).read_bytes().endswith(b"\n\n"), "it stays filled after it was opened again"
 
 
-def test_rewrite_copies_a_log_of_several_pieces(log):
+def test_rewrite_copies_a_log_of_several_pieces(log, monkeypatch):
+    monkeypatch.setattr("raftfast.storage.log_file.PIECE_BYTES", 1000)
     for number in range(5):
-        log.append(b"a" * 400_000, b"b", votes=number == 2)
-    log.append(b"c" * 1_200_000)
+        log.append(b"a" * 400, b"b", votes=number == 2)
+    log.append(b"c" * 1200)
     log.rewrite(1)
     assert read(log.disk.files[CONF_NAME]) == (log.hard, log.lines)
 

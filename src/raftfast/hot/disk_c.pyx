@@ -14,8 +14,7 @@ twins have the same surface, docstrings and errors, which tests/hot/test_disk.py
 # and then to the event loop again. Both calls are memory barriers. `lane` is guarded by its own lock.
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_GET_SIZE
-from cpython.long cimport PyLong_CheckExact
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.limits cimport INT_MAX
 from libc.stdint cimport UINT64_MAX, uint64_t
@@ -277,7 +276,7 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
         Raises TypeError or OverflowError if an argument is not a descriptor, an offset, bytes or 64 bits.
         """
         cdef int overflow
-        if not (PyLong_CheckExact(fd) and PyLong_CheckExact(offset) and PyBytes_CheckExact(data) and PyLong_CheckExact(salt)):
+        if type(fd) is not int or type(offset) is not int or type(data) is not bytes or type(salt) is not int:
             raise TypeError("write needs an int, an int, bytes and an int")
         cdef long long file = PyLong_AsLongLongAndOverflow(fd, &overflow)
         cdef long long start = PyLong_AsLongLongAndOverflow(offset, &overflow)

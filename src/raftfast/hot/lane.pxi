@@ -120,7 +120,7 @@ cdef void leave(_Lane *lane) noexcept nogil:
 
 
 cdef void lock_with_gil(_Lane *lane) noexcept:
-    """Takes the lock in a thread that has the GIL. With a cipher, the writer's thread may hold the lock and wait for it."""
+    """Takes the lock for a caller that has the GIL. With a cipher, the lock's holder may be waiting for the GIL."""
     if lane.cipher == NULL:
         pthread_mutex_lock(&lane.lock)
     elif pthread_mutex_trylock(&lane.lock):

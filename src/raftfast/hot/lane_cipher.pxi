@@ -1,7 +1,7 @@
 # How the writer's thread uses the cipher of an encrypted link. Included by disk_c.pyx.
 #
-# The thread calls the cipher with the lane's lock held, and only after it has checked `must_stop`. So the cipher is free
-# when `take_back` returns, and the event loop's next record follows the thread's last one.
+# The thread calls the cipher with the lane's lock held, and only after it has checked `must_stop`. So the cipher is
+# free when `take_back` returns, and the event loop's next record follows the thread's last one.
 
 cdef dict ENCRYPTED_LOANS = {}
 """The cipher and the writer of each lane that is lent with one. This keeps them alive, so that the garbage collector,
@@ -11,7 +11,7 @@ cdef bint interpreter_ends = False
 
 
 def _stop_encrypted_loans():
-    """Waits until no writer's thread needs the GIL, and keeps them from taking it again. Runs when the interpreter ends.
+    """Waits until no writer's thread needs the GIL, and keeps them from taking it again. Runs at exit.
 
     A thread that asks for the GIL later never returns, and would keep its lane locked.
     """
