@@ -31,7 +31,8 @@ def write_on(engine: Engine) -> None:
     stored, numbers = engine.driver._stored, itertools.count()
 
     def store_and_submit(job) -> None:
-        engine.driver.queue(job._replace(hard_state=None, truncate_from=None, lines=[]))
+        newest = engine.member.raft.next_ticket - 1  # joined jobs are confirmed by the ticket of the last one
+        engine.driver.queue(job._replace(ticket=newest, hard_state=None, truncate_from=None, lines=[]))
         stored(job)
         answer = engine.member.proposals.intake.submit(b"%d" % next(numbers))
         answer.add_done_callback(lambda done: done.exception())  # fetches the error that it gets when the node ends
