@@ -559,7 +559,8 @@ class SimulatedNode:
     def run(self, worker: Worker, work: Callable[[], Any], done: Done) -> None:
         self._workers[worker].put(work, done)
 
-    def append(self, first_index: int, lines: Sequence[bytes], done: Done) -> None:
+    def append(self, first_index: int, lines: Sequence[bytes], done: Done, is_quiet: bool = False) -> None:
+        """Does what `World.append` says. `is_quiet` has no effect: it is accepted for programs written for 0.2."""
         self._thread.append(first_index, lines, done)
 
     def lend(self, link: Link, lane: Lane) -> bool:
@@ -626,6 +627,10 @@ class SimulatedNode:
     def receive(self, end: End, messages: list[Message], part: memoryview) -> None:
         """Takes messages from the network, and all that has arrived of the frame after them."""
         self._arrive(self.life, self._read, (end, messages, part))
+
+    def messages_came(self, end: End, messages: list[Message]) -> None:
+        """Takes whole messages, as `receive` does. Programs written for 0.1 and 0.2 may call it."""
+        self.receive(end, messages, memoryview(b""))
 
     def _read(self, end: End, messages: list[Message], part: memoryview) -> None:
         end.part_size = len(part)
