@@ -174,6 +174,21 @@ def test_generic_record_checks_its_argument(form: Any) -> None:
         form(Page[int]).write(page)
 
 
+@dataclass
+class Report(Page[list[T]]):
+    title: T | None = None
+
+
+@dataclass
+class DailyReport(Report[date]):
+    pass
+
+
+def test_record_gives_its_generic_base_class_its_arguments(form: Any) -> None:
+    report = DailyReport([[date(2027, 1, 1)]], Page([[date(2027, 1, 2)]]), date(2027, 1, 3))
+    assert again(form(DailyReport), report) == report
+
+
 @pytest.mark.parametrize(
     ("hint", "value", "reason"),
     [

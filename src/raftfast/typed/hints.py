@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import sys
 import time
@@ -291,12 +292,13 @@ class Builder:
         constructs = self._dialect.is_old and description.was_constructed
         record = Record(kind.__name__, description.adapter, known, constructs=constructs)
         self._known[record] = known
-        variables = dict(zip(getattr(kind, "__parameters__", ()), arguments, strict=False))
-        inside = _Scope("", (*scope.outer, ((kind, arguments), record)), variables, description.has_enum_values)
+        enclosing = (*scope.outer, ((kind, arguments), record))
         for declared in description.fields:
             name = sys.intern(declared.name)
             tree, *recorded = known.get(name, [None])
-            shape = self._build(declared.hint, tree, inside._replace(path=f"{scope.path or kind.__name__}.{name}"))
+            path = f"{scope.path or kind.__name__}.{name}"
+            inside = _Scope(path, enclosing, _variables_of(kind, arguments, name), description.has_enum_values)
+            shape = self._build(declared.hint, tree, inside)
             missing = self._missing(f"{kind.__name__}.{name}", declared, shape, recorded)
             record.fields[name] = Field(name, shape, missing, is_optional=declared.is_optional)
         self.records[record] = description
@@ -457,6 +459,18 @@ def _substituted(hint: Any, scope: _Scope) -> Any:
         return scope.variables.get(hint, Any)
     variables = () if isinstance(hint, type) else getattr(hint, "__parameters__", ())
     return hint[tuple(scope.variables.get(each, Any) for each in variables)] if variables else hint
+
+
+def _variables_of(kind: type, arguments: tuple[Any, ...], field: str) -> dict[Any, Any]:
+    """Returns what the type variables stand for in the hint of a field, which a generic base class may declare."""
+    variables = dict(zip(getattr(kind, "__parameters__", ()), arguments, strict=False))
+    if typing.Generic in kind.__mro__ and field not in inspect.get_annotations(kind):
+        for hint in vars(kind).get("__orig_bases__", kind.__bases__):
+            base = get_origin(hint) or hint
+            if any(field in inspect.get_annotations(each) for each in getattr(base, "__mro__", ())):
+                given = tuple(_substituted(each, _Scope(variables=variables)) for each in get_args(hint))
+                return _variables_of(base, given, field)
+    return variables
 
 
 def _alternatives(hint: Any, scope: _Scope) -> list[Any]:
