@@ -184,3 +184,42 @@ def test_joiner_restarts_with_a_snapshot_that_does_not_name_it(monkeypatch: pyte
     world.release()
     world.until(lambda: is_ready(joiner.member))
     assert joiner.member.state == world["a"].member.state
+
+
+# ---------------------------------------------------------------------- commands that count from their commit
+
+
+def committed_in_pause(world: Wiring, host: Host) -> set[bytes]:
+    """Proposes a command on a paused member, and returns the identities of its entries once they are committed."""
+    host.propose(b"renewal")
+    world.run(0.5)
+    assert host.member.raft.commit_index == host.member.raft.log.last_index
+    return {proposal.key for proposal in host.member.proposals.pending}
+
+
+@pytest.mark.parametrize("max_sessions", [1, 10])
+def test_committed_command_counts_only_if_its_session_is_open_at_its_entry(max_sessions: int) -> None:
+    world = formed(max_sessions=max_sessions)
+    host = world["b"]
+    world.done(host.propose(b"lock"))
+    begin_pause(host)
+    world.done(world["c"].propose(b"opens another session"))
+    keys = committed_in_pause(world, host)
+    has_effect = b"renewal" in world["a"].machine.applied
+    assert has_effect is (max_sessions > 1)
+    assert host.member.will_apply(keys) is has_effect
+
+
+def test_paused_member_opens_a_session_after_a_newer_one_was_closed() -> None:
+    world = formed()
+    host = world["b"]
+    other = world["c"]
+    begin_pause(host)
+    world.done(other.propose(b"of a short-lived process"))
+    (session,) = other.member.proposals.pending.clients
+    other.member.proposals.close_session(session.key(0).partition(b":")[0].decode(), world.now)
+    world.done(world["a"].propose(b"next"))
+    world.run(0.5)
+    keys = committed_in_pause(world, host)
+    assert b"renewal" in world["a"].machine.applied
+    assert host.member.will_apply(keys)

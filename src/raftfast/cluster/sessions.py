@@ -41,9 +41,9 @@ _CLOSED = re.compile(rb"[0-9a-f]{40}")
 _MAX_ROW_BYTES: Final = 1 << 19
 
 
-def stamped(random_id: str, applied_index: int) -> str:
-    """Returns the id for a new session. It begins with the last index that its process has applied."""
-    return f"{applied_index:0{_STAMP_DIGITS}x}{random_id[_STAMP_DIGITS:]}"
+def stamped(random_id: str, commit_index: int) -> str:
+    """Returns the id for a new session. It begins with the last index that its process knows to be committed."""
+    return f"{commit_index:0{_STAMP_DIGITS}x}{random_id[_STAMP_DIGITS:]}"
 
 
 def _stamp_of(client_id: str, index: int) -> int:
@@ -238,23 +238,29 @@ class Sessions(hot_batch.SessionTable):
             oldest = next(iter(results))
             session.result_bytes -= len(results.pop(oldest) or b"")
 
+    def outline(self) -> Sessions:
+        """Returns a table that opens and closes the same sessions as this one, but knows nothing of their commands."""
+        other = Sessions(self._window, self._max_result_bytes, self._max_sessions)
+        for client_id, session in self._sessions.items():
+            other._sessions[client_id] = Session(session.last_index)
+        other._closed = self._closed.copy()
+        other.floor = self.floor
+        return other
+
     def copy(self) -> Sessions:
         """Returns an independent copy, which another thread may encode.
 
         The copy is cheap, because both tables share the results until one of them changes.
         """
-        other = Sessions(self._window, self._max_result_bytes, self._max_sessions)
+        other = self.outline()
         for client_id, session in self._sessions.items():
-            twin = Session(session.last_index)
+            twin = other._sessions[client_id]
             twin.greatest = session.greatest
             twin.applied = session.applied
             twin.results = session.results
             twin.result_bytes = session.result_bytes
             session.shared = twin.shared = True
-            other._sessions[client_id] = twin
-        other._closed = self._closed.copy()
         other.revision = self.revision
-        other.floor = self.floor
         return other
 
     def encode(self) -> bytes:

@@ -127,7 +127,7 @@ class Member(Context):
 
     def new_session_id(self) -> str:
         """Returns the id for a session that this node opens now."""
-        return stamped(self._new_id(), max(self.raft.last_applied, self.ahead.index))
+        return stamped(self._new_id(), max(self.raft.commit_index, self.ahead.index))
 
     def knows(self, node_id: str) -> bool:
         """Returns whether the applied state, or a NODE_JOIN that is not applied yet, names the node."""

@@ -112,7 +112,7 @@ class Context:
             members=origin.state.nodes if follows_state else (),
             now=now,
         )
-        self.commit_watch = CommitWatch(self.raft)
+        self._commit_watch = CommitWatch(self.raft)
 
     # ------------------------------------------------------------------ identity
 
@@ -193,6 +193,10 @@ class Context:
         """Returns whether the node is a voter in the applied state."""
         member = self.state.nodes.get(node_id)
         return member is not None and member.voter
+
+    def will_apply(self, keys: set[bytes]) -> bool:
+        """Returns True only if entries with all these identities are committed and take effect (PROTOCOL 7.1)."""
+        return self._commit_watch.will_apply(keys, self.sessions, self.state.level)
 
     def records(self) -> list[NodeRecord]:
         """Returns all node lines in ascending order of id, always including our own."""

@@ -115,7 +115,7 @@ class Held:
         return is_held
 
     async def _renew_despite_pause(self) -> bool:
-        """Proposes a renewal. While this member applies nothing, it counts as soon as it is committed.
+        """Proposes a renewal. While this member applies nothing, it counts once it is committed in an open session.
 
         That is safe if the time to live has not ended by then. No leader can have proposed the expiry yet, so the
         renewal comes first in the log, and makes any later expiry of the old revision void.
@@ -126,7 +126,7 @@ class Held:
         keys: set[bytes] = set()
         try:
             while not (await asyncio.wait([renewal], timeout=interval))[0]:
-                if keys and member.commit_watch.are_committed(keys) and self._is_valid():
+                if keys and member.will_apply(keys) and self._is_valid():
                     return True
                 if not member.pause.excuses(member.now):
                     keys = set()
