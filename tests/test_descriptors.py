@@ -68,7 +68,10 @@ def test_other_errors_are_raised_and_use_up_no_descriptor() -> None:
             try:
                 descriptors.use(lambda: os.unlink("/not there"))
             except FileNotFoundError:
-                continue
+                pass
+            else:
+                raise AssertionError("the error was swallowed")
+        assert take_all() == [], "the reserve gave a descriptor away"
         descriptors.make_room(15)
     """)
 

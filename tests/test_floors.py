@@ -1,6 +1,6 @@
 """Checks that the package keeps to the floors of docs/architecture.md: a file imports only from lower floors.
 
-Imports are read by `ast` (by pattern in `.pyx` files) and never executed. Lazy ones count like any other. Imports under
+Imports are read by `ast` (by pattern in Cython files) and never executed. Lazy ones count like any other. Imports under
 `if TYPE_CHECKING:` must keep to the floors too and close no circle, but may be of impure modules. The checker itself is
 tested on small sources that break each rule.
 """
@@ -198,7 +198,7 @@ def faults(files: Mapping[str, str]) -> list[str]:
             found.append(f"{path}: has no floor; give it one in docs/architecture.md and here")
             continue
         is_package = path.endswith("__init__.py")
-        for item in imports_of(source, module, is_package=is_package, cython=path.endswith(".pyx")):
+        for item in imports_of(source, module, is_package=is_package, cython=path.endswith((".pyx", ".pxi"))):
             found += [f"{path}:{item.line}: {reason}" for reason in _import_faults(unit, item, pure=pure)]
             if item.name.split(".")[0] == ROOT and not (item.types_only and path in ROUND):
                 edges.setdefault(module, set()).update(_modules_asked(item.name, modules) - {module})
@@ -287,7 +287,7 @@ def _cycles(edges: Mapping[str, set[str]]) -> list[str]:
 
 def tree() -> dict[str, str]:
     """The package's sources, Python's and Cython's."""
-    paths = [path for kind in ("*.py", "*.pyx") for path in PACKAGE.rglob(kind)]
+    paths = [path for kind in ("*.py", "*.pyx", "*.pxi") for path in PACKAGE.rglob(kind)]
     return {path.relative_to(PACKAGE).as_posix(): path.read_text(encoding="utf-8") for path in paths}
 
 
@@ -344,6 +344,7 @@ def test_a_tree_that_keeps_the_rules_has_no_faults():
         ("hot/log_c.pyx", "from ..consensus cimport raft", "upwards"),
         ("hot/log_c.pyx", "from raftfast.cluster import (\n  state,\n)", "upwards"),
         ("hot/log_c.pyx", "import raftfast.node", "upwards"),
+        ("hot/lane.pxi", "import raftfast.node", "upwards"),
         ("consensus/raft.py", "from ..cluster.state import ClusterState", "consensus imports cluster"),
         ("cluster/state.py", "import raftfast.consensus.raft", "cluster imports consensus"),
         ("consensus/raft.py", "import asyncio", "consensus is pure and imports asyncio"),

@@ -137,6 +137,28 @@ def test_dramatiq(clients: list[redis.Redis], ports: list[int]) -> None:
     assert sorted(done) == list(range(20))
 
 
+def test_huey(clients: list[redis.Redis], ports: list[int]) -> None:
+    huey = pytest.importorskip("huey", reason=MISSING)
+    sentinel = redis.Sentinel([(HOST, port) for port in ports], socket_timeout=PATIENCE)
+    with sentinel.master_for("mymaster") as client:
+        queue = huey.RedisHuey("app", connection_pool=client.connection_pool)
+
+        @queue.task()
+        def double(number: int) -> int:
+            return 2 * number
+
+        now = double(1)
+        later = double.schedule((2,), delay=3600)
+        for _ in range(2):  # the steps of a worker
+            queue.execute(queue.dequeue())
+        assert (now.get(), later.get(), queue.scheduled_count()) == (2, None, 1)
+
+        afterwards = datetime.datetime.now() + datetime.timedelta(days=2)
+        (due,) = queue.read_schedule(afterwards)  # the scheduler's step, which runs Huey's script
+        queue.execute(due, afterwards)
+        assert (later.get(), queue.scheduled_count()) == (4, 0)
+
+
 def test_python_redis_lock(clients: list[redis.Redis]) -> None:
     redis_lock = pytest.importorskip("redis_lock", reason=MISSING)
     with redis_lock.Lock(clients[0], "job", expire=60, auto_renewal=True):
