@@ -12,7 +12,7 @@ release = __version__
 extensions = ["myst_parser", "sphinx.ext.autodoc"]
 
 root_doc = "README"
-include_patterns = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs/*.md", "docs/*.rst", "benchmarks/README.md"]
+include_patterns = ["*.md", "docs/*.md", "docs/*.rst", "benchmarks/README.md"]
 myst_heading_anchors = 4  # `page.md#a-heading`, as GitHub has them
 
 html_theme = "furo"
@@ -33,6 +33,7 @@ NAVIGATION = {
         "docs/limits",
         "docs/faq",
         "docs/reference",
+        "docs/glossary",
     ],
     "Deciding": ["docs/guarantees", "docs/comparison", "docs/coming-from"],
     "Operating": [
@@ -40,6 +41,7 @@ NAVIGATION = {
         "docs/runbook",
         "docs/settings",
         "docs/security",
+        "SECURITY",
         "docs/store",
         "docs/serve",
         "docs/valkey",

@@ -318,7 +318,7 @@ class Lease(_Wrapper[locks.Lease]):
 
 
 class Lock(_Wrapper[locks.Lock]):
-    """A replicated lock, like `raftfast.Lock`: `with node.lock("x") as lease`.
+    """A replicated lock. Returned by `Node.lock`: `with node.lock("x") as lease`.
 
     Several threads may use the same object.
     """

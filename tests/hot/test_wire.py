@@ -387,7 +387,7 @@ def test_cluster_of_a_greeting_is_an_id_or_a_known_word(wire: ModuleType) -> Non
 
 @pytest.mark.parametrize("verb", [b"HELLO", b"HI"])
 def test_other_word_in_place_of_the_cluster_is_ignored(wire: ModuleType, verb: bytes) -> None:
-    """NODESCONF 4.1: extra tokens in HELLO are ignored. A token as long as an id is a damaged id instead (above)."""
+    """Extra tokens in HELLO are ignored. A token as long as an id is a damaged id instead (above)."""
     start = verb + b" " + ID.encode() + b" " + ADDRESS
     for token in (b"Joining", b"--", b"x", b"extra", OTHER_ID.encode()[:39], OTHER_ID.encode() + b"0", b"\xff"):
         assert wire.decode(start + b" " + token) == wire.decode(start)

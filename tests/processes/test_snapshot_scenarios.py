@@ -1,4 +1,4 @@
-"""The three scenarios of InstallSnapshot (NODESCONF 4.1, cluster-raft-snapshot), over real processes."""
+"""The three scenarios of InstallSnapshot (Valkey's cluster-raft-snapshot), over real processes."""
 
 from __future__ import annotations
 

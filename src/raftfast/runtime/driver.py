@@ -226,7 +226,7 @@ class Driver:
         self._jobs_taken = self.jobs_queued - len(self._jobs)
 
     def _appended(self, job: StoreJob, nbytes: int, error: BaseException | None) -> None:
-        """Handles the end of a job that stored only log lines, as nearly every job does."""
+        """Handles the end of a `StoreJob`. Nearly all of them have only log lines."""
         if error is not None:
             self._failed(error)
             return
@@ -589,7 +589,7 @@ class Driver:
         self.world.run(worker, work, done)
 
     def tried(self, work: Callable[[], Any]) -> Any:
-        """Runs `work` in a worker.
+        """Calls `work` in the current thread, which is that of a worker, and returns its result.
 
         Returns its error if the storage is unharmed, so that the work can be repeated later.
         """
