@@ -1,4 +1,4 @@
-"""Compares `raftfast.blocking` with the API for asyncio, so that a new call or argument can't reach only one of them."""
+"""Compares `raftfast.blocking` with the API for asyncio, so that both get each new call and argument."""
 
 from __future__ import annotations
 
