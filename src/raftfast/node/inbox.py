@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import copy_context
@@ -16,16 +17,23 @@ from typing import Any
 
 __all__ = ["Call", "Inbox"]
 
+_MAX_RESUME_WAIT = 0.001
+"""Seconds for which the loop waits for the threads that it has answered."""
+
 
 class Call:
     """A coroutine of another thread. It runs as a task, in a copy of that thread's context."""
 
-    __slots__ = ("context", "is_cancelled", "on_end", "task", "work")
+    __slots__ = ("context", "is_awaited", "is_cancelled", "on_end", "task", "work")
 
-    def __init__(self, work: Coroutine[Any, Any, Any], on_end: Callable[[], object]) -> None:
-        """`on_end` is called once: when the task has ended, or when the call is cancelled."""
+    def __init__(self, work: Coroutine[Any, Any, Any], on_end: Callable[[], object], *, is_awaited: bool) -> None:
+        """`on_end` is called once: when the task has ended, or when the call is cancelled.
+
+        `is_awaited` says that a thread waits for that, and then calls `Inbox.on_resumed`.
+        """
         self.work = work
         self.on_end = on_end
+        self.is_awaited = is_awaited
         self.context = copy_context()
         self.task: asyncio.Task[Any] | None = None
         self.is_cancelled = False
@@ -46,6 +54,10 @@ class Inbox:
         self._open: dict[Call, bool] = {}
         """The calls that have not ended. The thread that removes a call is the one that ends it."""
         self._is_scheduled = False
+        self._resuming: set[Call] = set()
+        """The calls that have been answered, and whose threads have not run since."""
+        self._all_resumed: list[threading.Lock] = []
+        """The lock on which the loop waits for these threads, if it does."""
 
     def put(self, call: Call) -> None:
         """Has the loop start a call. Only one thread at a time may do this."""
@@ -59,7 +71,26 @@ class Inbox:
                 self._is_scheduled = False
                 raise
 
+    def on_resumed(self, call: Call) -> None:
+        """Notes that the thread of a call runs again."""
+        self._resuming.discard(call)
+        if not self._resuming and self._all_resumed:
+            with contextlib.suppress(IndexError):  # another thread was faster
+                self._all_resumed.pop().release()
+
+    def _let_threads_resume(self) -> None:
+        """Lets the threads that were answered together make their next calls, so that these share one write again."""
+        lock = threading.Lock()
+        lock.acquire()
+        self._all_resumed.append(lock)
+        if self._resuming:
+            lock.acquire(timeout=_MAX_RESUME_WAIT)
+        self._all_resumed.clear()
+        self._resuming.clear()
+
     def _start_all(self) -> None:
+        if self._resuming:
+            self._let_threads_resume()
         self._is_scheduled = False
         for _ in range(len(self._waiting)):
             call = self._waiting.popleft()
@@ -70,6 +101,8 @@ class Inbox:
 
     def _end(self, call: Call) -> None:
         if self._open.pop(call, False):
+            if call.is_awaited and not call.is_cancelled:
+                self._resuming.add(call)
             call.on_end()
         elif call.task is not None and call.task.done() and not call.task.cancelled():
             call.task.exception()  # nobody waits for it any more, so asyncio must not warn

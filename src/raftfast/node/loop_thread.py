@@ -177,7 +177,7 @@ class LoopThread:
             if future.cancelled():
                 future.set_running_or_notify_cancel()  # wakes `concurrent.futures.wait`
 
-        call = Call(work, on_end)
+        call = Call(work, on_end, is_awaited=False)
         inbox = self._put(call)
         future.add_done_callback(lambda _: inbox.cancel(call))
         return future
@@ -209,13 +209,14 @@ class LoopThread:
         """
         running = threading.Lock()
         running.acquire()
-        call = Call(work, running.release)
+        call = Call(work, running.release, is_awaited=True)
         inbox = self._put(call)
         try:
             if late is None or _deadline.get() == math.inf:
                 running.acquire()
             elif not running.acquire(timeout=min(max(_deadline.get() - time.monotonic(), 0), threading.TIMEOUT_MAX)):
                 raise late("not done in time")
+            inbox.on_resumed(call)
             result: _R = call.result()
         except asyncio.CancelledError:
             error = NodeClosed("the node is closed")
