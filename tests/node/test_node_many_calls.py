@@ -58,8 +58,8 @@ def test_wrong_call_among_many_proposes_none_and_a_failed_one_stops_none(run, tm
                 with pytest.raises(TypeError, match=text):
                     await node.call_many([Log.add.call(1), wrong])
             with pytest.raises(CommandFailed, match="negative"):
-                await node.call_many(map(Log.add.call, [3, -1, 4]))
-            assert node.state.numbers == [3, 4]
+                await node.call_many(map(Log.add.call, [3, -1, *[4] * 5000]))
+            assert node.state.numbers == [3, *[4] * 5000]
 
     run(main())
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
+from collections import deque
 from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable
 from dataclasses import dataclass
 from threading import get_ident
@@ -27,8 +28,8 @@ from typing import (
     overload,
 )
 
-from ..errors import ConfigError, InvariantViolation, NodeClosed
-from ..hot import typed
+from ..errors import CommandFailed, ConfigError, InvariantViolation, NodeClosed, RaftError
+from ..hot import batch, typed
 from ..hot.codec_shapes import Refused
 from ..statemachine import StateMachine
 from .commands import OTHER_VERSION, CommandSpec, Method
@@ -46,8 +47,9 @@ _Method: TypeAlias = Callable[Concatenate[_S, _P], _R]
 Link: TypeAlias = Callable[[bytes], Awaitable[bytes | None]]
 LinkMany: TypeAlias = Callable[[list[bytes]], Awaitable[list[bytes | None]]]
 
-_STEP = 1000
-"""Number of calls or results that `call_many` converts before it lets other tasks run."""
+_MAX_PART_CALLS = 4096
+_MAX_PART_BYTES = 1 << 20
+"""The size of the parts in which `call_many` encodes and proposes its commands. Other tasks run in between."""
 
 _set = object.__setattr__
 
@@ -186,24 +188,46 @@ class _Inner(typed.Executor):
         """Proposes commands in order, and returns their results. See `Node.call_many`."""
         if self.link_many is None:
             raise self._without_node()
-        specs = []
-        commands = []
+        parts = await self._encoded_parts(calls)
+        results: list[Any] = []
+        failure = None
+        while parts:
+            specs, commands = parts.popleft()
+            try:
+                answers = await self.link_many(commands)
+            except CommandFailed as error:
+                failure = failure or error
+                continue
+            except RaftError as error:
+                if results or failure:
+                    error.may_take_effect = True  # earlier parts have
+                raise
+            for spec, answer in zip(specs, answers, strict=True):
+                results.append(None if answer is None else spec.result.decode(answer))
+        if failure is not None:
+            raise failure
+        return results
+
+    async def _encoded_parts(self, calls: Iterable[Call[Any]]) -> deque[tuple[list[CommandSpec], list[bytes]]]:
+        """Returns the commands of calls in parts. Raises TypeError, ValueError or EntryError if one is invalid."""
+        parts = deque[tuple[list[CommandSpec], list[bytes]]]()
+        size = 0
         for call in calls:
             if not isinstance(call, Call) or not isinstance(self.state, call.command.owner):
                 given = call.command.owner if isinstance(call, Call) else type(call)
                 kind = type(self.state).__name__
                 raise TypeError(f"a call must be made by {kind}.<command>.call(), not by {given.__name__}")
+            if not parts or len(parts[-1][1]) == _MAX_PART_CALLS or size >= _MAX_PART_BYTES:
+                if parts:
+                    await asyncio.sleep(0)
+                parts.append(([], []))
+                size = 0
             spec = self.plan.commands[call.command.verb]
-            specs.append(spec)
-            commands.append(await self._encoded(spec, call.args, call.kwargs))
-            if len(commands) % _STEP == 0:
-                await asyncio.sleep(0)
-        results: list[Any] = []
-        for spec, answer in zip(specs, await self.link_many(commands), strict=True):
-            results.append(None if answer is None else spec.result.decode(answer))
-            if len(results) % _STEP == 0:
-                await asyncio.sleep(0)
-        return results
+            command = await self._encoded(spec, call.args, call.kwargs)
+            size += batch.measure(typed.TABLES + command)  # with the longer one of the prefixes
+            parts[-1][0].append(spec)
+            parts[-1][1].append(command)
+        return parts
 
 
 class State(StateMachine):
