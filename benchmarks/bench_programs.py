@@ -15,8 +15,8 @@ import flat
 import members
 import peer
 import raftfast
+import services
 import steps
-import typed
 
 
 @pytest.mark.parametrize("case", steps.CASES)
@@ -44,8 +44,17 @@ def test_plot_has_two_lines_for_each_panel() -> None:
     assert drawn.count("<polyline") == 4
 
 
-def test_typed_measures_each_kind_of_call() -> None:
-    assert all(0 < seconds < float("inf") for seconds in asyncio.run(typed.measure(1, 64)).values())
+def test_services_has_a_row_for_each_call() -> None:
+    rates = services.measure_rates(["raw", "typed"], rounds=1, seconds=0, callers=(2,))
+    assert len(services.markdown(services.rates_table(rates)).splitlines()) == 10
+
+
+def test_services_compares_threads_with_tasks() -> None:
+    assert len(list(services.threads_table(rounds=1, count=2))) == 2
+
+
+def test_services_measures_each_step_of_a_large_state() -> None:
+    assert "a new member joins" in services.measure_large("set", 2000)
 
 
 @pytest.mark.skipif(shutil.which("redis-benchmark") is None, reason="there is no redis-benchmark")

@@ -1,0 +1,261 @@
+"""One process of the service that `services.py` measures. It runs the requests that come through a pipe."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import resource
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Any
+
+import raftfast
+from cluster import HOST, LOOP, SECRET, Machine, loop_factory
+
+Call = Callable[[str, "User"], Awaitable[object]]
+
+BATCH = 10_000
+"""Records in one call that fills a state."""
+
+
+@dataclass
+class User:
+    name: str
+    email: str
+    age: int
+    score: float
+    active: bool
+
+
+def user(number: int) -> tuple[str, User]:
+    """Returns a key and a record, which together have 115 bytes as JSON."""
+    name = f"{number:07}"
+    return f"user:{name}", User(
+        f"Jane Smith {name}", f"jas{name}@example.com", 18 + number % 70, number % 400 / 4, True
+    )
+
+
+class Service(raftfast.State):
+    value: int = 0
+    users: dict[str, User]
+
+    @raftfast.command
+    def add(self, n: int) -> int:
+        """The counter of the README."""
+        self.value += n
+        return self.value
+
+    @raftfast.command
+    def put(self, key: str, record: User) -> None:
+        self.users[key] = record
+
+
+@dataclass
+class Worst:
+    """The worst that a process has seen."""
+
+    block: float = 0.0
+    """The longest step of the event loop, in seconds of its thread's processor time."""
+    wait: float = 0.0
+    """The same by the clock. That includes waiting for the interpreter, and for a core."""
+    call: float = 0.0
+    failed: int = 0
+    term: int = 0
+    peak_mb: float = 0.0
+
+
+@dataclass
+class Process:
+    """The requests that a process takes."""
+
+    folder: str
+    address: str
+    peers: list[str]
+    calls: dict[str, Call] = field(default_factory=dict)
+    node: Any = None
+    worst: Worst = field(default_factory=Worst)
+    tasks: list[asyncio.Task[None]] = field(default_factory=list)
+
+    # ------------------------------------------------------------------ the systems
+
+    async def _start_node(self, **machine: Any) -> None:
+        self.node = raftfast.Node(self.folder, peers=self.peers, listen=self.address, secret=SECRET, **machine)
+        await self.node.start()
+
+    async def start_raw(self) -> None:
+        await self._start_node(state_machine=Machine())
+        command = Service.put.encode(*user(0))
+        submit = self.node.submit
+        self.calls["raw"] = lambda key, record: submit(command)
+
+    async def start_typed(self) -> None:
+        await self._start_node(state=Service())
+        node = self.node
+        users = node.dict("users", User)
+        jobs = node.queue("jobs", User)
+
+        async def job(key: str, record: User) -> None:
+            await jobs.put(record)
+            async with jobs.take():
+                pass
+
+        async def lock(name: str) -> None:
+            async with node.lock(name):
+                pass
+
+        self.calls = {
+            "counter": lambda key, record: node.state.add(1),
+            "command": node.state.put,
+            "set": users.set,
+            "get": lambda key, record: users.get(key),
+            "job": job,
+            "own lock": lambda key, record: lock(key),
+            "one lock": lambda key, record: lock("one"),
+        }
+
+    async def start_redis(self, port: int) -> None:
+        import redis.asyncio
+
+        client = redis.asyncio.Redis(host=HOST, port=port, max_connections=4096)
+
+        async def get(key: str, record: User) -> User:
+            return User(**json.loads(await client.get(key)))
+
+        async def job(key: str, record: User) -> None:
+            """The reliable queue of the documentation of BLMOVE."""
+            await client.lpush("waiting", json.dumps(vars(record)))
+            text = await client.blmove("waiting", "working", 0, "RIGHT", "LEFT")
+            User(**json.loads(text))
+            await client.lrem("working", 1, text)
+
+        async def lock(key: str, record: User) -> None:
+            async with client.lock(f"lock {key}", timeout=10):
+                pass
+
+        self.calls = {
+            "set": lambda key, record: client.set(key, json.dumps(vars(record))),
+            "get": get,
+            "job": job,
+            "own lock": lock,
+        }
+
+    async def start_pysyncobj(self) -> None:
+        from pysyncobj import SyncObj, SyncObjConf
+        from pysyncobj.batteries import ReplDict
+
+        loop = asyncio.get_running_loop()
+        users = ReplDict()
+        # With its default periods, PySyncObj takes 0.1 s for a call.
+        config = SyncObjConf(password=SECRET, autoTickPeriod=0.001, appendEntriesPeriod=0.003, connectionRetryTime=0.2)
+        self.node = SyncObj(self.address, list(set(self.peers) - {self.address}), config, consumers=[users])
+
+        async def put(key: str, record: User) -> None:
+            reason = loop.create_future()
+            users.set(key, record, callback=lambda _, code: loop.call_soon_threadsafe(reason.set_result, code))
+            if await reason:
+                raise RuntimeError(f"PySyncObj has failed with the reason {reason.result()}")
+
+        self.calls["set"] = put
+        await put(*user(0))
+
+    async def is_leader(self) -> bool:
+        if isinstance(self.node, raftfast.Node):
+            return self.node.is_leader
+        return self.node is None or self.node.getStatus()["leader"] == self.node.selfNode
+
+    # ------------------------------------------------------------------ rates
+
+    async def rate(self, name: str, callers: int, seconds: float) -> float:
+        """Returns the calls per second of callers that each wait for an answer before their next call."""
+        call = self.calls[name]
+        clock = time.perf_counter
+        records = [user(number) for number in range(callers)]
+        began = clock()
+
+        async def caller(key: str, record: User) -> int:
+            count = 0
+            while not count or clock() - began < seconds:
+                await call(key, record)
+                count += 1
+            return count
+
+        counts = await asyncio.gather(*[caller(*each) for each in records])
+        return sum(counts) / (clock() - began)
+
+    # ------------------------------------------------------------------ large states
+
+    async def count(self) -> int:
+        """Returns the number of records, once this member has caught up."""
+        await self.node.barrier()
+        return len(self.node.state.users) + len(self.node.dict("users", User))
+
+    async def observe(self, name: str) -> None:
+        """Starts to time the event loop, and to write a record every 10 ms."""
+        self.tasks = [asyncio.create_task(self._time_loop()), asyncio.create_task(self._keep_writing(name))]
+
+    async def _time_loop(self) -> None:
+        while True:
+            used = time.thread_time()
+            began = time.perf_counter()
+            await asyncio.sleep(0.001)
+            self.worst.block = max(self.worst.block, time.thread_time() - used)
+            self.worst.wait = max(self.worst.wait, time.perf_counter() - began)
+
+    async def _keep_writing(self, name: str) -> None:
+        while True:
+            await self._timed(self.calls[name](*user(0)))
+            await asyncio.sleep(0.01)
+
+    async def _timed(self, call: Awaitable[object]) -> None:
+        began = time.perf_counter()
+        try:
+            await call
+        except raftfast.RaftError:
+            self.worst.failed += 1
+        self.worst.call = max(self.worst.call, time.perf_counter() - began)
+
+    async def fill(self, name: str, count: int) -> None:
+        for first in range(0, count, BATCH):
+            records = map(user, range(first, min(first + BATCH, count)))
+            if name == "command":
+                await self._timed(self.node.call_many(Service.put.call(*each) for each in records))
+            else:
+                await self._timed(self.node.dict("users", User).set_many(records))
+
+    async def compact(self) -> None:
+        """Overwrites one key until each member has replaced its log by a snapshot."""
+        files = Path(self.folder).parent.glob("*/nodes.conf")
+        waiting = {(file, file.stat().st_ino) for file in files}
+        filler = self.node.dict("filler", str)
+        while waiting:
+            await self._timed(filler.set("filler", "." * 250_000))
+            await asyncio.sleep(0.01)
+            waiting = {(file, inode) for file, inode in waiting if file.stat().st_ino == inode}
+
+    async def take_worst(self) -> Worst:
+        """Returns the worst since the last request, once a write has ended any pause."""
+        await self._timed(self.node.state.add(1))
+        await asyncio.sleep(0.02)
+        worst = self.worst
+        self.worst = Worst()
+        worst.term = self.node.status().term
+        worst.peak_mb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
+        return worst
+
+
+def main(pipe: Connection, folder: str, address: str, peers: list[str]) -> None:
+    """Answers requests until the process is killed, or the pipe is closed."""
+
+    async def serve() -> None:
+        process = Process(folder, address, peers)
+        while True:
+            request, *arguments = await asyncio.to_thread(pipe.recv)
+            pipe.send(await getattr(process, request)(*arguments))
+
+    logging.basicConfig(level=logging.ERROR)
+    with asyncio.Runner(loop_factory=loop_factory(LOOP)) as runner:
+        runner.run(serve())
