@@ -1,4 +1,4 @@
-"""The command line: each command has its own file, and `run` turns every expected error into one line.
+"""The command line: the commands are in files of their own, and `run` turns every expected error into one line.
 
 Commands raise exceptions; they never print errors or exit by themselves. Exit codes: 0 success, 1 failure, 2 wrong
 usage, 3 the disk of a running node failed, 130 interrupted.
@@ -22,18 +22,24 @@ __all__ = ["commands", "run", "version"]
 _COMMANDS = (
     "backup",
     "bench",
+    "delete",
     "demo",
+    "dump",
     "forget",
+    "get",
     "govern",
     "inspect",
     "recover",
     "restore",
     "secret",
     "serve",
+    "set",
     "status",
     "top",
     "transfer",
 )
+_OF_DICTS = ("delete", "get", "set")
+"""The commands in `dicts`. Each other command has a module of its name."""
 
 
 def version() -> str:
@@ -50,7 +56,8 @@ class _Commands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in _COMMANDS:
             return None
-        command = import_module(f"{__name__}.{cmd_name}").command
+        module, name = ("dicts", f"{cmd_name}_command") if cmd_name in _OF_DICTS else (cmd_name, "command")
+        command = getattr(import_module(f"{__name__}.{module}"), name)
         return command if isinstance(command, click.Command) else None
 
 

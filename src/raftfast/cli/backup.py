@@ -1,4 +1,4 @@
-"""`raftfast backup HOST:PORT --out FILE`: writes a consistent, checksummed snapshot of a running node.
+"""`raftfast backup [HOST:PORT] --out FILE`: writes a consistent, checksummed snapshot of a running node.
 
 Reads the backup piece by piece, through the node's bus port or its client port. `storage` defines the format of the
 file.
@@ -17,11 +17,11 @@ from ..errors import SnapshotError, StorageError
 from ..node.access import Access
 from ..storage import BackupHead, BackupWriter
 from . import client_port
-from .bus import Unanswered, access_options, endpoint, open_bus
+from .bus import Bus, Unanswered, access_options, endpoint, open_bus
 from .resp_client import RespClient
 from .text import printable
 
-__all__ = ["command", "fetch"]
+__all__ = ["command", "fetch", "fetch_from_bus"]
 
 _PIECE_BYTES = 1 << 20
 _REPLY_TIMEOUT = 60.0
@@ -34,7 +34,7 @@ _NO_VALID_REPLY = (
 
 
 @click.command("backup")
-@click.argument("address", metavar="HOST:PORT")
+@click.argument("address", metavar="[HOST:PORT]", required=False)
 @click.option("--out", required=True, type=click.Path(path_type=Path), help="File to write. It must not exist yet.")
 @access_options
 @click.option("--user", default="default", show_default=True, help="User to log in as, with --password-file.")
@@ -43,7 +43,7 @@ _NO_VALID_REPLY = (
 @click.option("--tls-cert", type=click.Path(path_type=Path), help="Client certificate, if the node requires one.")
 @click.option("--tls-key", type=click.Path(path_type=Path), help="Key of the client certificate.")
 def command(
-    address: str,
+    address: str | None,
     out: Path,
     access: Access,
     user: str,
@@ -54,28 +54,33 @@ def command(
 ) -> int:
     """Back up a running node.
 
-    HOST:PORT is its bus port, with --secret-file if the cluster has a secret. For a node of `raftfast serve`, it can
-    also be the client port. The backup contains every write that was acknowledged before the command started. Use
-    `raftfast inspect` to look at a backup and `raftfast restore` to create a cluster from it.
+    HOST:PORT is its bus port, with --secret-file if the cluster has a secret; the default is one from RAFTFAST_PEERS.
+    For a node of `raftfast serve`, it can also be the client port. The backup contains every write that was
+    acknowledged before the command started. Use `raftfast inspect` or `raftfast dump` to look at a backup, and
+    `raftfast restore` to create a cluster from it.
     """
-    host, port = endpoint(address)
+    # A secret from the environment does not say which of the two ports the address is.
+    flags = click.get_current_context().params
+    is_bus = address is None or flags["secret_file"] or flags["bus_ca"]
     password = client_port.read_password(password_file) if password_file else None
     tls = client_port.client_tls(tls_cert, tls_key, tls_ca)
     try:
-        if access.is_guarded:
-            head, size = _fetch_from_bus(access, address, str(out))
-        else:
-            try:
-                with RespClient(host, port, timeout=_REPLY_TIMEOUT, tls=tls) as client:
-                    if password is not None:
-                        client.call("AUTH", user, password)
-                    head, size = fetch(client, str(out))
-            except ConnectionRefusedError:
-                raise
-            except ConnectionError:  # without a valid reply, so this is no client port without TLS
-                if not _is_bus(access, address):
-                    raise click.ClickException(f"{address}: {_NO_VALID_REPLY}") from None
-                head, size = _fetch_from_bus(access, address, str(out))
+        with open_bus(access) as bus:
+            address = bus.choose(address)
+            if is_bus or (access.is_guarded and not (password or tls) and _is_bus(bus, address)):
+                head, size = fetch_from_bus(bus, address, str(out))
+            else:
+                try:
+                    with RespClient(*endpoint(address), timeout=_REPLY_TIMEOUT, tls=tls) as client:
+                        if password is not None:
+                            client.call("AUTH", user, password)
+                        head, size = fetch(client, str(out))
+                except ConnectionRefusedError:
+                    raise
+                except ConnectionError:  # without a valid reply, so this is no client port without TLS
+                    if not _is_bus(bus, address):
+                        raise click.ClickException(f"{address}: {_NO_VALID_REPLY}") from None
+                    head, size = fetch_from_bus(bus, address, str(out))
     except ReplyError as error:
         raise click.ClickException(f"{address}: {error}") from None
     except (StorageError, SnapshotError) as error:
@@ -100,11 +105,10 @@ def fetch(client: RespClient, path: str) -> tuple[BackupHead, int]:
         return head, _write(path, head, read)
 
 
-def _fetch_from_bus(access: Access, address: str, path: str) -> tuple[BackupHead, int]:
+def fetch_from_bus(bus: Bus, address: str, path: str) -> tuple[BackupHead, int]:
     """Does the same as `fetch` through the bus port. Raises Unanswered, and the errors of `BackupWriter`."""
-    with open_bus(access) as bus:
-        head = BackupHead.decode(bus.run(bus.ask(address, "backup")).encode())
-        return head, _write(path, head, lambda offset: bus.run(bus.ask(address, "piece", offset=offset)))
+    head = BackupHead.decode(bus.run(bus.ask(address, "backup")).encode())
+    return head, _write(path, head, lambda offset: bus.run(bus.ask(address, "piece", offset=offset)))
 
 
 def _write(path: str, head: BackupHead, read: Callable[[int], Value]) -> int:
@@ -123,9 +127,9 @@ def _write(path: str, head: BackupHead, read: Callable[[int], Value]) -> int:
         writer.abandon()
 
 
-def _is_bus(access: Access, address: str) -> bool:
+def _is_bus(bus: Bus, address: str) -> bool:
     """Returns whether a node answers on that port as on a bus port."""
-    with open_bus(access) as bus, suppress(Unanswered):
+    with suppress(Unanswered):
         bus.run(bus.ask(address, "status"))
         return True
     return False

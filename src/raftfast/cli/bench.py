@@ -28,6 +28,11 @@ _PERCENTILES = (50, 90, 99, 99.9)
 _START_SECONDS = 60.0
 _REPLY_SECONDS = 30.0
 
+_NO_CLIENT_PORT = (
+    "HOST:PORT must be the client port of `raftfast serve --kv`, without TLS. A service with an embedded node has no "
+    "such port. Without HOST:PORT, this command measures a temporary cluster"
+)
+
 
 @click.command("bench")
 @click.argument("address", metavar="[HOST:PORT]", required=False)
@@ -120,12 +125,27 @@ class _Load:
 
         Raises OSError, or EOFError if a node closes a connection.
         """
-        began = time.monotonic()
         async with asyncio.timeout(seconds + _REPLY_SECONDS):
-            await asyncio.gather(*(self._write(number, began, began + seconds) for number in range(clients)))
+            await self._check()
+            streams = [await self._connect(number) for number in range(clients)]
+            began = time.monotonic()
+            await asyncio.gather(*(self._write(*each, at, began, began + seconds) for at, each in enumerate(streams)))
         took = time.monotonic() - began
         await self._clean()
         return took
+
+    async def _check(self) -> None:
+        """Raises EOFError unless the port speaks the protocol of clients. An error reply is good enough."""
+        reader, writer = await asyncio.open_connection(*self._places[0])
+        try:
+            writer.write(encode_command(["PING"]))
+            first = await reader.read(1)
+        except ConnectionError:
+            first = b""
+        finally:
+            writer.close()
+        if first not in (b"+", b"-"):
+            raise EOFError(_NO_CLIENT_PORT)
 
     async def _connect(self, number: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         reader, writer = await asyncio.open_connection(*self._places[number % len(self._places)])
@@ -133,8 +153,9 @@ class _Load:
             await _exchange(reader, writer, encode_command(["AUTH", self._password]), 1)
         return reader, writer
 
-    async def _write(self, number: int, start: float, until: float) -> None:
-        reader, writer = await self._connect(number)
+    async def _write(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, number: int, start: float, until: float
+    ) -> None:
         at = number * self._pipeline
         now = time.monotonic()
         while True:  # at least once

@@ -22,9 +22,10 @@ from ..net import Dialer, Link, Trust
 from ..net.link import BEFORE_HI
 from ..node.access import Access
 from ..node.desk import ANSWER, PIECE, QUESTION
+from ..node.environment import arguments_in_environment
 from ..replica.links import TOOLS
 
-__all__ = ["Bus", "Unanswered", "access_options", "endpoint", "open_bus"]
+__all__ = ["Bus", "Refused", "Unanswered", "access_options", "at_most_one", "endpoint", "open_bus", "path_of"]
 
 _CONNECT_SECONDS = 2.0
 _ANSWER_SECONDS = 60.0
@@ -33,6 +34,7 @@ _STATUS_SECONDS = 5.0
 _TOO_OLD = "too old for this command: it runs raftfast 0.1, or it is a Valkey server"
 _NOT_OURS = "it has another secret, or this is not the bus port of a node"
 _NEEDS_SECRET = "it has a secret, or this is not the bus port of a node: use --secret-file"
+_NO_ADDRESS = "give HOST:PORT, the bus port of a member, or set RAFTFAST_PEERS"
 _AT_ONCE = 0.05
 """Seconds within which a node with a secret closes a plain link. Older nodes first wait at least 0.1 s for HELLO."""
 
@@ -41,21 +43,31 @@ class Unanswered(click.ClickException):
     """Raised if a node can't be asked, or refuses to answer. The text names its address."""
 
 
+class Refused(Unanswered):
+    """Raised if a node has answered with an error."""
+
+
 def access_options(command: Callable[..., int]) -> Callable[..., int]:
-    """Adds the options that say how to authenticate on the bus. The command gets them as one argument, `access`."""
+    """Adds the options that say how to authenticate on the bus. The command gets them as one argument, `access`.
+
+    Without any of these options, the variables of a node count, such as RAFTFAST_SECRET_FILE.
+    """
 
     @wraps(command)
     def with_access(
         *, secret_file: Path | None, bus_cert: Path | None, bus_key: Path | None, bus_ca: Path | None, **others: Any
     ) -> int:
-        return command(access=Access(None, secret_file, (bus_cert, bus_key, bus_ca), False), **others)
+        flags = {"secret": None, "secret_file": secret_file, "bus_cert": bus_cert, "bus_key": bus_key, "bus_ca": bus_ca}
+        given: dict[str, Any] = flags if any(flags.values()) else flags | arguments_in_environment(flags)
+        certificates = (given["bus_cert"], given["bus_key"], given["bus_ca"])
+        return command(access=Access(given["secret"], given["secret_file"], certificates, False), **others)
 
     path = click.Path(path_type=Path)
     for option in (
         click.option("--bus-ca", type=path, help="CA of the bus certificates."),
         click.option("--bus-key", type=path, help="Key of the bus certificate."),
         click.option("--bus-cert", type=path, help="Certificate for the bus, if the cluster has no secret."),
-        click.option("--secret-file", type=path, help="File with the cluster secret."),
+        click.option("--secret-file", type=path, help="File with the cluster secret.  [default: RAFTFAST_SECRET_FILE]"),
     ):
         with_access = option(with_access)
     return with_access
@@ -68,6 +80,22 @@ def endpoint(address: str) -> tuple[str, int]:
     if not colon or not host or not (port.isascii() and port.isdigit()) or not 0 < int(port) < 65536:
         raise click.UsageError(f"{address!r} does not have the form HOST:PORT")
     return host, int(port)
+
+
+def at_most_one(ctx: click.Context, param: click.Parameter, values: tuple[str, ...]) -> str | None:
+    """Makes an argument with `nargs=-1` an optional one, which may stand before required ones. A `callback`."""
+    if len(values) > 1:
+        raise click.UsageError("too many arguments, or an unknown option: see --help", ctx)
+    return values[0] if values else None
+
+
+def path_of(source: str | None) -> Path | None:
+    """Returns the folder or file that an argument names, or None if it stands for a running cluster."""
+    if source is None:
+        return None
+    path = Path(source)
+    is_address = "/" not in source and source.rpartition(":")[2].isdigit() and ":" in source
+    return None if is_address and not path.exists() else path
 
 
 @contextmanager
@@ -98,6 +126,29 @@ class Bus:
         self._wanted = {}
         await self._dialer.close()
 
+    def choose(self, address: str | None) -> str:
+        """Returns `address`. For None, returns a member from RAFTFAST_PEERS that answers, if possible a ready one.
+
+        Raises Unanswered if none answers, and click.UsageError if the variable is not set.
+        """
+        if address is not None:
+            return address
+        peers = arguments_in_environment(("peers",)).get("peers")
+        if not peers:
+            raise click.UsageError(_NO_ADDRESS, click.get_current_context(silent=True))
+        waiting = []
+        errors = []
+        for peer in peers:
+            try:
+                if self.run(self.ask(peer, "status"))["ready"]:
+                    return str(peer)
+                waiting.append(peer)
+            except Unanswered as error:
+                errors.append(error.message)
+        if not waiting:
+            raise Unanswered(f"no member in RAFTFAST_PEERS answers: {'; '.join(errors)}")
+        return str(waiting[0])
+
     async def ask(self, address: str, question: str, **details: object) -> Any:
         """Asks a node, and returns its answer: bytes for a piece of a backup, otherwise parsed JSON.
 
@@ -121,7 +172,7 @@ class Bus:
             return found.data
         if found.type == ANSWER:
             return json.loads(found.data)
-        raise Unanswered(f"{address}: {found.data.decode(errors='replace')}")
+        raise Refused(f"{address}: {found.data.decode(errors='replace')}")
 
     def _failed(self, key: str, reason: str) -> None:
         """Fails the question that waits for this node. The next question dials it again."""

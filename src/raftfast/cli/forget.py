@@ -1,27 +1,34 @@
-"""`raftfast forget HOST:PORT MEMBER`: removes a member that is gone for good."""
+"""`raftfast forget [HOST:PORT] MEMBER`: removes a member that is gone for good."""
 
 from __future__ import annotations
 
 import click
 
 from ..node.access import Access
-from .bus import access_options, open_bus
+from .bus import access_options, at_most_one, open_bus
 from .text import printable
+from .view import look
 
 __all__ = ["command"]
 
 
 @click.command("forget")
-@click.argument("address", metavar="HOST:PORT")
+@click.argument("address", metavar="[HOST:PORT]", nargs=-1, callback=at_most_one)
 @click.argument("member")
 @access_options
-def command(address: str, member: str, access: Access) -> int:
+def command(address: str | None, member: str, access: Access) -> int:
     """Remove a member that is gone for good.
 
-    HOST:PORT is the bus port of any other member. MEMBER is a name or id from `raftfast status`. Stop its process
-    first.
+    HOST:PORT is the bus port of any other member; the default is one from RAFTFAST_PEERS. MEMBER is a name or id from
+    `raftfast status`. Stop its process first.
     """
     with open_bus(access) as bus:
+        if address is None:
+            address = bus.choose(None)
+            # The one argument may have been meant as HOST:PORT.
+            members = bus.run(look(bus, address)).members
+            if any(member in (each["name"], each["id"]) and not each["error"] for each in members):
+                raise click.ClickException(f"{member} still answers: stop it first")
         bus.run(bus.ask(address, "forget", member=member))
     click.echo(f"{printable(member)} is no longer a member")
     return 0

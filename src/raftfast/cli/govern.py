@@ -16,7 +16,7 @@ from .. import Config, Node, server
 from ..config import BUS_PORT_OFFSET
 from ..governor import Connection, Governor, Group, announce_switches, sentinel_commands
 from ..governor.decisions import DOWN_AFTER
-from ..node.environment import check_names
+from ..node.environment import check_names, variables
 from ..pubsub import PubSub
 from ..records import is_loopback
 from . import logs
@@ -48,14 +48,20 @@ _PORT_SECONDS = 120.0
     "--peers",
     required=True,
     multiple=True,
+    default=lambda: [text] if (text := variables().get("peers")) else None,
     callback=join_lists,
-    help="Bus addresses (host:port) of all processes, separated by commas.",
+    help="Bus addresses (host:port) of all processes, separated by commas.  [default: RAFTFAST_PEERS]",
 )
 @click.option("--host", help="Address for both ports.  [default: 127.0.0.1; with a secret, all addresses]")
 @click.option("--port", default=26379, show_default=True, type=_PORT, help="Port that answers as a Sentinel does.")
 @click.option("--bus-port", type=_PORT, help="Port for the other processes.  [default: port + 10000]")
 @click.option("--http-port", type=_PORT, help="HTTP port for /livez, /readyz and /metrics.  [default: none]")
-@click.option("--secret-file", type=_PATH, help="File with the secret of the processes; see raftfast secret.")
+@click.option(
+    "--secret-file",
+    type=_PATH,
+    default=lambda: variables().get("secret_file"),
+    help="File with the secret of the processes; see raftfast secret.  [default: RAFTFAST_SECRET_FILE]",
+)
 @click.option("--name", default="mymaster", show_default=True, help="Name by which clients ask for the primary.")
 @click.option(
     "--down-after",
@@ -130,7 +136,7 @@ def command(
     connection = Connection(server_at, server_password, tls, server_user)
     governor = Governor(node, announced, connection, down_after / 1000)
     logs.configure("plain", "info")
-    check_names((), "raftfast govern")
+    check_names(("peers", "secret_file"), "raftfast govern")
     if bus_port not in [endpoint(peer)[1] for peer in peers]:
         _log.warning("no address in --peers has the port of this process, %d", bus_port)
     return asyncio.run(_govern(governor, name, port, http_port, password))

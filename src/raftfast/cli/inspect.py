@@ -153,10 +153,13 @@ def describe(conf: NodesConf, size_bytes: int) -> Iterator[str]:
     rest = [f"{printable(name)} {_text(value)}" for name, value in known.items() if name not in named]
     yield f"  vars       {', '.join(rest) if rest else 'no other vars'}"
     voters = sum("learner" not in node.flags for node in conf.nodes)
-    slots = sum(_slot_count(node) for node in conf.nodes)
-    yield f"  nodes      {len(conf.nodes)}, {voters} of them voters; {slots} of {SLOTS} slots assigned"
-    for node in conf.nodes:
-        yield f"    {_node_line(node)}"
+    if _is_service(conf):
+        yield f"  members    {len(conf.nodes)}, {voters} of them voters"
+        yield from (f"    {_member_line(node)}" for node in conf.nodes)
+    else:
+        slots = sum(_slot_count(node) for node in conf.nodes)
+        yield f"  nodes      {len(conf.nodes)}, {voters} of them voters; {slots} of {SLOTS} slots assigned"
+        yield from (f"    {_node_line(node)}" for node in conf.nodes)
     yield f"  torn tail  {f'{len(conf.torn_tail)} bytes, dropped' if conf.torn_tail else 'none'}"
     for warning in conf.warnings:
         yield f"  warning    {printable(warning)}"
@@ -192,6 +195,18 @@ def _state_commands(conf: NodesConf) -> Counter[str]:
 
 def _slot_count(node: NodeRecord) -> int:
     return sum(last - first + 1 for first, last in node.slots)
+
+
+def _is_service(conf: NodesConf) -> bool:
+    """Returns whether the cluster uses neither slots nor replicas, which only Valkey's clusters have."""
+    has_shards = any(node.slots or node.primary_id for node in conf.nodes) or "SLOT_CHANGE" in _types(conf)
+    return _dialect(conf) == "raft" and not has_shards
+
+
+def _member_line(node: NodeRecord) -> str:
+    name = node.aux.get("nodename") or f"{node.ip}:{node.cport}"
+    notes = [note for flag, note in (("myself", "this node"), ("fail", "failed")) if flag in node.flags]
+    return f"{node.id} {printable(name)} {', '.join(['learner' if 'learner' in node.flags else 'voter', *notes])}"
 
 
 def _node_line(node: NodeRecord) -> str:

@@ -24,11 +24,13 @@ def command(file: Path, directory: Path) -> int:
     """Create a new cluster from a backup.
 
     The cluster has one node, with a new node id and a new cluster id. It has all data of the backup and all slots that
-    the old nodes owned. Start the node, then add fresh nodes with CLUSTER MEET.
+    the old nodes owned. Start the node, then the others with empty folders. If they have no `peers`, add them with
+    CLUSTER MEET.
     """
     done = restore(str(file), str(directory))
     click.echo(f"{printable(str(directory))}: restored, state at index {done.index}")
     click.echo(f"  node       {done.node_id}, new")
     click.echo(f"  cluster    {done.cluster_id}, new")
-    click.echo(f"  slots      {done.slots}")
+    if done.slots:
+        click.echo(f"  slots      {done.slots}")
     return 0

@@ -1,4 +1,4 @@
-"""`raftfast status HOST:PORT`: shows who leads a running cluster and who lags, from any member's bus port."""
+"""`raftfast status [HOST:PORT]`: shows who leads a running cluster and who lags, from any member's bus port."""
 
 from __future__ import annotations
 
@@ -14,17 +14,18 @@ __all__ = ["command"]
 
 
 @click.command("status")
-@click.argument("address", metavar="HOST:PORT")
+@click.argument("address", metavar="[HOST:PORT]", required=False)
 @access_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def command(address: str, access: Access, as_json: bool) -> int:
+def command(address: str | None, access: Access, as_json: bool) -> int:
     """Show the members of a running cluster: who leads, and who lags.
 
-    HOST:PORT is the bus port of any member, as in `peers`. BEHIND is how many log entries a member lacks, and LOG the
-    entries that it has in memory. Nothing is changed. The exit code is 1 if there is no leader.
+    HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS. BEHIND is how many log entries a
+    member lacks, and LOG the entries that it has in memory. Nothing is changed. The exit code is 1 if there is no
+    leader.
     """
     with open_bus(access) as bus:
-        view = bus.run(look(bus, address))
+        view = bus.run(look(bus, bus.choose(address)))
     if as_json:
         click.echo(json.dumps(view.as_json(), indent=2))
     else:

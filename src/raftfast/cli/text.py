@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-__all__ = ["one_line", "printable"]
+import json
+import sys
+
+__all__ = ["json_line", "one_line", "printable"]
 
 
 def printable(text: str) -> str:
@@ -18,6 +21,14 @@ def printable(text: str) -> str:
 def one_line(text: str) -> str:
     """Returns `text` on one line: each run of white space becomes one space, the rest is as in `printable`."""
     return printable(" ".join(text.split()))
+
+
+def json_line(value: object) -> str:
+    """Returns a value as JSON for standard output. Escapes what is unprintable, or missing in the output's encoding."""
+    text = json.dumps(value, ensure_ascii=(sys.stdout.encoding or "").lower() != "utf-8")
+    if text.isprintable():
+        return text
+    return "".join(character if character.isprintable() else json.dumps(character)[1:-1] for character in text)
 
 
 def _escape(character: str) -> str:

@@ -1,4 +1,4 @@
-"""`raftfast top HOST:PORT`: `raftfast status` as a live view, with the throughput."""
+"""`raftfast top [HOST:PORT]`: `raftfast status` as a live view, with the throughput."""
 
 from __future__ import annotations
 
@@ -26,13 +26,14 @@ __all__ = ["command", "lines"]
 
 
 @click.command("top")
-@click.argument("address", metavar="HOST:PORT")
+@click.argument("address", metavar="[HOST:PORT]", required=False)
 @click.option("--interval", default=1.0, show_default=True, type=Duration("s", 0.1, 60), help="Seconds per update.")
 @access_options
-def command(address: str, interval: float, access: Access) -> int:
+def command(address: str | None, interval: float, access: Access) -> int:
     """Watch a running cluster: who leads, who lags, and how much it writes.
 
-    HOST:PORT is the bus port of any member. If that member ends, the others are asked. Press q to leave.
+    HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS. If that member ends, the others
+    are asked. Press q to leave.
     """
     console = Console()
     if not (console.is_terminal and sys.stdin.isatty()):
@@ -43,7 +44,7 @@ def command(address: str, interval: float, access: Access) -> int:
         _keys(),
         Live(console=console, screen=True, auto_refresh=False) as live,
     ):
-        bus.run(_watch(bus, address, interval, live))
+        bus.run(_watch(bus, bus.choose(address), interval, live))
     return 0
 
 

@@ -1,4 +1,4 @@
-"""`raftfast transfer HOST:PORT`: makes another member the leader."""
+"""`raftfast transfer [HOST:PORT]`: makes another member the leader."""
 
 from __future__ import annotations
 
@@ -13,15 +13,17 @@ __all__ = ["command"]
 
 
 @click.command("transfer")
-@click.argument("address", metavar="HOST:PORT")
+@click.argument("address", metavar="[HOST:PORT]", required=False)
 @click.option("--to", metavar="MEMBER", help="Name or id of the next leader.  [default: the most up-to-date voter]")
 @access_options
-def command(address: str, to: str | None, access: Access) -> int:
+def command(address: str | None, to: str | None, access: Access) -> int:
     """Make another member the leader, for example before maintenance.
 
-    HOST:PORT is the bus port of any member. The current leader must be reachable from here too.
+    HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS. The current leader must be
+    reachable from here too.
     """
     with open_bus(access) as bus:
+        address = bus.choose(address)
         asked = bus.run(bus.ask(address, "status"))
         leader = next((each for each in asked["members"] if each["name"] == asked["leader"]), None)
         if leader is None:

@@ -9,11 +9,13 @@ import asyncio
 import json
 from typing import Any, Protocol
 
-from ..errors import RaftError, Rejected
+from ..errors import Conflict, RaftError, Rejected
 from ..messages import Module
 from ..replica.links import TOOLS
 from ..runtime.engine import Engine
 from ..runtime.ready import is_ready
+from ..typed.containers import TableAccess
+from ..typed.shared import Machine
 from ..version import VERSION
 from .backup import Backup
 from .observe import status_of
@@ -34,6 +36,8 @@ _IDLE_SECONDS = 60.0
 
 class DeskOwner(Protocol):
     """The calls of a node that tools may make."""
+
+    _machine: Machine
 
     @property
     def members(self) -> tuple[str, ...]: ...
@@ -84,6 +88,10 @@ class Desk:
                 await self._node.forget(question["member"])
             case "transfer":
                 found = await self._transfer(question["to"])
+            case "get":
+                found = await self._get(question["dict"], question["key"])
+            case "write":
+                found = await self._write(*(question[name] for name in ("dict", "key", "text", "ttl", "if_rev")))
             case "backup":
                 found = await self._begin_backup(link)
             case "piece":
@@ -101,6 +109,36 @@ class Desk:
                 raise Rejected(f"no such member: the members are {', '.join(self._node.members)}")
         leader = await self._node.transfer_leadership(to)
         return nodes[leader].place if leader in nodes else leader
+
+    # ------------------------------------------------------------------ shared dicts
+
+    def _access(self) -> TableAccess:
+        if not self._node._machine.is_typed:
+            raise Rejected("this node has no shared dicts: it runs `raftfast serve`, or has a state_machine=")
+        return self._node._machine.access()
+
+    async def _get(self, name: str, key: str) -> dict[str, Any]:
+        """Returns the current item of a key. If the key is missing, returns the text of another one as a sample."""
+        access = self._access()
+        await access.barrier()
+        table = access.tables.table(f"dict:{name}")
+        item = table.get(key)
+        if item is not None:
+            return {"text": item.text, "rev": item.rev, "ttl": item.ttl}
+        return {"text": None, "sample": next((each.text for each in reversed(table.values())), None)}
+
+    async def _write(self, name: str, key: str, text: str | None, ttl: float, if_rev: int | None) -> int:
+        """Sets a key, or deletes it if `text` is None. Returns the new revision, or 0 if nothing has changed."""
+        if_revs = {} if if_rev is None else {key: if_rev}
+        try:
+            conflict, rev = await self._access().tables.write(f"dict:{name}", if_revs, {key: text}, ttl)
+        except RaftError as error:
+            if error.may_take_effect:
+                raise Rejected(f"the change may still take effect: {error}") from error
+            raise
+        if conflict is not None:
+            raise Conflict(f"the key has the revision {rev}, not {if_rev}")
+        return rev
 
     # ------------------------------------------------------------------ backups
 

@@ -11,6 +11,7 @@ import logging
 import os
 import random
 import secrets
+import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, suppress
@@ -77,7 +78,7 @@ _MAX_AUTHENTICATED_LINKS = 10_000
 @cache
 def _warn_if_pure() -> None:
     """Warns once if the compiled modules are missing, because pip hides what the build says."""
-    if not COMPILED and "RAFTFAST_NO_EXTENSIONS" not in os.environ:
+    if not COMPILED and sys.platform == "linux" and "RAFTFAST_NO_EXTENSIONS" not in os.environ:
         _log.warning(
             "raftfast was installed without a C compiler, so it is slower: install gcc and Python's headers, and "
             "reinstall it, or set RAFTFAST_NO_EXTENSIONS=1 to accept this"

@@ -21,7 +21,7 @@ from .sizes import MAX_STATE_BYTES, MAX_TABLES_BYTES, SizeWatch
 from .state import State
 from .tables import Item
 
-__all__ = ["AGREED", "OWN", "PROGRAM", "TABLES", "Router", "state_command"]
+__all__ = ["AGREED", "OWN", "PROGRAM", "TABLES", "Router", "split_snapshot", "state_command"]
 
 OWN = typed.OWN
 TABLES = typed.TABLES
@@ -175,7 +175,7 @@ class Router(typed.Dispatcher, LeveledMachine):
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Restores the tables and the user's own state. If it raises, both stay unchanged."""
-        of_tables, of_own = _split(iter(pieces))
+        of_tables, of_own = split_snapshot(iter(pieces))
         tables = self.tables.read(self._tables_size.measured(of_tables))
         if self.own is not None:
             forms = self.own._inner.forms
@@ -217,7 +217,7 @@ def _with_size(tables: Iterable[bytes]) -> Iterator[bytes]:
     yield from tables
 
 
-def _split(pieces: Iterator[bytes]) -> tuple[Iterator[bytes], Iterator[bytes]]:
+def split_snapshot(pieces: Iterator[bytes]) -> tuple[Iterator[bytes], Iterator[bytes]]:
     """Returns the tables and the user's own state of a snapshot, whose pieces may be cut anywhere.
 
     Read the tables first, to their end. That raises ValueError if the format is wrong.

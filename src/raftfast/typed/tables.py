@@ -55,6 +55,10 @@ class Tables(State):
         """Returns a table for reading; an empty one if it does not exist."""
         return self._tables.get(name) or {}
 
+    def names(self) -> list[str]:
+        """Returns the names of the tables that have a key."""
+        return list(self._tables)
+
     def rev(self, name: str, key: str) -> int:
         """Returns the revision of a key; 0 if it is missing."""
         item = self.table(name).get(key)

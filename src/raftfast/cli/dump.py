@@ -1,0 +1,105 @@
+"""`raftfast dump [SOURCE]`: prints the typed data of a running cluster, a folder or a backup as JSON."""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ..node.access import Access
+from ..typed.job_tables import JobTables, Names, names_of
+from .backup import fetch_from_bus
+from .bus import access_options, open_bus, path_of
+from .stored import Stored, read_stored, value_of
+from .text import json_line
+
+__all__ = ["command"]
+
+_LEVELS = {"state": 2, "later_commands": 1, "dicts": 2, "sets": 2, "counters": 1, "locks": 1, "done": 1, "queues": 3}
+"""For each part of the output, how many levels get a line for each of their items."""
+
+
+@click.command("dump")
+@click.argument("source", metavar="[HOST:PORT|FOLDER|BACKUP]", required=False)
+@access_options
+def command(source: str | None, access: Access) -> int:
+    """Print a service's state, dicts, sets, counters, locks and queues as JSON.
+
+    HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS. The output then has every write
+    that was acknowledged before. A folder is read as it is, also while its node runs. Nothing is changed.
+    """
+    path = path_of(source)
+    if path is not None:
+        stored = read_stored(path)
+    else:
+        with open_bus(access) as bus, tempfile.TemporaryDirectory(prefix="raftfast-dump-") as folder:
+            address = bus.choose(source)
+            backup = Path(folder, "backup")
+            fetch_from_bus(bus, address, str(backup))
+            stored = read_stored(backup, address)
+    sys.stdout.writelines(_pieces(_contents(stored), "", 1))
+    click.echo()
+    return 0
+
+
+def _contents(stored: Stored) -> dict[str, Any]:
+    """Returns the data as plain values. Empty parts are left out, and so are the tables for raftfast's own use."""
+    tables = stored.tables
+    parts: dict[str, Any] = {"dicts": {}, "sets": {}, "counters": {}, "locks": {}, "done": {}, "queues": {}}
+    for full_name in sorted(tables.names()):
+        kind, _, name = full_name.partition(":")
+        table = tables.table(full_name)
+        if kind == "dict":
+            parts["dicts"][name] = {key: value_of(item.text) for key, item in table.items()}
+        elif kind == "set":
+            parts["sets"][name] = [value_of(item.text or key) for key, item in table.items()]
+        elif kind == "counter":
+            parts["counters"][name] = int(table[""].text)
+        elif kind == "lock":
+            holder, first = next(iter(table.items()))
+            parts["locks"][name] = {"lease": holder, "ttl": first.ttl, "waiting": len(table) - 1}
+        elif kind == "done":
+            parts["done"][name] = list(table)
+        elif kind in Names._fields and name not in parts["queues"]:
+            parts["queues"][name] = _jobs(tables, name)
+    found = {"state": stored.state(), "later_commands": stored.later_commands, **parts}
+    return {"index": stored.index, **{name: part for name, part in found.items() if part}}
+
+
+def _jobs(tables: JobTables, queue: str) -> dict[str, list[dict[str, Any]]]:
+    """Returns the jobs of a queue by their state. Those that wait are in the order in which workers get them."""
+    names = names_of(queue)
+    places = {
+        "waiting": list(tables.due(names)),
+        "delayed": [(names.later, key) for key in tables.table(names.later)],
+        "taken": [(names.taken, key) for key in tables.table(names.taken) if key in tables.table(names.held)],
+        "failed": [(names.failed, key) for key in tables.table(names.failed)],
+    }
+
+    def job(table: str, key: str) -> dict[str, Any]:
+        found = {"id": int(key), "item": value_of(tables.table(table)[key].text)}
+        attempts, error = tables.attempts(names, key)
+        return {**found, "attempts": attempts, "error": error} if attempts else found
+
+    return {state: [job(*place) for place in jobs] for state, jobs in places.items() if jobs}
+
+
+def _pieces(value: Any, indent: str, levels: int) -> Iterator[str]:
+    """Yields the JSON of a value. The items of the outer `levels` get a line each, so that grep finds whole values."""
+    if not (levels and value and isinstance(value, (dict, list))):
+        yield json_line(value)
+        return
+    opening, closing = "{}" if isinstance(value, dict) else "[]"
+    inner = f"{indent}  "
+    for at, item in enumerate(value):
+        yield f"{',' if at else opening}\n{inner}"
+        if isinstance(value, dict):
+            yield f"{json_line(item)}: "
+            yield from _pieces(value[item], inner, levels - 1 if indent else _LEVELS.get(item, 0))
+        else:
+            yield from _pieces(item, inner, levels - 1)
+    yield f"\n{indent}{closing}"

@@ -1,0 +1,230 @@
+"""`raftfast dump`, `get`, `set` and `delete`, and the variables of a service as defaults of all commands."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import raftfast
+from raftfast import blocking, storage
+from raftfast.cli import govern, run
+from raftfast.cli.node_process import HOST, NodeProcess, unused_ports
+from raftfast.cli.stored import Stored
+from raftfast.member import Origin
+from raftfast.node.desk import Desk
+from raftfast.records import Address
+
+NASTY = "\x1b]0;title\x07\x9b2J\u202e\n\x7f\udcff\U000e0001é"
+
+
+@dataclass
+class User:
+    name: str
+    age: int = 0
+    answers: dict[str, int] = field(default_factory=dict)
+
+
+class Stock(blocking.State):
+    count: int = 0
+    shelf: str = "A"
+
+    @raftfast.command
+    def add(self, n: int) -> None:
+        self.count += n
+
+
+@pytest.fixture
+def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., blocking.Node[Any]]:
+    """Sets the variables of a service, whose first peer is down. Gives a function that makes its node."""
+    down, address = (f"{HOST}:{port}" for port in unused_ports(2))
+    secret = tmp_path / "secret"
+    secret.write_text("a secret of all members")
+    secret.chmod(0o600)
+    monkeypatch.setenv("RAFTFAST_SECRET_FILE", str(secret))
+    monkeypatch.setenv("RAFTFAST_PEERS", f"{down},{address}")
+    monkeypatch.chdir(tmp_path)
+    return lambda **more: blocking.Node("data", peers=[address], listen=address, secret_file=secret, **more)
+
+
+@pytest.fixture
+def node(make: Callable[..., blocking.Node[Any]]) -> Iterator[blocking.Node[Stock]]:
+    with make(state=Stock()) as node:
+        yield node
+
+
+@pytest.fixture
+def cli(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
+    """Gives a function that runs a command, and returns its output, or its one line of error."""
+
+    def call(*arguments: str, code: int = 0) -> str:
+        capsys.readouterr()
+        found = run(arguments)
+        out, err = capsys.readouterr()
+        assert found == code, err
+        assert err.count("\n") == bool(code)
+        assert all(line.isprintable() for line in (out + err).split("\n"))
+        return err if code else out
+
+    return call
+
+
+def test_cluster_backup_and_folder_give_the_same_dump(node, cli):
+    node.state.add(5)
+    node.dict("users", User).set("ann", User("Ann", 7, {"why?": 1}))
+    node.set("tags", str).add("new")
+    node.counter("runs").add(3)
+    jobs = node.queue("mail", str)
+    for name in ("bad", "busy", "next"):
+        jobs.put(name)
+    jobs.put("tomorrow", delay=86400)
+    with pytest.raises(ZeroDivisionError), jobs.take(max_attempts=1):
+        _ = 1 / 0
+    with node.lock("report", ttl=60), jobs.take(ttl=60):
+        live = json.loads(cli("dump"))
+        cli("backup", "--out", "monday")
+        folder = json.loads(cli("dump", "data"))
+    backup = json.loads(cli("dump", "monday"))
+    assert live["state"] == {"count": 5, "shelf": "A"}
+    assert live["dicts"] == {"users": {"ann": {"name": "Ann", "age": 7, "answers": {"why?": 1}}}}
+    assert (live["sets"], live["counters"]) == ({"tags": ["new"]}, {"runs": 3})
+    assert live["locks"]["report"].items() >= {("ttl", 60), ("waiting", 0)}
+    mail = live["queues"]["mail"]
+    items = {state: [job["item"] for job in found] for state, found in mail.items()}
+    assert items == {"waiting": ["next"], "delayed": ["tomorrow"], "taken": ["busy"], "failed": ["bad"]}
+    assert "ZeroDivisionError" in mail["failed"][0]["error"]
+    for part in ("dicts", "sets", "counters", "locks", "queues"):
+        assert live[part] == backup[part] == folder[part]
+    assert backup["state"] == live["state"]
+    assert cli("get", "monday", "users", "ann") == cli("get", "data", "users", "ann") == cli("get", "users", "ann")
+
+
+def test_dump_of_a_crashed_folder_applies_its_log_and_lists_the_commands_of_the_state(make, cli):
+    with make(state=Stock()) as node:
+        node.state.add(1)
+        node.counter("runs").add(1)
+    with make(state=Stock()) as node:
+        node.state.add(2)
+        node.counter("runs").add(10)
+        shutil.copytree("data", "crashed")
+    before = {file.name: file.read_bytes() for file in Path("crashed").iterdir()}
+    found = json.loads(cli("dump", "crashed"))
+    assert (found["state"]["count"], found["later_commands"], found["counters"]) == (1, ["add [2]"], {"runs": 11})
+    assert before == {file.name: file.read_bytes() for file in Path("crashed").iterdir()}
+    found = json.loads(cli("dump", "data"))
+    assert (found["state"]["count"], found.get("later_commands")) == (3, None)
+
+
+def test_command_that_the_log_has_twice_is_applied_once(node):
+    node.counter("runs").add(1)
+    conf = storage.inspect(Path("data", storage.CONF_NAME))
+    index, term, line = conf.entries[-1]
+    assert b"counter:runs" in line
+    origin = Origin.of_file(conf, Address("", 0, 0, "", {}))
+    object.__setattr__(origin, "entries", (*origin.entries, (index + 1, term, line)))
+    stored = Stored(0, None)
+    stored.apply_log(origin)
+    assert stored.tables.table("counter:runs")[""].text == "1"
+
+
+def test_service_reads_what_was_set_and_deleted(node, cli):
+    users = node.dict("users", User)
+    users.set("ann", User("Ann", 0, {"why?": 1}))
+    cli("set", "users", "bob", cli("get", "users", "ann"))
+    assert users["bob"] == users["ann"]
+    rev = json.loads(cli("get", "users", "ann", "--rev"))["rev"]
+    changed = '{"name": "Ann", "age": 8, "answers": {}}'
+    assert (
+        cli("set", node.members[0], "users", "ann", changed, "--if-rev", str(rev)) == f"revision {users.rev('ann')}\n"
+    )
+    assert users["ann"] == User("Ann", 8)
+    assert "has the revision" in cli("delete", "users", "ann", "--if-rev", str(rev), code=1)
+    cli("delete", "users", "ann")
+    assert list(users) == ["bob"]
+    for command in ("get", "delete"):
+        assert "has no key 'ann'" in cli(command, "users", "ann", code=1)
+
+    assert "--force" in cli("set", "limits", "low", "-5", code=1)
+    cli("set", "limits", "low", "-5", "--force", "--ttl", "1h")
+    assert node.dict("limits", int)["low"] == -5
+    assert json.loads(cli("get", "limits", "low", "--rev"))["ttl"] == 3600
+    node.dict("rates", float).set("tax", 0.5)
+    cli("set", "rates", "tax", "1")
+    assert node.dict("rates", float)["tax"] == 1.0
+
+
+def test_value_that_the_service_could_not_read_is_refused(node, cli):
+    users = node.dict("users", User)
+    users.set("ann", User("Ann"))
+    assert "VALUE is not JSON" in cli("set", "users", "bob", "Bob", code=2)
+    assert "VALUE is a string, but the stored one is an object" in cli("set", "users", "bob", '"Bob"', code=1)
+    assert "has the fields" in cli("set", "users", "bob", '{"nmae": "Bob", "age": 1, "answers": {}}', code=1)
+    assert "VALUE.age is a number" in cli("set", "users", "ann", '{"name": "", "age": 1.5, "answers": {}}', code=1)
+    assert "too many arguments" in cli("set", "users", "bob", "1", "--tll", "5", code=2)
+    assert users.items() == [("ann", User("Ann"))]
+
+
+def test_write_without_an_answer_says_that_it_may_take_effect(node, cli, monkeypatch):
+    async def hang_up(desk, *details):
+        for link in list(desk._engine.links.values()):
+            link.close("as if the member had crashed")
+
+    node.dict("limits", int).set("low", 1)
+    monkeypatch.setattr(Desk, "_write", hang_up)
+    assert "may or may not take effect" in cli("set", "limits", "low", "2", code=1)
+
+
+def test_text_from_users_stays_text(node, cli):
+    node.dict(NASTY, str).set(NASTY, NASTY)
+    node.state.add(1)
+    for source in ((), ("data",)):
+        assert json.loads(cli("dump", *source))["dicts"] == {NASTY: {NASTY: NASTY}}
+    cli("set", NASTY, "copy", cli("get", NASTY, NASTY))
+    assert node.dict(NASTY, str)["copy"] == NASTY
+    assert "é" in cli("get", NASTY, "copy")
+    cli("get", NASTY, NASTY * 2, code=1)
+
+
+def test_commands_use_the_variables_of_the_service(node, cli, monkeypatch):
+    name = node.members[0]
+    assert cli("status").startswith(f"{name} leads 1 member")
+    cli("backup", name, "--out", "by-address")
+    assert "still answers" in cli("forget", name, code=1)
+    assert "no member is called gone:1" in cli("forget", "gone:1", code=1)
+    assert "client port of `raftfast serve --kv`" in cli("bench", name, code=1)
+    monkeypatch.setenv("RAFTFAST_PEERS", f"{HOST}:{unused_ports(1)[0]}")
+    assert "no member in RAFTFAST_PEERS answers" in cli("transfer", code=1)
+    monkeypatch.delenv("RAFTFAST_PEERS")
+    assert "or set RAFTFAST_PEERS" in cli("dump", code=2)
+    assert "No such file" in cli("dump", "mondey", code=1)
+
+
+def test_govern_uses_the_variables_unless_it_has_flags(make, tmp_path):
+    given = govern.command.make_context("govern", ["--dir", "data"]).params
+    assert (len(given["peers"]), given["secret_file"]) == (2, tmp_path / "secret")
+    assert govern.command.make_context("govern", ["--dir", "data", "--peers", "a:1"]).params["peers"] == ("a:1",)
+
+
+def test_inspect_of_a_service_names_members_and_no_slots(make, cli):
+    with make() as node:
+        name = node.members[0]
+    text = cli("inspect", "data")
+    assert f" {name} voter, this node\n" in text
+    assert "slot" not in text
+    assert "master" not in text
+
+
+@pytest.mark.processes
+def test_store_is_no_typed_state_and_its_client_port_still_gives_backups(make, cli, tmp_path, monkeypatch):
+    monkeypatch.delenv("RAFTFAST_PEERS")
+    with NodeProcess(tmp_path / "store") as store:
+        store.start()
+        store.wait_ready(within=60)
+        assert "has no shared dicts" in cli("delete", f"{HOST}:{store.bus_port}", "users", "ann", code=1)
+        assert "not typed state" in cli("dump", f"{HOST}:{store.bus_port}", code=1)
+        cli("backup", f"{HOST}:{store.port}", "--out", "by-client-port")
