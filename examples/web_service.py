@@ -1,5 +1,6 @@
 """A web service with three processes. All have the same users, and any of them can answer.
 
+pip install fastapi uvicorn 'raftfast[cli,metrics]'
 raftfast secret cluster.secret
 export RAFTFAST_SECRET_FILE=cluster.secret RAFTFAST_PEERS=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003
 RAFTFAST_DIR=web-1 RAFTFAST_LISTEN=127.0.0.1:7001 uvicorn web_service:app --port 8001          # and 2, and 3
@@ -7,10 +8,12 @@ curl -X PUT localhost:8001/users/ann -H 'content-type: application/json' -d '{"a
 """
 
 from fastapi import FastAPI, HTTPException, Request
-from fastapi.responses import JSONResponse
+from fastapi.responses import JSONResponse, Response
+from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
 from pydantic import BaseModel, Field
 
 import raftfast
+from raftfast.metrics import NodeCollector
 
 
 class User(BaseModel):
@@ -22,6 +25,8 @@ class User(BaseModel):
 node = raftfast.Node.from_env()
 users = node.dict("users", User)
 app = FastAPI(lifespan=node.lifespan)
+registry = CollectorRegistry()
+registry.register(NodeCollector(node))
 
 
 @app.put("/users/{name}")
@@ -41,6 +46,11 @@ async def get_user(name: str) -> User:
 async def readyz() -> None:
     if not node.ready:
         raise HTTPException(503)
+
+
+@app.get("/metrics")
+async def metrics() -> Response:
+    return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
 
 
 @app.exception_handler(raftfast.RaftError)
