@@ -12,7 +12,7 @@ WORKDIR /app
 USER app
 ENV RAFTFAST_DIR=/data/node
 VOLUME /data
-# 7000 is for the other members, 8000 for clients.
+# 7000 is the bus of a member, and 8000 the web server.
 EXPOSE 7000 8000
 # The list form lets the server get SIGTERM, so that the node stops gracefully.
 CMD ["uvicorn", "web_service:app", "--host", "0.0.0.0", "--port", "8000"]

@@ -1,11 +1,12 @@
-# Three members in Kubernetes. First create the secret:
+# Three fixed members in Kubernetes, and clients that scale with the load. All of them serve requests, which come in
+# through the Service `web`. First create the secret:
 #
 #   raftfast secret cluster.secret
 #   kubectl create secret generic app-cluster --from-file=cluster.secret
 #
 # Then see who leads:
 #
-#   kubectl exec app-0 -- raftfast status app-0.app:7000 --secret-file /secret/cluster.secret
+#   kubectl exec app-0 -- raftfast status
 apiVersion: v1
 kind: Service
 metadata: {name: app}
@@ -15,6 +16,14 @@ spec:
   selector: {app: app}
   ports:
     - {name: bus, port: 7000}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec:
+  selector: {serves: web} # members and clients, while they are ready
+  ports:
+    - {name: http, port: 80, targetPort: http}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -28,17 +37,23 @@ kind: StatefulSet
 metadata: {name: app}
 spec:
   serviceName: app
-  replicas: 3
+  replicas: 3 # never autoscale members: a removed pod stays a voter
   podManagementPolicy: Parallel # the first start needs all members
   selector: {matchLabels: {app: app}}
   template:
-    metadata: {labels: {app: app}}
+    metadata: {labels: {app: app, serves: web}}
     spec:
       terminationGracePeriodSeconds: 60
       securityContext: {runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000}
+      affinity:
+        podAntiAffinity: # one machine must not take the majority down; remove this to try it on a single machine
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - labelSelector: {matchLabels: {app: app}}
+              topologyKey: kubernetes.io/hostname
       containers:
         - name: app
           image: app
+          imagePullPolicy: IfNotPresent
           env:
             - {name: RAFTFAST_DIR, value: /data/node}
             - {name: RAFTFAST_PEERS, value: "app-0.app:7000,app-1.app:7000,app-2.app:7000"}
@@ -63,3 +78,43 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 1Gi}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: app-client}
+spec:
+  selector: {matchLabels: {app: app-client}}
+  template:
+    metadata: {labels: {app: app-client, serves: web}}
+    spec:
+      securityContext: {runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000}
+      containers:
+        - name: app
+          image: app
+          imagePullPolicy: IfNotPresent
+          env:
+            - {name: RAFTFAST_MODE, value: client}
+            - {name: RAFTFAST_PEERS, value: "app-0.app:7000,app-1.app:7000,app-2.app:7000"}
+            - {name: RAFTFAST_SECRET_FILE, value: /secret/cluster.secret}
+          ports:
+            - {name: http, containerPort: 8000}
+          resources: {requests: {cpu: 500m}} # the autoscaler compares the load with this
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+            periodSeconds: 2
+          volumeMounts:
+            - {name: secret, mountPath: /secret, readOnly: true}
+      volumes:
+        - name: secret
+          secret: {secretName: app-cluster, defaultMode: 0440}
+---
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata: {name: app-client}
+spec:
+  scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: app-client}
+  minReplicas: 2
+  maxReplicas: 20
+  metrics:
+    - type: Resource
+      resource: {name: cpu, target: {type: Utilization, averageUtilization: 70}}

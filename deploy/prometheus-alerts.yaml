@@ -3,6 +3,21 @@
 groups:
   - name: raftfast
     rules:
+      # The other rules need figures, and processes that are down or wait at their start have none.
+      - alert: RaftfastClusterDown
+        expr: >-
+          (group by (job) (last_over_time(raftfast_ready[1d])) unless on (job) raftfast_ready)
+          or absent(raftfast_ready)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'no process of {{ or $labels.job "any cluster" }} answers'
+      - alert: RaftfastProcessDown
+        expr: up == 0 and on (job) last_over_time(raftfast_ready[1d])
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer; it is down, or waits for the others at its start"
       - alert: RaftfastNoLeader
         expr: sum by (job) (raftfast_leader) < 1
         for: 1m
@@ -50,3 +65,16 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "members of {{ $labels.job }} have different states; the log of {{ $labels.instance }} names them"
+      # For `raftfast govern`.
+      - alert: RaftfastNoPrimary
+        expr: max by (job) (raftfast_governed_primary) < 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "the servers of {{ $labels.job }} have no primary, so they accept no writes"
+      - alert: RaftfastServerDoesNotCount
+        expr: max by (job, server) (raftfast_governed_counted) < 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.server }} is down, or does not have the data of its primary"
