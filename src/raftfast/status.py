@@ -49,7 +49,7 @@ class PeerStatus:
 class Status:
     """A node at one moment.
 
-    - `standing`: `joiner`, `member` or `removed`.
+    - `standing`: `joiner`, `member`, `removed` or `client`.
     - `learner`: whether the node is a learner, by the state that it has applied.
     - `boundary_index`, `boundary_term`: the last entry that was trimmed from the log in memory, which holds the entries
       `boundary_index + 1` to `last_index`.

@@ -94,9 +94,8 @@ async def site(
     """Runs `size` members. `each` returns further arguments for one of them."""
     made = Site(folder, size, dict(settings or {}), options)
     try:
-        async with asyncio.timeout(PATIENCE):
-            made.members = await asyncio.gather(*(made.server(number, **each()) for number in range(size)))
-            yield made
+        made.members = await asyncio.gather(*(made.server(number, **each()) for number in range(size)))
+        yield made
     finally:
         await asyncio.gather(*(node.abort() for node in made.nodes))
 

@@ -11,6 +11,7 @@ from node_cluster import Journal
 
 import raftfast
 from raftfast import ConfigError, Node, Rejected, TimedOut, blocking
+from raftfast.metrics import NodeCollector
 from raftfast.replica.feed_messages import WINDOW_BYTES
 
 SECRET = "0123456789abcdef0123"
@@ -48,7 +49,8 @@ async def test_client_has_the_calls_of_a_member_and_is_none(tmp_path: Path) -> N
             await one.forget(s.peers[0])
         with pytest.raises(Rejected, match="this process is a client"):
             await one.save_backup(tmp_path / "backup")
-        assert one.status().waits_for == ""
+        assert (one.status().standing, one.status().learner, one.status().waits_for) == ("client", False, "")
+        assert list(NodeCollector(one).collect())
         await one.barrier()
         await member.barrier()
         assert one.state_digest() == member.state_digest()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from pathlib import Path
 
 import pytest
@@ -147,6 +148,19 @@ async def test_old_worker_delays_the_new_program_and_never_takes_the_folder(
 
 
 @on_a_loop
+async def test_old_worker_takes_the_folder_in_the_end_if_the_update_is_withdrawn(tmp_path: Path) -> None:
+    async with site(tmp_path, 1, settings={"node_timeout": 0.15}, mode="auto") as s:
+        (first,) = s.members
+        old = await s.server(0)
+        await old.state.add("a")
+        note = tmp_path / "server-0" / "raftfast.member"
+        note.write_text(json.dumps([*json.loads(note.read_text())[:3], "another program"]))
+        await first.close()
+        assert await old.state.add("b") == 2
+        assert old.is_member
+
+
+@on_a_loop
 async def test_old_client_ends_alone_after_the_grace(tmp_path: Path) -> None:
     async with site(tmp_path, 1, settings={"node_timeout": 0.5, "client_grace": 0.5}) as s:
         old = await s.client()
@@ -156,3 +170,39 @@ async def test_old_client_ends_alone_after_the_grace(tmp_path: Path) -> None:
         with pytest.raises(raftfast.RaftError, match=r"Ledger: .*docs/updating\.md"):
             await old.wait_failed()
         assert await is_agreed(new)
+
+
+@pytest.mark.slow
+@on_a_loop
+async def test_rolling_update_of_servers_with_several_workers_fails_no_call(tmp_path: Path) -> None:
+    async with site(tmp_path, settings={"node_timeout": 1.0}, mode="auto") as s:
+        written: list[str] = []
+        serving: dict[Node[Ledger], asyncio.Task[None]] = {}
+
+        async def serve(node: Node[Ledger], name: int) -> None:
+            while node in serving:
+                entry = f"{name}:{len(written)}"
+                await node.state.add(entry)
+                written.append(entry)
+                await asyncio.sleep(0.02)
+
+        def begin(node: Node[Ledger]) -> Node[Ledger]:
+            serving[node] = asyncio.create_task(serve(node, s.nodes.index(node)))
+            return node
+
+        async def end(node: Node[Ledger]) -> None:
+            await serving.pop(node)
+            await node.close()
+
+        old = [[begin(member), begin(await s.server(number))] for number, member in enumerate(s.members)]
+        for number, workers in enumerate(old):
+            new = [begin(await s.server(number, state=NewLedger())) for _ in workers]
+            for worker in workers:
+                await end(worker)
+            await until(lambda new=new: any(node.is_member and node.ready for node in new))
+        while not await is_agreed(new[0]):
+            await asyncio.sleep(0.05)
+        await asyncio.gather(*[serving.pop(node) for node in list(serving)])
+        await new[0].barrier()
+        assert sorted(new[0].state.entries) == sorted(written)
+        assert new[0].members == tuple(sorted(s.peers))

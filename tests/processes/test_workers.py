@@ -160,7 +160,6 @@ def wait_for_text(path: Path, text: str = "") -> None:
 
 @pytest.mark.parametrize("mode", ["member", "auto"])
 def test_hup_during_a_long_request_does_not_end_gunicorn(tmp_path: Path, mode: str) -> None:
-    pytest.importorskip("gunicorn")
     (tmp_path / "app.py").write_text(APP)
     address = f"{HOST}:{unused_ports(1)[0]}"
     log = tmp_path / "log"

@@ -473,6 +473,7 @@ class Node(Changes, Shared[S]):
         """
         engine = self._known()
         sockets = [] if self._listener is None else self._listener.descriptors()
+        locked = [] if self._takeover is None else self._takeover.descriptors()
         self._signals.in_child()
         forked.keep_alive(vars(self).copy())
         self._begin()
@@ -484,7 +485,7 @@ class Node(Changes, Shared[S]):
             self._closed = True
             self._subscribers.end()
         self._absent = forked.REFUSAL if self.mode == "member" else forked.NOT_CONNECTED
-        return [*engine.driver.storage.descriptors(), *sockets, *engine.dialer.descriptors()]
+        return [*engine.driver.storage.descriptors(), *locked, *sockets, *engine.dialer.descriptors()]
 
     def _refuse_inherited_read(self) -> None:
         self._running()

@@ -23,13 +23,14 @@ def status_of(engine: Engine, clock_offsets: dict[str, float]) -> Status:
     raft = member.raft
     log = raft.log
     mine = member.state.nodes.get(member.node_id)
+    is_listed = raft.standing in (Standing.MEMBER, Standing.REMOVED) and not engine.is_client
     return Status(
         node_id=member.node_id,
         shard_id=mine.shard_id if mine is not None else member.identity.shard_id,
         cluster_id=member.cluster_id,
-        standing=raft.standing.value,
+        standing="client" if engine.is_client else raft.standing.value,
         role=Role.JOINER if raft.standing is Standing.JOINER and not raft.is_leader else raft.role,
-        learner=raft.standing in (Standing.MEMBER, Standing.REMOVED) and not member.is_voter(member.node_id),
+        learner=is_listed and not member.is_voter(member.node_id),
         term=raft.current_term,
         leader_id=raft.leader_id,
         commit_index=raft.commit_index,

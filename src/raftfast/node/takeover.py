@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import os
 import random
 from collections.abc import Callable
@@ -19,13 +20,18 @@ from ..member import Client
 from ..records import Address
 from ..runtime.engine import Engine
 from ..runtime.opening import Loading, give_up, load_folder, restore_member
-from ..storage import FolderInUse
+from ..storage import FolderInUse, Storage, refuse_if_in_use
+from ..typed.program import is_same
+from ..typed.router import Router
 
 __all__ = ["Takeover"]
 
 _NOTE_NAME = "raftfast.member"
 
 _POLL_SECONDS = 0.1
+
+_ABANDONED_TIMEOUTS = 10
+"""Node timeouts after which no worker with a newer program is expected any more."""
 
 _LOOPBACK = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}
 """Where to reach a process of this machine that listens on all addresses."""
@@ -54,6 +60,13 @@ class Takeover:
         self.settled = asyncio.Event()
         """Set once the folder was found in use, or the member runs."""
         self._has_seen_own_program = False
+        self._free_since = math.inf
+        self._locked: list[Storage] = []
+        """The folder, from its lock until the member runs."""
+
+    def descriptors(self) -> list[int]:
+        """Returns what a child must give up if it is forked in the middle of the take-over."""
+        return [fd for storage in self._locked for fd in storage.descriptors()]
 
     async def run(self) -> None:
         """Returns when this process is the member. Raises StorageError if it can't use the folder."""
@@ -87,6 +100,23 @@ class Takeover:
         self._has_seen_own_program |= note.program == self._program
         return self._has_seen_own_program and note.program != self._program
 
+    async def _is_abandoned(self, client: Client) -> bool:
+        """Returns whether the cluster still agrees on this program, and the folder has been free for a while.
+
+        The other program was withdrawn then, and only this one can bring the member back.
+        """
+        own = client.state_machine.own if isinstance(client.state_machine, Router) else None
+        forms = None if own is None else own._inner.forms
+        if forms is None or forms.agreed is None or not is_same(forms.program, forms.agreed):
+            return False
+        try:
+            await asyncio.wrap_future(self._submit(lambda: refuse_if_in_use(self._directory)))
+        except FolderInUse:
+            self._free_since = math.inf
+        now = self._engine.clock()
+        self._free_since = min(self._free_since, now)
+        return now - self._free_since > _ABANDONED_TIMEOUTS * client.config.node_timeout
+
     def _submit(self, work: Callable[[], _T]) -> Future[_T]:
         return self._engine.workers["disk"].submit(work)
 
@@ -96,9 +126,9 @@ class Takeover:
         if note is not None:
             client.set_home(note.node_id, (note.host, note.port))
             self._engine.schedule()
-            if self._is_outdated(note):
+            if self._is_outdated(note) and not await self._is_abandoned(client):
                 return False
-        loading = self._submit(lambda: load_folder(self._directory, self._address))
+        loading = self._submit(lambda: load_folder(self._directory, self._address, self._locked.append))
         try:
             await self._become_member(client, await asyncio.wrap_future(loading))
         except FolderInUse:
@@ -106,6 +136,8 @@ class Takeover:
         except BaseException:
             self._submit(lambda: give_up(loading))  # queued behind `loading`, which may still run
             raise
+        finally:
+            self._locked.clear()
         return True
 
     async def _become_member(self, client: Client, loading: Loading) -> None:

@@ -332,6 +332,9 @@ class Driver:
         """
         member = self.member
         world = self.world
+        if self.feeds.by_link:
+            self.feeds.on_commit()
+            now = world.clock()
         first = member.raft.last_applied
         began = world.processor_clock()
         more = self._run_in_command_context(member.applier.run, now, world.is_over)
@@ -345,8 +348,6 @@ class Driver:
             self.apply_times.add(seconds)
             if seconds > _LONG_STEP or member.proposals.intake.most_entry_commands < batch.MOST_COMMANDS:
                 self._resize_entries(member.raft.last_applied - first, seconds, world.processor_clock() - began, now)
-            if self.feeds.by_link:
-                self.feeds.on_applied()
         return more
 
     def _run_paused(self, work: Callable[[], None]) -> None:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from ..cluster.sessions import CLOSING_LEVEL
-from ..errors import EntryError, RaftError, Rejected, SnapshotError, StorageError
+from ..errors import EntryError, RaftError, Rejected, StorageError
 from ..hot import batch
 from ..member import Member
 from ..messages import AppendEntries, Message, Module, Propose, Publish, ReadIndex, ReadIndexNo, ReadIndexOk, Reject
@@ -33,6 +33,9 @@ _SEND_PAUSE = 0.01
 
 _PART_BYTES = WINDOW_BYTES // 4
 """Bytes of entries, or of a snapshot, in one message."""
+
+_HEAD_BYTES = 70
+"""The term, the type and the client id of an entry line fit into this many bytes."""
 
 _SILENT_TIMEOUTS = 10
 """Node timeouts after which a silent client is dropped, and an unused snapshot is deleted."""
@@ -119,8 +122,8 @@ class Feeds:
         self._config = driver.member.config
         self._clock = driver.world.clock
         self._wake = wake
-        self._waiting: set[_Feed] = set()
-        """The clients that have a command which was just applied. They get entries at once."""
+        self._by_session: dict[str, _Feed] = {}
+        self._seen_commit = 0
         self._send_at = 0.0
         self._is_send_due = False
         self._check_at = 0.0
@@ -168,7 +171,8 @@ class Feeds:
         feed = self.by_link.pop(link.id, None)
         if feed is not None:
             feed.is_closed = True
-            self._orphans |= dict.fromkeys(sorted(feed.sessions))
+            self._orphans |= dict.fromkeys(each for each in sorted(feed.sessions) if self._by_session.get(each) is feed)
+            self._forget_sessions(feed, set(feed.sessions))
 
     def on_messages(self, link: Link, messages: list[Message]) -> None:
         feed = self.by_link.get(link.id)
@@ -244,7 +248,7 @@ class Feeds:
         member = self._member
         proposals = member.proposals
         self._note_session(feed, client_id or "")
-        request = _Request(feed, lambda _: self._waiting.add(feed), partial(_reject, feed.link, b"APP " + key))
+        request = _Request(feed, lambda _: None, partial(_reject, feed.link, b"APP " + key))
 
         def add(now: float) -> None:
             feed.waiting_bytes -= len(entry)
@@ -286,9 +290,16 @@ class Feeds:
     def _note_session(self, feed: _Feed, client_id: str) -> None:
         if client_id not in feed.sessions:
             if len(feed.sessions) > 2 * self._config.max_sessions:
-                feed.sessions = {each for each in feed.sessions if each in self._member.sessions}
+                self._forget_sessions(feed, {each for each in feed.sessions if each not in self._member.sessions})
             feed.sessions.add(client_id)
+            self._by_session[client_id] = feed
             self._orphans.pop(client_id, None)
+
+    def _forget_sessions(self, feed: _Feed, client_ids: set[str]) -> None:
+        feed.sessions -= client_ids
+        for client_id in client_ids:
+            if self._by_session.get(client_id) is feed:
+                del self._by_session[client_id]
 
     def _close_sessions(self, client_ids: list[str], now: float) -> None:
         for client_id in client_ids:
@@ -307,18 +318,27 @@ class Feeds:
 
     # ------------------------------------------------------------------ entries
 
-    def on_applied(self) -> None:
-        """Sends new entries: at once to the clients that wait for them, and soon to the others."""
+    def on_commit(self) -> None:
+        """Sends newly committed entries: at once to the clients that proposed them, and soon to the others.
+
+        Call it before they are applied, so that the member and its clients apply them at the same time.
+        """
+        raft = self._member.raft
+        first = max(self._seen_commit, raft.last_applied, raft.log.boundary_index) + 1
+        self._seen_commit = raft.commit_index
+        if first > raft.commit_index:
+            return
+        for line in raft.log.lines(first, raft.commit_index + 1) if self._by_session else ():
+            identity = line[:_HEAD_BYTES].split(b" ", 3)[2:3]
+            feed = self._by_session.get(b"".join(identity).partition(b":")[0].decode("latin-1"))
+            if feed is not None:
+                self._send(feed)
         now = self._clock()
         if now >= self._send_at:
             self._send_to_all(now)
         elif not self._is_send_due:
             self._is_send_due = True
             self._wake(self._send_at)
-        if self._waiting:
-            for feed in sorted(self._waiting, key=lambda feed: feed.link.id):
-                self._send(feed)
-            self._waiting.clear()
 
     def _send_to_all(self, now: float) -> None:
         self._is_send_due = False
@@ -339,8 +359,8 @@ class Feeds:
             return False
         self._send_piece(feed)
         before = feed.after
-        while feed.after < raft.last_applied and feed.has_room:
-            terms, lines = log.entries(feed.after + 1, raft.last_applied + 1, _PART_BYTES)
+        while feed.after < raft.commit_index and feed.has_room:
+            terms, lines = log.entries(feed.after + 1, raft.commit_index + 1, _PART_BYTES)
             previous = (feed.after, log.term_at(feed.after))
             feed.after += len(lines)
             feed.sent += sum(map(len, lines))
@@ -360,7 +380,7 @@ class Feeds:
                 return
             try:
                 self._make_snapshot(least_index)
-            except (SnapshotError, StorageError) as error:
+            except Exception as error:  # also of the user's `snapshot`: no client may end its member
                 self._refuse(feed, f"it can't write a snapshot: {error}")
                 return
         snapshot = feed.snapshot = self._snapshots[-1]
@@ -472,6 +492,8 @@ class Feeds:
         """Drops all clients and their snapshots, because this node leaves its cluster."""
         for feed in list(self.by_link.values()):
             self._close(feed, "the member was reset")
+        self._seen_commit = 0
+        self._orphans.clear()
         for snapshot in self._snapshots:
             snapshot.index = -1  # no client gets it any more, and it is deleted once it is written
 
@@ -483,7 +505,7 @@ def _reject(link: Link, entry: bytes, error: Exception) -> None:
 
 
 def _attempt(work: Callable[..., Any], *args: Any) -> Any:
-    """Returns the result of `work`, or its error. No client may end its member."""
+    """Returns the result of `work`, or its error."""
     try:
         return work(*args)
     except Exception as error:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 import secrets
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from dataclasses import replace
 from typing import NamedTuple
@@ -82,7 +82,7 @@ def open_member(
         raise
 
 
-def load_folder(directory: str, address: Address) -> Loading:
+def load_folder(directory: str, address: Address, on_lock: Callable[[Storage], object] = lambda _: None) -> Loading:
     """Does the first half of `open_member`. The caller must close the storage. Blocking."""
     found: list[Origin] = []
 
@@ -93,7 +93,7 @@ def load_folder(directory: str, address: Address) -> Loading:
         except StorageError as error:
             raise StorageError(f"{directory}: {error}; the file was not changed") from error
 
-    storage, loaded = Storage.open(directory, check=check, claims=True)
+    storage, loaded = Storage.open(directory, check=check, claims=True, on_lock=on_lock)
     return Loading(storage, loaded, found[0] if found else Origin.fresh(Identity(new_id(), new_id(), address)))
 
 

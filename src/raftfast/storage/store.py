@@ -89,11 +89,13 @@ class Storage(Folder):
         disk: Disk | None = None,
         check: Callable[[NodesConf], object] = lambda conf: None,
         claims: bool = False,
+        on_lock: Callable[[Storage], object] = lambda storage: None,
     ) -> tuple[Storage, Loaded]:
         """Locks and loads a folder, which is created if it does not exist. An existing file is rewritten once.
 
         `check` gets the content of the file before it is rewritten. It may raise to refuse it. Set `claims` if a node
         is going to live in the folder; copies of another node's folder are then refused (`Folder.claim`).
+        `on_lock` gets the storage before the file is read.
 
         **Raises** StorageError, with the file, line and reason, if the folder is in use, not writable or damaged, or if
         no node can start with its file (`refusal_of`). The file is then unchanged, though the folder and its lock file
@@ -101,6 +103,7 @@ class Storage(Folder):
         """
         storage = cls(directory, disk)
         try:
+            on_lock(storage)
             return storage, storage._load(check, claims=claims)
         except OSError as error:
             storage.close()

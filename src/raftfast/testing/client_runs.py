@@ -131,18 +131,18 @@ class ClientSimulation(Simulation):
         return None
 
     def converge(self) -> None:
-        """Also waits until each client has the cluster's state, and can write."""
+        """Also checks that each client can write."""
         for client in self.clients:
             client.recover()
             if not client.is_up:
                 client.start()
         super().converge()
-        if self.checks.truth(self.cluster_id or "").state.level < 3:
-            return
         for client in self.clients:
             self._write_through(client)
 
     def _write_through(self, client: SimulatedClient) -> None:
+        if not client.is_up:  # it has taken over a folder meanwhile
+            client.start()
         for _ in range(5):
             operation = self.propose(client, self.workload.new_command())
             self.run_until(lambda: not self.workload.open, 10 * self.config.node_timeout)

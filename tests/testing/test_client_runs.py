@@ -1,0 +1,46 @@
+"""Simulated clusters with clients pass, and the runs notice if a rule of clients is missing."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from worlds import FEW_SESSIONS, LATE, SETTINGS
+
+from raftfast.cluster.sessions import Sessions
+from raftfast.replica.proposals import Proposals
+from raftfast.testing import CALM, SimulationFailure
+from raftfast.testing.client_runs import ClientSimulation
+
+CRASHES = replace(CALM, crash=0.2)
+
+
+def run(seed: int, **options: Any) -> ClientSimulation:
+    simulation = ClientSimulation(seed, **{"config": SETTINGS, "faults": CRASHES, "keep": 100, **options})
+    simulation.run(duration=12.0)
+    return simulation
+
+
+@pytest.mark.raft_seeds(1)
+@pytest.mark.parametrize(
+    "options", [{}, {"by_name": True}, {"config": FEW_SESSIONS, "faults": LATE}], ids=["crashes", "by name", "late"]
+)
+def test_run_with_clients_passes(raft_seed: int, options: dict[str, Any]) -> None:
+    assert run(raft_seed, **options).workload.counts["done"] > 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("owner", "method", "broken"),
+    [
+        (Proposals, "take_over", lambda proposals, former, now: None),
+        (Sessions, "is_over", lambda sessions, client_id, index: False),
+    ],
+    ids=["a take-over drops open calls", "closed sessions open again"],
+)
+def test_runs_detect_a_missing_rule(owner: type, method: str, broken: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(owner, method, broken)
+    runs = (run(seed, config=FEW_SESSIONS, faults=replace(LATE, crash=0.3)) for seed in range(40))
+    with pytest.raises(SimulationFailure):
+        list(runs)
