@@ -447,7 +447,7 @@ WRONG = {
     "raftfast.Node.from_env(port='x')": "[arg-type]",
     "t['a'] = 5": "[assignment]",
     "await config.set('a', 5)": "[arg-type]",
-    "await config.set_many({'a': 5})": "[dict-item]",
+    "await config.set_many({'a': 5})": "[arg-type]",
     "await node.call_many([Counter.add.call('abc')])": "[arg-type]",
     "text = (await node.call_many([Counter.add.call(5)]))[0]": "[assignment]",
     "text = await config.get('a')": "[assignment]",
