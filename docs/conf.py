@@ -28,6 +28,7 @@ NAVIGATION = {
         "docs/embedding",
         "docs/values",
         "docs/workers",
+        "docs/recipes",
         "docs/updating",
         "docs/testing",
         "docs/limits",
@@ -38,6 +39,7 @@ NAVIGATION = {
     "Deciding": ["docs/guarantees", "docs/comparison", "docs/coming-from"],
     "Operating": [
         "docs/deploying",
+        "docs/terminal",
         "docs/runbook",
         "docs/settings",
         "docs/security",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import re
 import shutil
 import signal
 import subprocess
@@ -11,12 +13,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 from real_cluster import PATIENCE
 from servers import Server
 
-from raftfast import blocking
+from raftfast import Node, blocking
 from raftfast.cli import run
 from raftfast.cli.node_process import HOST, NodeProcess, poll, unused_ports
 from raftfast.cli.secret import make_secret
@@ -158,3 +161,30 @@ def test_cluster_shrinks_from_six_members_to_three(peers: list[str], start: Star
         nodes[at : at + 1] = start([name], peers)
     assert sorted(nodes[0].members) == sorted(peers)
     assert nodes[0].counter("steps").get() == 6
+
+
+def test_only_the_member_of_a_server_exports_metrics(tmp_path: Path) -> None:
+    page = (EXAMPLES.parent / "docs" / "recipes.md").read_text(encoding="utf-8")
+    (block,) = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    (port,) = unused_ports(1)
+
+    def export(node: Node[Any]) -> asyncio.Task[None]:
+        names: dict[str, Any] = {"node": node}
+        exec(block.replace("(port, ", f"(port, {HOST!r}, "), names)
+        return asyncio.create_task(names["export_as_member"](port))
+
+    def scrape() -> str:
+        with urlopen(f"http://{HOST}:{port}/metrics", timeout=PATIENCE) as answer:
+            return str(answer.read().decode())
+
+    async def main() -> None:
+        async with Node(tmp_path, mode="auto") as first, Node(tmp_path, mode="auto") as second:
+            exporting = export(second)
+            await second.counter("runs").add(1)
+            assert not exporting.done()
+            await first.close()
+            await exporting
+            await second.counter("runs").add(1)
+            assert "raftfast_leader 1.0" in await asyncio.to_thread(scrape)
+
+    asyncio.run(main())
