@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+from client_cluster import site
 from node_cluster import CONFIG
 
 import raftfast
@@ -89,6 +90,19 @@ def test_lock_and_job_outlast_a_pause_of_twice_their_time_to_live(
                 await node.barrier()
                 assert await lease.renew()
                 assert await job.renew()
+
+    run(main())
+
+
+def test_client_renews_its_lock_while_its_member_pauses(run, tmp_path: Path, monkeypatch) -> None:
+    async def main() -> None:
+        async with site(tmp_path, 1, each=lambda: {"state": Users()}) as s:
+            (member,) = s.members
+            await member.state.fill(RECORDS)
+            client = await s.client(state=Users())
+            lease = await client.lock("lock", ttl=60).acquire()
+            async with paused(member, monkeypatch):
+                assert await lease.renew()
 
     run(main())
 
