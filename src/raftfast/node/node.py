@@ -96,8 +96,9 @@ class Node(Changes, Shared[S]):
     SIGINT. SIGTERM does the same if the process has no handler for it. If the node fails, the body is cancelled and the
     node's error is raised. Instead of the context, you can call `start()` and `close()`.
 
-    All errors are `RaftError`s. `may_take_effect` tells whether the command may still be applied. If you cancel a call,
-    it stops waiting, but the command may still take effect.
+    The errors of the cluster are `RaftError`s, whose `may_take_effect` tells whether the command may still be applied.
+    Wrong arguments raise TypeError or ValueError, and the start raises OSError if the port is in use. If you cancel a
+    call, it stops waiting, but the command may still take effect.
 
     **Cluster**
 
