@@ -131,6 +131,20 @@ async def test_stopped_client_costs_one_window_and_catches_up_by_a_snapshot(tmp_
         assert client.status().counters["snapshots_installed"] > 1
 
 
+@pytest.mark.slow
+@on_a_loop
+async def test_client_loads_a_large_state_while_the_log_is_trimmed(tmp_path: Path) -> None:
+    async with site(tmp_path, 1, settings={"node_timeout": 10.0, "trim_keep": 1, "trim_keep_time": 0.01}) as s:
+        (member,) = s.members
+        await asyncio.gather(*(member.state.add(f"{number:0100}") for number in range(30_000)))
+        starting = asyncio.ensure_future(s.client())
+        while not starting.done():
+            await member.state.add("meanwhile")
+        client = starting.result()
+        await client.barrier()
+        assert client.state.entries == member.state.entries
+
+
 @on_a_loop
 async def test_member_refuses_clients_beyond_its_limit(tmp_path: Path) -> None:
     async with site(tmp_path, 1, settings={"max_clients": 1}) as s:

@@ -321,9 +321,7 @@ def test_second_worker_is_told_that_the_folder_is_in_use(run, tmp_path: Path) ->
             error = await error_of(Node(tmp_path / "node-0", peers=peers.names).start())
             assert isinstance(error, StorageError)
             assert "is in use by another process (pid " in str(error)
-            assert "each node needs its own folder; run one worker, or let the workers connect to one node" in str(
-                error
-            )
+            assert "each member needs its own folder" in str(error)
             assert peers[0].ready
 
     run(main())

@@ -91,7 +91,7 @@ def test_member_that_stops_reading_loses_messages_but_keeps_its_links(run: Any, 
                 leader.publish("a", data)
                 sent += 1
                 assert await anext(messages) == ("a", data)
-            (link,) = (each for each in leader._engine._outbound_links() if each._offered)
+            (link,) = (each for each in leader._engine._pubsub_links() if each._offered)
             assert link._offered_bytes <= 2 << 20
             assert link.buffered < 1 << 20, "heartbeats wait behind no more than this"
             assert link.close_reason is None
