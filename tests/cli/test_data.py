@@ -193,6 +193,7 @@ def test_text_from_users_stays_text(node, cli):
 def test_commands_use_the_variables_of_the_service(node, cli, monkeypatch):
     name = node.members[0]
     assert cli("status").startswith(f"{name} leads 1 member")
+    assert cli("transfer", "--to", name) == f"{name} leads already\n"
     cli("backup", name, "--out", "by-address")
     assert "still answers" in cli("forget", name, code=1)
     assert "no member is called gone:1" in cli("forget", "gone:1", code=1)

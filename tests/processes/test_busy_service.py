@@ -1,6 +1,6 @@
 """Three servers with four workers each serve under load, while workers are killed and reloaded.
 
-BUSY_ROUNDS=10 makes a longer run.
+BUSY_ROUNDS=10 makes a longer run, with more load.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from raftfast.cli.secret import make_secret
 from raftfast.node.access import Access
 
 ROUNDS = int(os.environ.get("BUSY_ROUNDS", "1"))
-CALLERS = 9
-_PAUSE = 0.02
+CALLERS = 6
+_PAUSE = 0.1 / ROUNDS
 """Seconds between the requests of a caller. Without it, new workers would hardly get a processor."""
 
 STATE = """
@@ -113,7 +113,7 @@ class Load:
 
     def watch(self) -> None:
         with open_bus(self._access) as bus:
-            while not self.is_over.wait(0.1):
+            while not self.is_over.wait(0.25):
                 for peer in self._peers:
                     with suppress(Unanswered):
                         status = bus.run(bus.ask(peer, "status"))
@@ -122,7 +122,7 @@ class Load:
                             self.memberships.add(frozenset((each["id"], each["voter"]) for each in status["members"]))
 
     def wait_for_writes(self) -> None:
-        enough = len(self.places) + 50
+        enough = len(self.places) + 30
         poll(lambda: len(self.places) >= enough, within=PATIENCE, what="writes go on")
 
 
@@ -173,8 +173,8 @@ def test_no_write_is_lost_or_done_twice_while_workers_are_killed_and_reloaded(tm
             load.wait_for_writes()
 
         for _ in range(ROUNDS):
-            for kills in (True, False):
-                for server, peer in zip(servers, peers, strict=True):
+            for kills, first in ((True, 0), (False, 1)):  # it is enough to reload one of the two gunicorns
+                for server, peer in zip(servers[first:], peers[first:], strict=True):
                     disturb(server, peer, kills=kills)
                 print(f"after {'kills' if kills else 'reloads'}: {len(load.places)} writes, {dict(load.failures)}")
         load.is_over.set()

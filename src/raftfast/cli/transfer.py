@@ -28,6 +28,9 @@ def command(address: str | None, to: str | None, access: Access) -> int:
         leader = next((each for each in asked["members"] if each["name"] == asked["leader"]), None)
         if leader is None:
             raise click.ClickException(f"{address}: there is no leader: {asked['waits_for']}")
+        if to in (leader["name"], leader["id"]):
+            click.echo(f"{printable(leader['name'])} leads already")
+            return 0
         is_asked = leader["id"] == asked["id"]
         new = bus.run(bus.ask(address, "transfer", to=to) if is_asked else ask_member(bus, leader, "transfer", to=to))
     click.echo(f"{printable(new)} leads now")
