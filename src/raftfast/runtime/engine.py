@@ -282,7 +282,8 @@ class Engine:
         """
         try:
             async with asyncio.timeout(timeout):
-                while not is_ready(self.member):
+                # A node alone may still be recording its own address, which its first callers expect to see.
+                while not is_ready(self.member) or (self.member.raft.alone and self.member.changes):
                     if self.member.closed:
                         raise (self.failed.exception() if self.failed.done() else None) or NodeClosed(
                             "the node is closed"
