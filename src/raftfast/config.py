@@ -86,7 +86,7 @@ class Config:
     max_sessions: int = 10_000
     """*Shared.* Maximum number of open sessions. When it is exceeded, the least recently used session is closed."""
 
-    max_clients: int = 1000
+    max_client_nodes: int = 1000
     """Maximum number of clients that are connected to this member."""
 
     client_grace: float = 60.0
@@ -202,7 +202,7 @@ _BOUNDS: tuple[tuple[str, float, float], ...] = (
     ("session_window", 1, 1 << 20),
     ("session_result_bytes", 0, _MANY),
     ("max_sessions", 1, 1 << 24),
-    ("max_clients", 0, 1 << 20),
+    ("max_client_nodes", 0, 1 << 20),
     ("client_grace", 0.0, _LONG),
     ("max_voters", 1, 1024),
     ("max_level", 1, _MANY),

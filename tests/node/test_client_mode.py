@@ -147,9 +147,9 @@ async def test_client_loads_a_large_state_while_the_log_is_trimmed(tmp_path: Pat
 
 @on_a_loop
 async def test_member_refuses_clients_beyond_its_limit(tmp_path: Path) -> None:
-    async with site(tmp_path, 1, settings={"max_clients": 1}) as s:
+    async with site(tmp_path, 1, settings={"max_client_nodes": 1}) as s:
         first = await s.client()
-        with pytest.raises(Rejected, match=r"refuses this client: it has its limit of 1 clients \(max_clients\)"):
+        with pytest.raises(Rejected, match=r"refuses this client: it has its limit of 1 clients \(max_client_nodes\)"):
             await s.client()
         await first.state.add("still served")
 

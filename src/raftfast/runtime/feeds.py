@@ -154,8 +154,8 @@ class Feeds:
             return False
         del infos[link.id]
         feed = self.by_link[link.id] = _Feed(link, self._clock())
-        if len(self.by_link) > self._config.max_clients:
-            self._refuse(feed, f"it has its limit of {self._config.max_clients} clients (max_clients)")
+        if len(self.by_link) > self._config.max_client_nodes:
+            self._refuse(feed, f"it has its limit of {self._config.max_client_nodes} clients (max_client_nodes)")
         return True
 
     def _refuse(self, feed: _Feed, reason: str) -> None:
