@@ -77,10 +77,15 @@ def wait_for(simulation: Simulation, node: SimulatedNode) -> None:
     rate = simulation.network.bandwidth(leader, node)
     round_trip = 3 * simulation.faults.delay + 10 * simulation.faults.disk_delay + 0.003
     began = simulation.timeline.now
+    committed = simulation.checks.truths[leader.log_cluster_id or ""].committed
     nbytes = 0.0
     limit = 0.0
     for _ in range(2):  # the leader may trim its log or get more entries meanwhile, which adds to the work
         work = _work(simulation, sender, last_index)
+        if sum(map(len, committed[target + 1 :])) > simulation.config.max_log_bytes:
+            # The settings forbid keeping what was written during the transfer, so a further snapshot must follow.
+            further = _work(simulation, sender, 0)
+            work = _Work(work.nbytes + further.nbytes, work.round_trips + further.round_trips)
         nbytes = max(nbytes, work.nbytes)
         seconds = _ALLOWANCE * work.nbytes / rate + work.round_trips * round_trip
         limit = max(limit, seconds + simulation.config.node_timeout + _DIAL_SECONDS)
