@@ -23,7 +23,7 @@ from typing import Any, Self, Unpack
 
 from ..cluster.view import ClusterView
 from ..config import BUS_PORT_OFFSET, Config
-from ..errors import ClusterReset, ConfigError, NodeClosed, NotLinearizable, StorageError
+from ..errors import Busy, ClusterReset, ConfigError, NodeClosed, NotLinearizable, StorageError
 from ..hot import COMPILED
 from ..member import Client, DataPlane, Event, Member
 from ..net import Listener, Trust, check_free, listen
@@ -606,13 +606,17 @@ class Node(Changes, Shared[S]):
         except StorageError as error:
             return self._make_room(command, error)
 
-    def _submit_typed(self, command: bytes) -> asyncio.Future[bytes | None]:
-        """Proposes a command of typed state, like `submit`."""
+    def _submit_typed(self, prefix: bytes, command: bytes) -> asyncio.Future[bytes | None]:
+        """Proposes a command of typed state, like `submit`. If too much is pending, the command waits for room."""
+        command = prefix + command
         try:
-            future: asyncio.Future[bytes | None] = self._running().member.proposals.intake.submit(command)
-            return future
-        except StorageError as error:
-            return self._make_room(command, error)
+            try:
+                future: asyncio.Future[bytes | None] = self._running().member.proposals.intake.submit(command)
+                return future
+            except StorageError as error:
+                return self._make_room(command, error)
+        except Busy:
+            return self._take_in([command], as_list=False)[0]
 
     def _make_room(self, command: bytes, error: StorageError) -> asyncio.Future[bytes | None]:
         """Proposes a command although the disk is almost full, if the command frees space. Raises `error` otherwise."""
@@ -925,9 +929,11 @@ class Node(Changes, Shared[S]):
         return self._subscribers.listen()
 
     def _running(self) -> Engine:
-        if self._engine is None and self._is_copy_inherited and not self._closed:
-            self._connect_in_child()
-        engine = self._known()
+        engine = self._engine
+        if engine is None:
+            if self._is_copy_inherited and not self._closed:
+                self._connect_in_child()
+            engine = self._known()
         if self._closed or engine.failed.done():
             raise NodeClosed("the node is closed" if self._closed else f"the node stopped: {engine.failed.exception()}")
         return engine

@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, Self, TypeVar, overload
 from weakref import WeakKeyDictionary
 
-from ..errors import Conflict
+from ..errors import ClusterReset, Conflict
 from ..hot import typed
 from ..runtime.engine import Engine
-from .encoding import EXACT_LEVEL
+from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH
 from .job_tables import JobTables
 from .tables import Item, Tables, Write
 from .values import SetIndex, values_of
@@ -41,6 +41,8 @@ T = TypeVar("T")
 D = TypeVar("D")
 
 _NOTHING = Item(0, "")
+
+_WRITE = Tables.write.verb
 
 _MAX_KINDS = 10_000
 """Number of tables whose types are compared. A process may use a table per user, and must not remember them all."""
@@ -136,7 +138,11 @@ class SharedDict(Typed[T]):
         if_revs = {} if if_rev is None else {key: if_rev}
         changes: dict[str, str | None] = {key: self._write(value)}
         lifetime = 0.0 if ttl is None else checked_ttl(ttl)
-        conflict, rev = await self._tables.write(self._name, if_revs, changes, lifetime)
+        # This is `await tables.write(...)` without its coroutine, which would make each call a tenth slower.
+        inner = self._tables._inner
+        spec = inner.plan.commands[_WRITE]
+        answer = await inner.submit(spec, (self._name, if_revs, changes, lifetime))
+        conflict, rev = spec.result.codec.decode(answer, MAX_STORED_DEPTH)
         return rev if conflict is None else _done([if_revs], conflict, rev)
 
     async def set_many(self, items: Mapping[str, T] | Iterable[tuple[str, T]], *, ttl: float | None = None) -> None:
@@ -199,7 +205,12 @@ class SharedDict(Typed[T]):
         Includes every write that finished before this call, on any member. Raises NotLinearizable if no leader confirms
         the read in time.
         """
-        await self._access.barrier()
+        # This is `Node.barrier` written out, because a second coroutine makes each read about a fifth slower.
+        member = self._access.running().member
+        identity = member.identity
+        await member.barriers.intake.submit(b"")
+        if member.identity.node_id != identity.node_id:
+            raise ClusterReset("cluster reset")
         item = self._tables.table(self._name).get(key)
         return default if item is None else self._read(item.text)
 

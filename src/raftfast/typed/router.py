@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 
 from ..errors import ConfigError, InvariantViolation, SnapshotError
@@ -45,9 +45,8 @@ class Router(typed.Dispatcher, LeveledMachine):
     def __init__(self, own: State | None, longest: float = 0.1) -> None:
         self.own = own
         self.tables = JobTables()
-        self.tables.level = lambda: self.cluster_level()
+        self.cluster_level = lambda: 1
         if own is not None:
-            own._inner.level = self.tables.level
             own._inner.forms.join(vars(own))
             self.tables.listen(PROGRAM, self._agree)
         self._conversion: Conversion | None = None
@@ -62,6 +61,17 @@ class Router(typed.Dispatcher, LeveledMachine):
             raise ConfigError(f"{_SKIP} must be a list of command numbers, not {os.environ[_SKIP]!r}") from None
         super().__init__(None, self.tables._inner, skipped, longest)
         self._set_conversion(None)
+
+    @property
+    def cluster_level(self) -> Callable[[], int]:
+        """See `LeveledMachine`. Both states get the function itself, because they call it for most commands."""
+        return self.tables.level
+
+    @cluster_level.setter
+    def cluster_level(self, level: Callable[[], int]) -> None:
+        self.tables.level = level
+        if self.own is not None:
+            self.own._inner.level = level
 
     def _apply_other(self, index: int, command: bytes) -> bytes | None:
         """Applies an unusual command. Raises ValueError if no version of the program can have written it."""

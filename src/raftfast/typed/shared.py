@@ -5,14 +5,14 @@ Both `raftfast.Node` and the blocking node use them.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Protocol
 
 from ..config import Config
-from ..errors import Busy, ConfigError
+from ..errors import ConfigError
 from ..runtime.engine import Engine
 from ..statemachine import StateMachine
 from . import stale
@@ -45,8 +45,7 @@ class Proposer(Protocol):
 
     config: Config
 
-    def _submit_typed(self, command: bytes) -> Awaitable[bytes | None]: ...
-    def _take_in(self, commands: list[bytes], *, as_list: bool) -> list[asyncio.Future[Any]]: ...
+    def _submit_typed(self, prefix: bytes, command: bytes) -> Awaitable[bytes | None]: ...
     async def _propose_many(self, commands: list[bytes]) -> list[bytes | None]: ...
     async def barrier(self) -> None: ...
     def _running(self) -> Engine: ...
@@ -246,15 +245,7 @@ class Machine:
 
 def _links(node: Proposer, name: bytes) -> tuple[Link, LinkMany]:
     """Returns the functions that propose one command and many commands with the prefix `name`."""
-
-    def propose(command: bytes) -> Awaitable[bytes | None]:
-        command = name + command
-        try:
-            return node._submit_typed(command)
-        except Busy:
-            return node._take_in([command], as_list=False)[0]
-
-    return propose, lambda commands: node._propose_many([name + command for command in commands])
+    return partial(node._submit_typed, name), lambda commands: node._propose_many([name + each for each in commands])
 
 
 def checked_state_machine(machine: StateMachine | None) -> StateMachine | None:

@@ -178,6 +178,12 @@ class _Inner(typed.Executor):
         answer = await self.link(command)
         return None if answer is None else spec.result.codec.decode(answer, MAX_STORED_DEPTH)
 
+    def submit(self, spec: CommandSpec, args: tuple[Any, ...]) -> Awaitable[bytes | None]:
+        """Proposes a command that all members have, without a coroutine. The caller decodes the answer."""
+        if self.link is None:
+            raise self._without_node()
+        return self.link(spec.encode(args, {}, self.level() if spec.first_level else 0))
+
     async def _adapted_answer(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         return await self._answer(spec, await self._encoded(spec, args, kwargs))
 
