@@ -121,6 +121,20 @@ def test_delayed_mark_of_a_former_leader_does_not_move_the_clock() -> None:
         assert site.tables.ages.reader()(rev) == 0
 
 
+def test_former_leader_does_not_take_a_mark_with_an_equal_time_for_its_own() -> None:
+    """The next leader sees the last mark late, and continues the cluster's clock from exactly that time."""
+    time = [0.0]
+    log: list[bytes] = []
+    former = Site(log, time)
+    later = Site(log, time)
+    former.mark()
+    time[0] = 1.0
+    rev = later.run(later.tables.push("queue:q", "1"))
+    later.mark()
+    former.catch_up()
+    assert former.tables.ages.reader()(rev) == 0.0
+
+
 def test_marks_are_thinned_out_and_ages_are_never_too_high(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftfast.typed.ages._PRECISION", 0.02)
     time = [0.0]

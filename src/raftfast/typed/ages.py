@@ -51,8 +51,6 @@ class Ages:
         """The revision of the last mark that this member has seen."""
         self._offset = 0.0
         """The cluster's clock minus the local one."""
-        self._proposed = ""
-        """The time in the last mark that this member has proposed."""
 
     def reader(self) -> Callable[[int], float]:
         """Returns a function that gives the seconds that have certainly passed since a revision was applied."""
@@ -97,8 +95,7 @@ class Ages:
         last = self._tables.table(_TABLE).get(_NOW)
         if last is not None and last.rev != self._rev:
             self._rev = last.rev
-            if last.text != self._proposed:  # else the clock would lose the time that each commit takes
-                self._offset = float(last.text) - self._tables.clock()
+            self._offset = float(last.text) - self._tables.clock()
         return self._tables.clock() + self._offset
 
     def _marks(self) -> tuple[list[int], list[float]]:
@@ -118,15 +115,17 @@ class Ages:
 
     async def _mark(self, now: float) -> bool:
         """Writes a mark. Returns False if that failed, or if another mark came first."""
-        self._proposed = repr(now)
-        changes: dict[str, str | None] = {_NOW: self._proposed}
+        text = repr(now)
+        changes: dict[str, str | None] = {_NOW: text}
         if self._tables.newest_waiting > self._newest_marked():
-            changes[str(self._tables.newest_waiting)] = self._proposed
+            changes[str(self._tables.newest_waiting)] = text
             if len(self._tables.table(_TABLE)) % _THIN_EVERY == _THIN_EVERY - 1:
                 changes.update(dict.fromkeys(map(str, self._needless(now))))
         with suppress(RaftError):
-            conflict, _ = await self._tables.write(_TABLE, {_NOW: self._tables.rev(_TABLE, _NOW)}, changes, 0.0)
-            return conflict is None
+            conflict, rev = await self._tables.write(_TABLE, {_NOW: self._tables.rev(_TABLE, _NOW)}, changes, 0.0)
+            if conflict is None:
+                self._rev = rev  # keeps the offset, or the clock would lose the time that each commit takes
+                return True
         return False
 
     def _needless(self, now: float) -> list[int]:
