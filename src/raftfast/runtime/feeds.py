@@ -500,7 +500,8 @@ class Feeds:
 
 def _reject(link: Link, entry: bytes, error: Exception) -> None:
     """Tells a client that its entry was refused. The client finds other outcomes in the log, or by its own timeout."""
-    if isinstance(error, Rejected | StorageError):
+    # A member that is forgotten fails the entries that it has passed on too, and the leader may have these.
+    if isinstance(error, Rejected | StorageError) and not error.may_take_effect:
         link.send(Reject("full" if isinstance(error, StorageError) else "rejected", entry))
 
 
