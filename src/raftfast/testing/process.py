@@ -76,7 +76,7 @@ class _Driver(Driver):
 
     def link_messages(self, link: Link, messages: list[Message]) -> None:
         checks = self._node.simulation.checks
-        for message in messages:
+        for message in messages if link.id in self.member.links.infos else ():  # those of a closed link are dropped
             checks.readiness.on_read(self._node, self.member, message)
         super().link_messages(link, messages)
         if self._path is not None:  # otherwise a turn follows
