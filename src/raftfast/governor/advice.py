@@ -1,4 +1,4 @@
-"""What an operator should know about a governed group: what it waits for, what puts it at risk, and what to do."""
+"""Tells an operator why a governed group waits or is at risk, and how to go on."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the leader of a governed group proposes, as a function of what is agreed and what the servers say of themselves.
+"""Chooses the leader's next proposal for a governed group, from the agreed state and the servers' reports.
 
 Nothing here has a clock or a socket.
 """

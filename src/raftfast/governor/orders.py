@@ -1,4 +1,4 @@
-"""What a member tells its server, as a function of what the group has agreed on."""
+"""Derives a member's orders to its server from the agreed state of the group."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the servers say of themselves, and how the members pass it on to each other."""
+"""The reports of the servers, and how members pass them on to each other."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MAX_LAG = 2
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """What a server says of itself."""
+    """A server's report on itself."""
 
     run_id: str
     follows: str = ""
@@ -55,7 +55,7 @@ class Server:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What a member says of its server."""
+    """A member's report on its server."""
 
     epoch: int
     """The latest epoch whose orders the server has carried out."""

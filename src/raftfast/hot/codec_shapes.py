@@ -576,7 +576,7 @@ class Converted(Shape):
     ) -> None:
         self.name = name
         self.head = head
-        """What kind of conversion this is. Programs compare it."""
+        """The kind of this conversion. Programs compare it."""
         self.kind = kind
         self.kinds = (kind,)
         self.inner = inner

@@ -34,7 +34,7 @@ _ABANDONED_TIMEOUTS = 10
 """Node timeouts after which no worker with a newer program is expected any more."""
 
 _LOOPBACK = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}
-"""Where to reach a process of this machine that listens on all addresses."""
+"""The addresses that reach a process of this machine that listens on all addresses."""
 
 _T = TypeVar("_T")
 

@@ -30,7 +30,7 @@ def module(kind: int, data: bytes = b"") -> Module:
 
 
 class Poll(NamedTuple):
-    """What a client sends first, and then several times in each node timeout.
+    """The message that a client sends first, and then several times in each node timeout.
 
     - `program`: a digest of its typed state's program; empty if it has none.
     - `after`: the index of its last entry, or None if it does not follow this member.

@@ -11,7 +11,7 @@ from ..messages import Module
 __all__ = ["NOTICE_LEVEL", "PAUSE_NOTICE", "Pause"]
 
 PAUSE_NOTICE = Module(int.from_bytes(b"raftstop"), 0, b"")
-"""What a member sends to the others at each heartbeat while it pauses."""
+"""The message that a member sends to the others at each heartbeat while it pauses."""
 
 NOTICE_LEVEL = 3
 """The level that a peer must announce to get that notice."""

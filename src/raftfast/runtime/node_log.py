@@ -62,7 +62,7 @@ class NodeLog:
         """When the node was last ready or started, and when its readiness was last logged or confirmed."""
         self._pause = _FIRST_PAUSE
         self._reason = ""
-        """What the last `not ready` line said."""
+        """The reason in the last `not ready` line."""
 
     def cluster_changed(self, event: Event) -> None:
         """Logs a change of the cluster. Until this node is ready, only its own changes are logged."""

@@ -29,7 +29,7 @@ _MIN_BYTES_PER_TIMEOUT = 10_000
 
 
 class _Work(NamedTuple):
-    """What a leader must send to a member. Small windows make many round trips."""
+    """The bytes that a leader must send to a member. Small windows make many round trips."""
 
     nbytes: float
     round_trips: float
