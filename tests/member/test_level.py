@@ -208,7 +208,7 @@ def test_single_node_raises_its_level_with_its_first_command() -> None:
     world.run(15.0)
     assert (a.member.state.level, a.member.next_level) == (1, LEVEL)
     a.propose(b"x")
-    a.driver.commands_came()  # as a node does it, without asking for a whole turn
+    a.driver.request_turn()  # as a node does it, without asking for a whole turn
     world.run(0.1)
     assert (a.member.state.level, a.member.next_level) == (LEVEL, LEVEL)
 

@@ -116,23 +116,23 @@ def test_nothing_is_applied_inside_a_call() -> None:
 def test_node_notices_that_the_lane_ends_while_it_takes_messages(monkeypatch: pytest.MonkeyPatch) -> None:
     """The thread has already woken the node, and does not do it again."""
     _, host = lent()
-    take = host.take
+    take = host.take_lane_entries
 
     def take_and_end(lane: Lane) -> AppendEntries | None:
         message = take(lane)
         lane.has_ended = True
         return message
 
-    monkeypatch.setattr(host, "take", take_and_end)
-    host.driver.lane_moved()
+    monkeypatch.setattr(host, "take_lane_entries", take_and_end)
+    host.driver.on_lane_progress()
     assert host.driver._lane is None
 
 
 def test_node_takes_the_link_back_to_check_the_disk_space() -> None:
     _, host = lent()
-    host.driver.wrote(1, [])
+    host.driver.count_writes(1, [])
     host.driver._due_bytes = 0
-    host.driver.lane_moved()
+    host.driver.on_lane_progress()
     assert host.driver._lane is None
 
 
@@ -160,7 +160,7 @@ def test_node_that_lost_entries_acknowledged_by_its_thread_stops() -> None:
 def test_the_link_is_not_lent_if_applying_has_ended_the_steady_path(monkeypatch: pytest.MonkeyPatch) -> None:
     """More entries wait to be applied in a whole turn, which the thread's entries would miss."""
     world, host = lent()
-    host.driver.catch_up()
+    host.driver.end_offload()
     world.flow()
     host.disk_held = True
     host.driver._apply_at = float("inf")

@@ -134,7 +134,7 @@ class Host:
         self.lend = self.thread.lend
         self.take = self.thread.take
         self.driver = Driver(self.member, storage, Reserve(storage, 0), self)
-        self.member.proposals.intake.serve(Token, self.driver.commands_came)
+        self.member.proposals.intake.serve(Token, self.driver.request_turn)
         self.up = True
 
     def crash(self) -> None:
@@ -191,9 +191,9 @@ class Host:
     def lane_came(self, lane: Lane) -> None:
         self.has_news = True
 
-    def take_back(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None]:
+    def end_offload(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None]:
         link = self.thread.link
-        taken, begun, rest = self.thread.take_back(lane)
+        taken, begun, rest = self.thread.end_offload(lane)
         self.given_back += [(link, message) for message in rest]
         return taken, begun
 
@@ -260,7 +260,7 @@ class Host:
         did = self.has_news or bool(given_back)
         if self.has_news:
             self.has_news = False
-            self.driver.lane_moved()
+            self.driver.on_lane_progress()
         for worker, held in (("pieces", False), ("disk", self.disk_held), ("state", self.install_held)):
             while self.workers[worker] and not held:
                 self.do_job(worker)

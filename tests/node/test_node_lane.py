@@ -171,7 +171,7 @@ def test_late_events_of_a_lent_link_change_nothing(run_on_both, tmp_path):
                 await until(lambda: is_lent(node))
                 link = engine._lent
                 assert link is not None
-                engine.driver.catch_up()
+                engine.driver.end_offload()
                 engine._on_written()
                 assert link.lend() == -1
 

@@ -28,7 +28,7 @@ from real_nodes import no_thread_left, settled
 
 def write_on(engine: Engine) -> None:
     """Makes each job of the storage cause another one at once, so that the storage is never idle again."""
-    stored, numbers = engine.driver._stored, itertools.count()
+    stored, numbers = engine.driver._on_stored, itertools.count()
 
     def store_and_submit(job) -> None:
         newest = engine.member.raft.next_ticket - 1  # joined jobs are confirmed by the ticket of the last one
@@ -37,7 +37,7 @@ def write_on(engine: Engine) -> None:
         answer = engine.member.proposals.intake.submit(b"%d" % next(numbers))
         answer.add_done_callback(lambda done: done.exception())  # fetches the error that it gets when the node ends
 
-    engine.driver._stored = store_and_submit
+    engine.driver._on_stored = store_and_submit
     is_over = engine.turn_is_over
     # This keeps the node off the steady path, which would store beside these jobs.
     engine.turn_is_over = lambda: is_over() or True

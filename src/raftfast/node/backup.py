@@ -64,4 +64,4 @@ class Backup:
 
     def close(self) -> None:
         """Deletes the snapshot file. Idempotent."""
-        self._engine.driver.transfers.take_back(self._file)
+        self._engine.driver.transfers.release_snapshot(self._file)

@@ -35,7 +35,7 @@ _BYTES_PER_SECOND = 20_000
 _PAUSE_AFTER_DIFFERENCE = 60.0
 
 _FORM_DIGITS = 16
-_MOST_DIGITS = 20
+_MAX_DIGITS = 20
 
 
 class Comparison:
@@ -71,7 +71,7 @@ class Comparison:
                 self._index = raft.last_applied
                 self._own = b""
                 self._others = {}
-                if self._take_digest(self._took_own):
+                if self._start_digest(self._on_own_digest):
                     self._ask()
 
     def _ask(self) -> None:
@@ -91,7 +91,7 @@ class Comparison:
 
     # ------------------------------------------------------------------ digests
 
-    def _take_digest(self, then: Callable[[bytes], None]) -> bool:
+    def _start_digest(self, then: Callable[[bytes], None]) -> bool:
         """Calls `then` with the digest of the state as it is now. Returns False if the state is not compared."""
         compared_state = getattr(self._member.state_machine, "compared_state", None)
         if compared_state is None or self._engine.driver.states_running or self._member.installing:
@@ -143,11 +143,11 @@ class Comparison:
 
     def _receive(self, link: int, node_id: str, message: Module) -> None:
         number, _, digest = message.data.partition(b" ")
-        if not (number.isdigit() and len(number) < _MOST_DIGITS):
+        if not (number.isdigit() and len(number) < _MAX_DIGITS):
             return
         index = int(number)
         if message.type == _QUESTION:
-            self._member.applier.at(index, lambda: self._take_digest(partial(self._answer, link, index)))
+            self._member.applier.at(index, lambda: self._start_digest(partial(self._answer, link, index)))
         elif message.type == _ANSWER and index == self._index:
             self._others[node_id] = digest
             self._compare()
@@ -155,7 +155,7 @@ class Comparison:
     def _answer(self, link: int, index: int, digest: bytes) -> None:
         self._modules.send(link, Module(_MODULE, _ANSWER, b"%d %s" % (index, digest)))
 
-    def _took_own(self, digest: bytes) -> None:
+    def _on_own_digest(self, digest: bytes) -> None:
         self._own = digest
         self._compare()
 

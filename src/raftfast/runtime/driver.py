@@ -46,7 +46,7 @@ _CRITICAL = 50
 _LONG_STEP = 0.005
 """Maximum processor time in seconds that the commands of one entry should take. Shorter delays are never logged."""
 
-_PATIENCE = 0.005
+_MAX_APPLY_DELAY = 0.005
 """Seconds after an apply on the steady path for which a follower collects committed entries, if nobody on this node
 waits for them. Applying several together takes less time.
 
@@ -140,14 +140,14 @@ class Driver:
 
     # ------------------------------------------------------------------ commands
 
-    def commands_came(self) -> None:
+    def request_turn(self) -> None:
         """Schedules a turn because commands are waiting to be sent."""
         if not self._scheduled and not self.member.closed:
             self._scheduled = True
             self.world.soon(self._turn)
 
     def _turn(self) -> None:
-        self.catch_up()
+        self.end_offload()
         self._scheduled = False
         member = self.member
         world = self.world
@@ -156,7 +156,7 @@ class Driver:
         path = self._path
         now = world.clock()
         try:
-            if path is not None and now <= path.latest and self._goes_on(path, path.commands_came(now), now):
+            if path is not None and now <= path.latest and self._run_step(path, path.commands_came(now), now):
                 if member.proposals.unsent:  # entries of clients, which the path has left
                     self.schedule()
                 return
@@ -174,7 +174,7 @@ class Driver:
         if not (world.turn_is_over() or self._is_due or member.closed):
             self._path = steady_path(member)
 
-    def _goes_on(self, path: LeaderPath | FollowerPath | None, step: Step | None, now: float) -> bool:
+    def _run_step(self, path: LeaderPath | FollowerPath | None, step: Step | None, now: float) -> bool:
         """Carries out what an event on the steady path has caused.
 
         Returns False if there is no `step`: a whole turn must handle the event, and nothing has changed.
@@ -196,7 +196,7 @@ class Driver:
             and raft.commit_index < raft.log.last_index
             and not member.proposals.intake.count
         ):
-            self._apply_at = now + _PATIENCE
+            self._apply_at = now + _MAX_APPLY_DELAY
             if self._apply(raft.now):
                 self.schedule()
             elif self._path is not None and self._path.notice_at < self._wakes_at:
@@ -216,37 +216,37 @@ class Driver:
         first = self._jobs.popleft()
         self._storing_since = self.world.clock()
         if isinstance(first, Rewrite):
-            self.run("disk", lambda: self._rewrite(first), lambda error: self._rewritten(first, error))
+            self.run("disk", lambda: self._rewrite(first), lambda error: self._on_rewritten(first, error))
         else:
             joined = join_jobs(first, self._jobs) if self._jobs else first
             if joined.image is None and joined.hard_state is None and joined.truncate_from is None:
-                self.world.append(joined.first_index, joined.lines, partial(self._appended, joined))
+                self.world.append(joined.first_index, joined.lines, partial(self._on_appended, joined))
             else:
-                self.run("disk", lambda: self._store(joined), lambda _: self._appended(joined, 0, None))
+                self.run("disk", lambda: self._store(joined), lambda _: self._on_appended(joined, 0, None))
         self._jobs_taken = self.jobs_queued - len(self._jobs)
 
-    def _appended(self, job: StoreJob, nbytes: int, error: BaseException | None) -> None:
+    def _on_appended(self, job: StoreJob, nbytes: int, error: BaseException | None) -> None:
         """Handles the end of a `StoreJob`. Nearly all of them have only log lines."""
         if error is not None:
-            self._failed(error)
+            self._on_worker_error(error)
             return
         now = self.world.clock()
         self.jobs_done = self._jobs_taken
-        self.wrote(nbytes, [now - self._storing_since])
+        self.count_writes(nbytes, [now - self._storing_since])
         path = self._path
         try:
             if path is not None and now <= path.latest and self._unlooked_bytes <= self._due_bytes:
                 step = path.stored(job.ticket, now)
-                if (step is lead.QUIET and not self._jobs) or self._goes_on(path, step, now):
+                if (step is lead.QUIET and not self._jobs) or self._run_step(path, step, now):
                     if self.jobs_done == self.jobs_queued and isinstance(self._path, FollowerPath):
                         self._lend(self._path)
                     return
         except BaseException as raised:
             self.fail(raised)
             return
-        self.guard(self._stored, job)
+        self.guard(self._on_stored, job)
 
-    def wrote(self, nbytes: int, times: list[float]) -> None:
+    def count_writes(self, nbytes: int, times: list[float]) -> None:
         """Counts writes to the log. `times` has how many seconds each took."""
         self._unlooked_bytes += nbytes
         for each in times:
@@ -263,7 +263,7 @@ class Driver:
             path = self._path
             try:
                 step = path.message_came(link.id, message, now) if path is not None and now <= path.latest else None
-                if step is lead.QUIET or self._goes_on(path, step, now):
+                if step is lead.QUIET or self._run_step(path, step, now):
                     continue
             except BaseException as error:
                 self.fail(error)
@@ -277,30 +277,30 @@ class Driver:
         """Has the disk's thread read the leader's link, store its commands and acknowledge them.
 
         This saves most of the time of a follower. The node hears of the commands a few milliseconds later. It hears of
-        them before anything else happens, because each other event begins with `catch_up`. Callers that only read see
-        the node as it was a moment ago.
+        them before anything else happens, because each other event begins with `end_offload`. Callers that only read
+        see the node as it was a moment ago.
         """
         lane = path.new_lane(self.world.lends_after)
         if lane is not None and self.world.lend(self.links[path.from_leader], lane):
             self._lane = lane
 
-    def lane_moved(self) -> None:
+    def on_lane_progress(self) -> None:
         """Takes what the disk's thread has stored and acknowledged, and the link itself if something else has come."""
         lane = self._lane
         if lane is None:
             return
         try:
-            self._took(self.world.take(lane))
+            self._on_lane_entries(self.world.take_lane_entries(lane))
             raft = self.member.raft
             if raft.commit_index != raft.last_applied and self._apply(self.world.clock()):
                 self.schedule()
         except BaseException as error:
             self.fail(error)
-        # Asked last: the thread calls again for what comes after `take`.
+        # Asked last: the thread calls again for what comes after `take_lane_entries`.
         if lane.has_ended or self._unlooked_bytes > self._due_bytes:
-            self.catch_up()
+            self.end_offload()
 
-    def catch_up(self) -> None:
+    def end_offload(self) -> None:
         """Takes the leader's link back from the disk's thread, with everything that the thread has done.
 
         The next turn applies what is committed, because the caller may be reading the state machine.
@@ -310,14 +310,14 @@ class Driver:
             return
         self._lane = None
         try:
-            taken, begun = self.world.take_back(lane)
-            self._took(taken)
-            self._took(begun, is_stored=False)
+            taken, begun = self.world.end_offload(lane)
+            self._on_lane_entries(taken)
+            self._on_lane_entries(begun, is_stored=False)
         except BaseException as error:
             self.fail(error)
-        self.commands_came()
+        self.request_turn()
 
-    def _took(self, message: AppendEntries | None, *, is_stored: bool = True) -> None:
+    def _on_lane_entries(self, message: AppendEntries | None, *, is_stored: bool = True) -> None:
         if message is None or self.member.closed:
             return
         path = cast(FollowerPath, self._path)  # the link is lent only on such a path
@@ -441,7 +441,7 @@ class Driver:
         """Passes an event to the member. Any exception ends the node; an `Exception` does not reach the event loop."""
         if self.member.closed:
             return
-        self.catch_up()
+        self.end_offload()
         try:
             call(*args)
         except BaseException as error:
@@ -452,14 +452,14 @@ class Driver:
 
     def schedule(self) -> None:
         """Schedules a whole turn, after the events that have already arrived."""
-        self.catch_up()
+        self.end_offload()
         self._path = None
         self._is_due = True
-        self.commands_came()
+        self.request_turn()
 
     def leave_path(self) -> None:
         """Leaves the steady path, because a procedure begins or waits for the end of a whole turn."""
-        self.catch_up()
+        self.end_offload()
         self._path = None
 
     def _carry_out(self, orders: Orders) -> None:
@@ -545,7 +545,7 @@ class Driver:
             self._is_filling = True
             self.queue(Rewrite(None, None))
 
-    def _stored(self, job: StoreJob) -> None:
+    def _on_stored(self, job: StoreJob) -> None:
         self.member.stored(job.ticket, self.world.clock())
         self._room.took(self._unlooked_bytes)
         self._unlooked_bytes = 0
@@ -564,7 +564,7 @@ class Driver:
         self._room.look()
         return error
 
-    def _rewritten(self, rewrite: Rewrite, error: Exception | None) -> None:
+    def _on_rewritten(self, rewrite: Rewrite, error: Exception | None) -> None:
         self.jobs_done = self._jobs_taken
         self._note_room()
         if rewrite.image is not None:
@@ -585,7 +585,7 @@ class Driver:
             if error is None:
                 self.guard(then, result)
             else:
-                self._failed(error)
+                self._on_worker_error(error)
 
         self.world.run(worker, work, done)
 
@@ -601,7 +601,7 @@ class Driver:
                 raise
             return error
 
-    def _failed(self, error: BaseException) -> None:
+    def _on_worker_error(self, error: BaseException) -> None:
         if not self.member.closed:
             self.fail(error if isinstance(error, Exception) else StorageError(f"a worker thread ended: {error!r}"))
 
@@ -637,7 +637,7 @@ class Driver:
             self._write_again()
         else:  # also if this node writes nothing, since other processes may need the space
             self._compact_if_grown()
-        self.transfers.go_on()
+        self.transfers.write_held_pieces()
 
     def _write_again(self) -> None:
         """Writes the files of the node again after the folder, or a file in it, was removed.
@@ -817,15 +817,15 @@ class Driver:
             return
         self._path = None
         self.member.close(error)
-        self.catch_up()  # the disk's thread must not go on
+        self.end_offload()  # the disk's thread must not go on
         self.world.answer(self.member.answers)
         self.world.node_ends()
         for link in list(self.links.values()):
             self._close(link, "the node is closing")
 
-    def give_back(self) -> None:
+    def close_folder(self) -> None:
         """Closes the folder after the workers have ended. Blocking."""
         try:
-            self.transfers.give_back()
+            self.transfers.close_files()
         finally:
             self.storage.close()

@@ -38,7 +38,7 @@ _log = logging.getLogger("raftfast.node")
 
 _Result = TypeVar("_Result")
 
-_LONGEST_STEP = 0.002
+_MAX_STEP_SECONDS = 0.002
 """Seconds for which one turn may apply entries. The rest waits for the next turn."""
 
 
@@ -78,8 +78,8 @@ class Engine:
         for worker in self.workers.values():
             worker.submit(int)  # starts its thread now, because later the process may have reached its limit
         self._timer: asyncio.TimerHandle | None = None
-        self._given_back: asyncio.Future[None] | None = None
-        self._appended: Done
+        self._folder_closed: asyncio.Future[None] | None = None
+        self._on_appended: Done
         self._lent: Link | None = None
         """The leader's link, while the writer's thread has it."""
         self.trust = trust
@@ -102,7 +102,7 @@ class Engine:
         self.member.publish_came = self._on_publish
         self.driver.feeds.on_publish = self._on_publish
         new_future = batch.future_factory(self.loop)
-        self.member.proposals.intake.serve(new_future, self.driver.commands_came)
+        self.member.proposals.intake.serve(new_future, self.driver.request_turn)
         self.member.barriers.intake.serve(new_future, self.schedule)
 
     # ------------------------------------------------------------------ a client
@@ -154,7 +154,7 @@ class Engine:
     # ------------------------------------------------------------------ `World`
 
     def append(self, first_index: int, lines: Sequence[bytes], done: Done) -> None:
-        self._appended = done
+        self._on_appended = done
         self._writer.write(*self.driver.storage.prepare(first_index, lines))
 
     def lend(self, lent: WorldLink, lane: Lane) -> bool:
@@ -173,7 +173,7 @@ class Engine:
         link.take_back(b"")
         return False
 
-    def take(self, lane: Lane) -> AppendEntries | None:
+    def take_lane_entries(self, lane: Lane) -> AppendEntries | None:
         message = lane.take()
         nbytes = 0
         if message is not None and message.lines:
@@ -181,14 +181,14 @@ class Engine:
             nbytes = len(lane.taken_text)
         *counts, times = lane.counts()
         self.dialer.stats.count_lent(*counts)
-        self.driver.wrote(nbytes, times)
+        self.driver.count_writes(nbytes, times)
         return message
 
-    def take_back(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None]:
+    def end_offload(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None]:
         link = self._lent
         self._lent = None
         self._writer.take_back()
-        taken = self.take(lane)
+        taken = self.take_lane_entries(lane)
         begun, unread = lane.end()
         if link is not None:
             link.take_back(unread)
@@ -196,20 +196,20 @@ class Engine:
 
     def _on_written(self) -> None:
         if self._lent is not None:
-            self.driver.lane_moved()
+            self.driver.on_lane_progress()
             return
         result = self._writer.take()
-        if result is None:  # the event was about what `take_back` has returned meanwhile
+        if result is None:  # the event was about what `end_offload` has returned meanwhile
             return
         try:
             self.driver.storage.wrote(result)
         except StorageError as error:
-            self._appended(0, error)
+            self._on_appended(0, error)
         else:
-            self._appended(result, None)
+            self._on_appended(result, None)
 
     def is_over(self, began: float) -> bool:
-        return self.clock() - began > _LONGEST_STEP
+        return self.clock() - began > _MAX_STEP_SECONDS
 
     def answer(self, answers: list[tuple[Any, Any, Exception | None]]) -> None:
         answer_callers(answers)
@@ -303,17 +303,17 @@ class Engine:
             await self.dialer.close()
         finally:
             last = self.workers["pieces"]  # the default executor may be blocked, by DNS for example
-            if self._given_back is None:
-                self._given_back = asyncio.wrap_future(last.submit(self._give_back))
+            if self._folder_closed is None:
+                self._folder_closed = asyncio.wrap_future(last.submit(self._close_folder))
             try:
-                await wait_uncancelled(self._given_back)
+                await wait_uncancelled(self._folder_closed)
             finally:
                 last.shutdown(True)
-            self._given_back.result()
+            self._folder_closed.result()
 
-    def _give_back(self) -> None:
+    def _close_folder(self) -> None:
         """Ends the workers and closes the folder. An error in one part does not skip the others. Blocking."""
         with contextlib.ExitStack() as last_first:
-            last_first.callback(self.driver.give_back)
+            last_first.callback(self.driver.close_folder)
             for worker in (self.workers["state"], self.workers["disk"]):
                 last_first.callback(worker.shutdown, True)

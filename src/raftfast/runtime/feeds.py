@@ -81,7 +81,7 @@ class _Feed:
     sessions: set[str] = field(default_factory=set)
 
     @property
-    def has_room(self) -> bool:
+    def has_window_space(self) -> bool:
         return self.sent - self.acknowledged < WINDOW_BYTES
 
 
@@ -106,7 +106,7 @@ class FeedsOwner(TransfersOwner, Protocol):
     world: World
 
     def schedule(self) -> None: ...
-    def commands_came(self) -> None: ...
+    def request_turn(self) -> None: ...
 
 
 class Feeds:
@@ -269,7 +269,7 @@ class Feeds:
         if proposals.waiting:
             self._driver.schedule()
         else:
-            self._driver.commands_came()
+            self._driver.request_turn()
 
     def _on_read_index(self, feed: _Feed, number: int) -> None:
         send = feed.link.send
@@ -351,7 +351,7 @@ class Feeds:
         member = self._member
         raft = member.raft
         log = raft.log
-        if feed.after is None or feed.is_closed or not feed.has_room:
+        if feed.after is None or feed.is_closed or not feed.has_window_space:
             return False
         if feed.needs_state or feed.after < log.boundary_index:
             self._begin_snapshot(feed, feed.after)
@@ -359,7 +359,7 @@ class Feeds:
             return False
         self._send_piece(feed)
         before = feed.after
-        while feed.after < raft.commit_index and feed.has_room:
+        while feed.after < raft.commit_index and feed.has_window_space:
             terms, lines = log.entries(feed.after + 1, raft.commit_index + 1, _PART_BYTES)
             previous = (feed.after, log.term_at(feed.after))
             feed.after += len(lines)
@@ -453,7 +453,7 @@ class Feeds:
     def _delete(self, snapshot: _Snapshot) -> None:
         self._snapshots.remove(snapshot)
         if snapshot.file is not None:
-            self._driver.transfers.take_back(snapshot.file)
+            self._driver.transfers.release_snapshot(snapshot.file)
 
     # ------------------------------------------------------------------ time
 

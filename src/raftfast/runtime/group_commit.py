@@ -10,7 +10,7 @@ from ..records import StoredState
 
 __all__ = ["Rewrite", "join_jobs"]
 
-_MOST_BYTES_A_JOB = 1 << 20
+_MAX_JOB_BYTES = 1 << 20
 """Jobs larger than this are not joined with later ones, so that progress stays visible on a slow disk."""
 
 
@@ -35,7 +35,7 @@ def join_jobs(job: StoreJob, waiting: deque[StoreJob | Rewrite]) -> StoreJob:
         following = waiting[0]
         if not isinstance(following, StoreJob) or following.image is not None:
             break
-        if following.truncate_from is not None or nbytes > _MOST_BYTES_A_JOB:
+        if following.truncate_from is not None or nbytes > _MAX_JOB_BYTES:
             break
         if following.lines:
             first_index = following.first_index if not lines else first_index

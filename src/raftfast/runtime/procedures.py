@@ -107,7 +107,7 @@ def transfer_leadership(driver: Driver, to: str | None) -> Procedure[str]:
 
 
 def lend_snapshot(driver: Driver) -> Procedure[tuple[Capture, SnapshotFile]]:
-    """Writes the applied state to a file, which is kept until `Transfers.take_back` or until the node ends.
+    """Writes the applied state to a file, which is kept until `Transfers.release_snapshot` or until the node ends.
 
     Raises StorageError if the disk has no space or the file can't be written. The node continues.
     """
@@ -130,7 +130,7 @@ def lend_snapshot(driver: Driver) -> Procedure[tuple[Capture, SnapshotFile]]:
     def then(file: SnapshotFile | BaseException) -> None:
         written.append(file)
         if not waits and not isinstance(file, BaseException):
-            driver.transfers.take_back(file)
+            driver.transfers.release_snapshot(file)
 
     driver.run_state(write, then, capture.live)
     try:

@@ -83,7 +83,7 @@ class Transfers:
         if orders.install is not None:
             self._install(*orders.install)
         for handle in orders.release:
-            self.take_back(handle)
+            self.release_snapshot(handle)
 
     def _build(self) -> None:
         member = self._member
@@ -104,7 +104,7 @@ class Transfers:
                 member.snapshot_sender.build_failed()
                 return
             for unused in member.snapshot_sender.built(capture, file.total, file):
-                self.take_back(unused)
+                self.release_snapshot(unused)
 
         self._owner.run_state(lambda: self._owner.tried(lambda: self.write_snapshot(capture)), built, capture.live)
 
@@ -124,7 +124,7 @@ class Transfers:
                 sender.build_failed()
                 return
             for unused in sender.built(capture, file.total, file, is_stored=True):
-                self.take_back(unused)
+                self.release_snapshot(unused)
 
         self._owner.run("pieces", lambda: self._owner.tried(lambda: self.open_stored(stored)), opened)
 
@@ -135,7 +135,7 @@ class Transfers:
         return file
 
     def write_snapshot(self, capture: Capture) -> SnapshotFile:
-        """Writes a snapshot to a file, which is kept until `take_back` or until the node ends.
+        """Writes a snapshot to a file, which is kept until `release_snapshot` or until the node ends.
 
         Runs in the "state" worker.
         """
@@ -146,7 +146,7 @@ class Transfers:
         self._lent.append(file)
         return file
 
-    def take_back(self, file: SnapshotFile) -> None:
+    def release_snapshot(self, file: SnapshotFile) -> None:
         """Removes the file of a snapshot that is no longer read."""
         if file in self._lent and not self._member.closed:
             self._lent.remove(file)
@@ -236,7 +236,7 @@ class Transfers:
 
         def done(result: Sessions | SnapshotError) -> None:
             # From here on the app file belongs to the rewrite that stores it, so `_abandon` must not remove it.
-            self._owner.run("pieces", self._let_go, lambda _: None)
+            self._owner.run("pieces", self._forget_incoming, lambda _: None)
             if isinstance(result, SnapshotError):
                 member.snapshot_receiver.refused(name, str(result))
                 if app is not None:
@@ -247,10 +247,10 @@ class Transfers:
 
         self._owner.run_state(restore, done)
 
-    def _let_go(self) -> None:
+    def _forget_incoming(self) -> None:
         self._incoming = None
 
-    def go_on(self) -> None:
+    def write_held_pieces(self) -> None:
         """Writes the held pieces if the last check of the disk has found enough space."""
         if self._held and self._room.has_room_for(self._held[0].name.total):
             held = self._held
@@ -258,7 +258,7 @@ class Transfers:
             for order in held:
                 self._write_piece(order)
 
-    def give_back(self) -> None:
+    def close_files(self) -> None:
         """Closes all files after the workers have ended. An error in one file does not skip the others. Blocking."""
         with contextlib.ExitStack() as last_first:
             last_first.callback(self._abandon)

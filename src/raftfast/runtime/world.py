@@ -76,16 +76,18 @@ class World(Protocol):
     def lend(self, link: Link, lane: Lane, /) -> bool:
         """Has the thread of the disk read the leader's link, store the commands and acknowledge them.
 
-        `Driver.lane_moved` is called when `take` has something. Returns False if that is not possible now.
+        `Driver.on_lane_progress` is called when `take_lane_entries` has something. Returns False if that is not
+        possible now.
         """
 
-    def take(self, lane: Lane, /) -> AppendEntries | None:
+    def take_lane_entries(self, lane: Lane, /) -> AppendEntries | None:
         """Returns what was stored and acknowledged since the last call, as one message."""
 
-    def take_back(self, lane: Lane, /) -> tuple[AppendEntries | None, AppendEntries | None]:
+    def end_offload(self, lane: Lane, /) -> tuple[AppendEntries | None, AppendEntries | None]:
         """Ends `lend`. Messages of the link come to the driver again.
 
-        Returns what `take` does, and the commands whose storing has begun. The next `append` must be for these.
+        Returns what `take_lane_entries` does, and the commands whose storing has begun. The next `append` must be for
+        these.
         """
 
     def is_over(self, began: float, /) -> bool:

@@ -40,7 +40,7 @@ class SimulatedClient(SimulatedNode):
         if self.home is not None:
             client.set_home(self.home.node_id, (self.home.ip, 17000))
         self.driver = ClientDriver(client, self)
-        client.proposals.intake.serve(lambda: None, self.driver.commands_came)
+        client.proposals.intake.serve(lambda: None, self.driver.request_turn)
         self.note("start", "client")
         self.driver.schedule()
 

@@ -17,7 +17,7 @@ __all__ = ["DiskThread"]
 
 
 class DiskThread:
-    """Implements `append`, `lend`, `take` and `take_back` of a `World`."""
+    """Implements `append`, `lend`, `take_lane_entries` and `end_offload` of a `World`."""
 
     def __init__(
         self,
@@ -25,7 +25,7 @@ class DiskThread:
         run: Callable[[Worker, Callable[[], Any], Done], None],
         tell: Callable[[Lane], None],
     ) -> None:
-        """`run` is that of a `World`. `tell` has `Driver.lane_moved` called later, if the node still has this lane."""
+        """`run` is that of a `World`. `tell` has `Driver.on_lane_progress` called later, unless the lane is gone."""
         self.lane: Lane | None = None
         self._disk = disk
         self._run = run
@@ -36,7 +36,7 @@ class DiskThread:
         self._part_size = 0
         """How many bytes of the next message the lane has already."""
         self._begun: _Write | None = None
-        """The write whose end the lane waits for, or the node after `take_back`."""
+        """The write whose end the lane waits for, or the node after `end_offload`."""
 
     def append(self, first_index: int, lines: Sequence[bytes], done: Done) -> None:
         begun = self._begun
@@ -60,11 +60,11 @@ class DiskThread:
         self.link = link
         return True
 
-    def take(self, lane: Lane) -> AppendEntries | None:
+    def take_lane_entries(self, lane: Lane) -> AppendEntries | None:
         return lane.take()
 
-    def take_back(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None, list[Message]]:
-        """Returns what `World.take_back` does, and the messages that the node must take itself."""
+    def end_offload(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None, list[Message]]:
+        """Returns what `World.end_offload` does, and the messages that the node must take itself."""
         self.lane = None
         taken = lane.take()
         begun, unread = lane.end()

@@ -90,9 +90,9 @@ class _Driver(Driver):
             errors = [error for _, _, error in self.member.answers[answered:]]
             self._node.simulation.checks.check_timers_in_pause(self._node, errors)
 
-    def _took(self, message: AppendEntries | None, *, is_stored: bool = True) -> None:
+    def _on_lane_entries(self, message: AppendEntries | None, *, is_stored: bool = True) -> None:
         self._node.simulation.checks.readiness.on_read(self._node, self.member, message)
-        super()._took(message, is_stored=is_stored)
+        super()._on_lane_entries(message, is_stored=is_stored)
 
     def _carry_out(self, orders: Orders) -> None:
         for _, message in orders.sends:
@@ -277,7 +277,7 @@ class SimulatedNode:
         reserve.look()
         self.member = member
         self.driver = _Driver(self, member, storage, reserve)
-        member.proposals.intake.serve(lambda: None, self.driver.commands_came)
+        member.proposals.intake.serve(lambda: None, self.driver.request_turn)
         self.note("start", (origin.standing.value, origin.hard_state.current_term, self.node_id[:8]))
         self._checks.started(self)
         if successor is not None and client is not None:
@@ -571,19 +571,19 @@ class SimulatedNode:
         """Returns whether the disk's thread reads this link."""
         return self._thread.lane is not None and self._thread.link is end
 
-    def take(self, lane: Lane) -> AppendEntries | None:
-        return self._thread.take(lane)
+    def take_lane_entries(self, lane: Lane) -> AppendEntries | None:
+        return self._thread.take_lane_entries(lane)
 
     def _tell(self, lane: Lane) -> None:
-        self.later(0.005 * self._rng.random(), self._lane_moved, lane)
+        self.later(0.005 * self._rng.random(), self._on_lane_progress, lane)
 
-    def _lane_moved(self, lane: Lane) -> None:
+    def _on_lane_progress(self, lane: Lane) -> None:
         if lane is self._thread.lane:
-            self.driver.lane_moved()
+            self.driver.on_lane_progress()
 
-    def take_back(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None]:
+    def end_offload(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None]:
         end = cast(End, self._thread.link)
-        taken, begun, rest = self._thread.take_back(lane)
+        taken, begun, rest = self._thread.end_offload(lane)
         if rest:
             self._timeline.soon(self._arrive, self.life, self._take_messages, (end, rest))
         return taken, begun
