@@ -132,7 +132,7 @@ class Host:
         self.thread = DiskThread(self.disk, self.run, self.lane_came)
         self.append = self.thread.append
         self.lend = self.thread.lend
-        self.take = self.thread.take
+        self.take_lane_entries = self.thread.take_lane_entries
         self.driver = Driver(self.member, storage, Reserve(storage, 0), self)
         self.member.proposals.intake.serve(Token, self.driver.request_turn)
         self.up = True
