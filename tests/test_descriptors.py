@@ -55,7 +55,7 @@ def test_make_room_frees_descriptors_for_calls_that_open_files_themselves() -> N
     runs("""
         descriptors.hold()
         taken = take_all()
-        descriptors.make_room(4)
+        descriptors.ensure_free(4)
         assert len(take_all()) == 4
     """)
 
@@ -72,7 +72,7 @@ def test_other_errors_are_raised_and_use_up_no_descriptor() -> None:
             else:
                 raise AssertionError("the error was swallowed")
         assert take_all() == [], "the reserve gave a descriptor away"
-        descriptors.make_room(15)
+        descriptors.ensure_free(15)
     """)
 
 
@@ -85,6 +85,6 @@ def test_last_holder_releases_the_reserve(holders: int) -> None:
         assert len(os.listdir("/proc/self/fd")) == before + 16
         for left in reversed(range({holders})):
             assert len(os.listdir("/proc/self/fd")) == before + 16
-            descriptors.let_go()
+            descriptors.release()
         assert len(os.listdir("/proc/self/fd")) == before
     """)

@@ -198,7 +198,7 @@ def test_compiled_wheel_has_binaries_and_stubs_but_no_cython_sources(wheel, sour
     for leaf in LEAVES:
         assert any(name.startswith(f"raftfast/hot/{leaf}.") and name.endswith(".so") for name in names)
         assert f"raftfast/hot/{leaf}.pyi" in names
-    assert {"raftfast/py.typed", "raftfast/net/bus.pem", "raftfast/server/kv/sandbox.lua"} <= set(names)
+    assert {"raftfast/py.typed", "raftfast/net/not-a-secret.pem", "raftfast/server/kv/sandbox.lua"} <= set(names)
     assert [name for name in names if name.endswith((".pyx", ".pxi", *BUILT)) and not name.endswith(BINARY)] == []
     assert len([name for name in names if name.endswith(BINARY)]) == len(LEAVES)
     assert [path for path in (source / "src").rglob("*") if path.name.endswith(BUILT)] == []

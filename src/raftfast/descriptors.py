@@ -1,6 +1,6 @@
 """A reserve of file descriptors, so that a node can continue when its process has run out of them.
 
-The reserve belongs to the process, as the limit does. Nodes call `hold` and `let_go` to say how long they need it. All
+The reserve belongs to the process, as the limit does. Nodes call `hold` and `release` to say how long they need it. All
 functions may be called from any thread.
 """
 
@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
-__all__ = ["close", "hold", "let_go", "make_room", "use"]
+__all__ = ["close", "ensure_free", "hold", "release", "use"]
 
 _Result = TypeVar("_Result")
 
@@ -34,7 +34,7 @@ def hold() -> None:
         _fill()
 
 
-def let_go() -> None:
+def release() -> None:
     """Unregisters a node. The last one closes the reserve."""
     global _holders
     with _guard:
@@ -52,16 +52,16 @@ def use(call: Callable[[], _Result]) -> _Result:
         try:
             return call()
         except OSError as error:
-            if error.errno != errno.EMFILE or not _give_one():
+            if error.errno != errno.EMFILE or not _free_spare():
                 raise
 
 
-def make_room(count: int) -> None:
+def ensure_free(count: int) -> None:
     """Makes sure that the process can open `count` descriptors, for calls that open their own. Raises OSError."""
     taken: list[int] = []
     try:
         for _ in range(count):
-            taken.append(use(_open_for_nothing))
+            taken.append(use(_open_spare))
     finally:
         for fd in taken:
             os.close(fd)
@@ -80,11 +80,11 @@ def close(fd: int) -> None:
     os.close(fd)
 
 
-def _open_for_nothing() -> int:
+def _open_spare() -> int:
     return os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
 
 
-def _give_one() -> bool:
+def _free_spare() -> bool:
     with _guard:
         if len(_spares) < 2:
             return False
@@ -95,6 +95,6 @@ def _give_one() -> bool:
 def _fill() -> None:
     try:
         while len(_spares) < _SPARES:
-            _spares.append(_open_for_nothing())
+            _spares.append(_open_spare())
     except OSError:
         return  # no more are available

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import TypeVar
 
-__all__ = ["first_to_go", "source_of"]
+__all__ = ["choose_victim", "source_of"]
 
 _T = TypeVar("_T")
 
@@ -25,7 +25,7 @@ def source_of(ip: str) -> str:
     return ip if address.version == 4 else str(ipaddress.IPv6Address(int(address) >> 64 << 64))
 
 
-def first_to_go(links: Iterable[_T], ip_of: Callable[[_T], str]) -> _T:
+def choose_victim(links: Iterable[_T], ip_of: Callable[[_T], str]) -> _T:
     """Returns the oldest link of the source that has the most links.
 
     `links` must not be empty, and begins with the oldest.

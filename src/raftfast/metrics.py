@@ -26,7 +26,7 @@ __all__ = ["NodeCollector", "look_at"]
 
 _T = TypeVar("_T")
 
-_PATIENCE = 5.0
+_LOOP_TIMEOUT = 5.0
 
 _OF_NODE = {
     "ready": "1 if the node is ready",
@@ -85,7 +85,7 @@ def look_at(node: Node[Any], look: Callable[[], _T]) -> _T:
         is_there = asyncio.get_running_loop() is loop
     except RuntimeError:
         is_there = False
-    return look() if is_there else asyncio.run_coroutine_threadsafe(looks(), loop).result(_PATIENCE)
+    return look() if is_there else asyncio.run_coroutine_threadsafe(looks(), loop).result(_LOOP_TIMEOUT)
 
 
 class NodeCollector(Collector):
@@ -100,11 +100,11 @@ class NodeCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """Returns all metrics, taken at one moment. Raises TimeoutError if the node's event loop does not respond."""
         try:
-            return iter(look_at(self._node, self._figures))
+            return iter(look_at(self._node, self._read_metrics))
         except NodeClosed:
             return iter([GaugeMetricFamily("raftfast_ready", _OF_NODE["ready"], 0)])
 
-    def _figures(self) -> list[Metric]:
+    def _read_metrics(self) -> list[Metric]:
         node = self._node
         status = node.status()
         engine = node._running()

@@ -22,7 +22,7 @@ from .patterns import MAX_PATTERN_BYTES, glob
 __all__ = [
     "CHANNELS",
     "KINDS",
-    "MOST_PATTERN_BYTES",
+    "MAX_TOTAL_PATTERN_BYTES",
     "PATTERNS",
     "SHARD_CHANNELS",
     "Delivery",
@@ -36,21 +36,21 @@ __all__ = [
 CHANNELS, PATTERNS, SHARD_CHANNELS = KINDS = b"", b"p", b"s"
 """Kinds of subscription, by the prefix of their commands: SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE."""
 
-_MOST_CHANNEL_BYTES = 1 << 10
-_MOST_MESSAGE_BYTES = 1 << 20
+_MAX_CHANNEL_BYTES = 1 << 10
+_MAX_MESSAGE_BYTES = 1 << 20
 """Maximum bytes of a channel and its message together. Heartbeats wait until a message that is being sent has left."""
 
-MOST_PATTERN_BYTES = 64 << 10
+MAX_TOTAL_PATTERN_BYTES = 64 << 10
 """Maximum bytes of all patterns of a node together, since each message is compared with each pattern."""
 
-_MOST_WAITING_BYTES = 16 << 20
+_MAX_WAITING_BYTES = 16 << 20
 """Maximum bytes of messages that wait for delivery on this node."""
 
-_MOST_KEPT_BYTES = 8 << 20
+_MAX_INBOX_BYTES = 8 << 20
 """Maximum bytes of messages that one `Messages` keeps for its reader."""
 
 _SENT_TOGETHER_BYTES = 64 << 10
-_DELIVERIES_A_TURN = 256
+_DELIVERIES_PER_TURN = 256
 """Deliveries in one turn of the event loop. Each is a write to a socket, and heartbeats have to wait for them.
 
 Large messages count as one more delivery for each `_WRITTEN_AT_ONCE` bytes.
@@ -58,7 +58,7 @@ Large messages count as one more delivery for each `_WRITTEN_AT_ONCE` bytes.
 
 _WRITTEN_AT_ONCE = 16 << 10
 
-_LONGEST_STEP = 0.002
+_MAX_STEP_SECONDS = 0.002
 """Seconds of one turn that may be spent on comparing channels with patterns."""
 
 _COMPARED_AT_ONCE = 1 << 19
@@ -70,7 +70,7 @@ This takes about a millisecond in the worst case, a pattern that almost matches 
 
 def new_message(sharded: bool, channel: bytes, data: bytes) -> Publish:
     """Returns a message to publish. Raises ProtocolError if it is too long."""
-    if len(channel) > _MOST_CHANNEL_BYTES or len(channel) + len(data) > _MOST_MESSAGE_BYTES:
+    if len(channel) > _MAX_CHANNEL_BYTES or len(channel) + len(data) > _MAX_MESSAGE_BYTES:
         raise ProtocolError("a channel may have at most 1 KiB, and at most 1 MiB together with its message")
     return Publish(sharded, channel, data)
 
@@ -95,7 +95,7 @@ It must be quick and must not raise. One more call may follow after unsubscribin
 """
 
 
-Test = Callable[[bytes], object]
+Matcher = Callable[[bytes], object]
 """Returns whether a channel matches."""
 
 
@@ -128,7 +128,7 @@ class PubSub:
         self.lost = 0
         """Number of messages that were dropped because this node could not deliver them in time."""
         self.pattern_bytes = 0
-        self._tests: dict[bytes, Test] = {}
+        self._matchers: dict[bytes, Matcher] = {}
         self._peers = peers
         self._outgoing: list[Publish] = []
         self._outgoing_bytes = 0
@@ -140,10 +140,10 @@ class PubSub:
 
     # ------------------------------------------------------------------ subscriptions
 
-    def subscribe(self, kind: bytes, name: bytes, receiver: Receiver, fits: Test | None = None) -> None:
+    def subscribe(self, kind: bytes, name: bytes, receiver: Receiver, fits: Matcher | None = None) -> None:
         """Calls `receiver` with every message published there. `fits` is the pattern's `glob`, if already made."""
-        if kind == PATTERNS and name not in self._tests:
-            self._tests[name] = fits or glob(name)
+        if kind == PATTERNS and name not in self._matchers:
+            self._matchers[name] = fits or glob(name)
             self.pattern_bytes += len(name)
         self.subscribers[kind].setdefault(name, set()).add(receiver)
 
@@ -154,7 +154,7 @@ class PubSub:
         if not receivers:
             del self.subscribers[kind][name]
             if kind == PATTERNS:
-                del self._tests[name]
+                del self._matchers[name]
                 self.pattern_bytes -= len(name)
 
     # ------------------------------------------------------------------ publishing
@@ -162,7 +162,7 @@ class PubSub:
     @property
     def is_behind(self) -> bool:
         """Whether many messages wait for delivery. Callers that can wait should do so before they publish more."""
-        return self._waiting_bytes > _MOST_WAITING_BYTES // 16
+        return self._waiting_bytes > _MAX_WAITING_BYTES // 16
 
     def publish(self, message: Publish) -> int:
         """Sends a message to all members. Returns the number of subscribers on this node."""
@@ -187,9 +187,9 @@ class PubSub:
     def receive(self, message: Publish) -> None:
         """Delivers a message that another member published."""
         kind = SHARD_CHANNELS if message.sharded else CHANNELS
-        if not self._tests and message.channel not in self.subscribers[kind]:
+        if not self._matchers and message.channel not in self.subscribers[kind]:
             return
-        if len(message.channel) <= _MOST_CHANNEL_BYTES and self._has_room():
+        if len(message.channel) <= _MAX_CHANNEL_BYTES and self._has_capacity():
             self._enqueue(message, _size(message))
 
     def _enqueue(self, message: Publish | Matching, size: int) -> None:
@@ -197,8 +197,8 @@ class PubSub:
         self._waiting_bytes += size
         self._schedule_turn()
 
-    def _has_room(self) -> bool:
-        if self._waiting_bytes <= _MOST_WAITING_BYTES:
+    def _has_capacity(self) -> bool:
+        if self._waiting_bytes <= _MAX_WAITING_BYTES:
             return True
         self.lost += 1
         return False
@@ -207,14 +207,14 @@ class PubSub:
         """Finds the subscribers of a message, a part of them in each step. Yields how many each step has found."""
         channel = message.channel
         yield self._deliver(SHARD_CHANNELS if message.sharded else CHANNELS, channel, message)
-        tests = iter(() if message.sharded else tuple(self._tests.items()))
+        tests = iter(() if message.sharded else tuple(self._matchers.items()))
         at_once = max(1, _COMPARED_AT_ONCE // (MAX_PATTERN_BYTES * (len(channel) + 1)))
         while part := tuple(islice(tests, at_once)):
             yield sum([self._deliver(PATTERNS, pattern, message) for pattern, fits in part if fits(channel)])
 
     def _deliver(self, kind: bytes, name: bytes, message: Publish) -> int:
         receivers = self.subscribers[kind].get(name, ())
-        if receivers and self._has_room():
+        if receivers and self._has_capacity():
             size = _size(message) + 8 * len(receivers)
             self._deliveries.append((Delivery(kind, name, message), iter(tuple(receivers)), size))
             self._waiting_bytes += size
@@ -233,8 +233,8 @@ class PubSub:
         self._is_scheduled = False
         self._send()
         clock = asyncio.get_running_loop().time
-        end = clock() + _LONGEST_STEP
-        left = _DELIVERIES_A_TURN
+        end = clock() + _MAX_STEP_SECONDS
+        left = _DELIVERIES_PER_TURN
         while left > 0:
             if self._deliveries:
                 delivery, receivers, size = self._deliveries[0]
@@ -304,9 +304,9 @@ class Messages:
         while not inbox.messages:
             if inbox.is_over:
                 raise StopAsyncIteration
-            inbox.came.clear()
-            await inbox.came.wait()
-        message = inbox.take()
+            inbox.changed.clear()
+            await inbox.changed.wait()
+        message = inbox.pop()
         return Message(message.channel.decode("utf-8", "surrogateescape"), message.message)
 
     async def aclose(self) -> None:
@@ -319,7 +319,7 @@ class _Inbox:
 
     def __init__(self) -> None:
         self.messages: deque[Publish] = deque()
-        self.came = asyncio.Event()
+        self.changed = asyncio.Event()
         self.is_over = False
         """Whether no more messages will come."""
         self.missed = 0
@@ -328,19 +328,19 @@ class _Inbox:
     def put(self, delivery: Delivery) -> None:
         self.messages.append(delivery.message)
         self._bytes += _size(delivery.message)
-        while self._bytes > _MOST_KEPT_BYTES:
-            self.take()
+        while self._bytes > _MAX_INBOX_BYTES:
+            self.pop()
             self.missed += 1
-        self.came.set()
+        self.changed.set()
 
-    def take(self) -> Publish:
+    def pop(self) -> Publish:
         message = self.messages.popleft()
         self._bytes -= _size(message)
         return message
 
     def end(self, ended: asyncio.Future[None]) -> None:
         self.is_over = True
-        self.came.set()
+        self.changed.set()
 
 
 def _size(message: Publish) -> int:

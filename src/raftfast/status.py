@@ -23,7 +23,7 @@ class LinkStatus:
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """What this node knows about another member.
+    """Another member, as this node sees it.
 
     - `name`: the member's name in `peers`, or its address if it has none.
     - `connected`: whether this node's outbound link to the member is up.

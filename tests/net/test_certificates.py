@@ -42,7 +42,7 @@ def test_nodes_with_certificates_of_one_ca_connect_without_a_secret(run: Any, tm
         assert theirs.opened[0].send(HELLO)
         await ours.until(lambda: ours.messages)
         assert (here.links_by_old_secret, ours.got(), theirs.got()) == (0, [HELLO], [HELLO])
-        here.become(here)
+        here.update_from(here)
         assert not ours.closed, "new files hold for new links"
         await dialer.close()
         await listener.close()

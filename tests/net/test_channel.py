@@ -236,15 +236,15 @@ def test_node_knows_which_secret_each_link_uses(run: Any) -> None:
         ours, theirs, here, there = Recorder(), Recorder(), trusting(NEW, OLD), trusting(OLD)
         dialer, listener = await linked(ours, theirs, here, there)
         assert (here.links_by_old_secret, there.links_by_old_secret) == (1, 0)
-        there.become(trusting(NEW, OLD))
+        there.update_from(trusting(NEW, OLD))
         assert there.links_by_old_secret == 1
-        for channel in there.become(trusting(NEW, OLD)):
+        for channel in there.update_from(trusting(NEW, OLD)):
             channel.link.close("made anew")
         await ours.until(lambda: len(ours.opened) == 2)
         await theirs.until(lambda: len(theirs.opened) == 2)
         assert (here.links_by_old_secret, there.links_by_old_secret) == (0, 0)
-        assert here.become(trusting(NEW)) == []
-        assert there.become(trusting(OLD)) == [], "the link is closed: its secret is gone"
+        assert here.update_from(trusting(NEW)) == []
+        assert there.update_from(trusting(OLD)) == [], "the link is closed: its secret is gone"
         await theirs.until(lambda: len(theirs.closed) == 2)
         assert theirs.reasons()[1] == "its secret is no longer accepted"
         await close_all(dialer, listener)
@@ -413,7 +413,7 @@ def test_link_is_made_again_if_the_secrets_change_during_its_handshake(run: Any)
         binding = writer.get_extra_info("ssl_object").get_channel_binding("tls-unique")
         offered.append(await reader.read(256))
         if len(offered) == 1:
-            here.become(trusting(NEW, OLD))
+            here.update_from(trusting(NEW, OLD))
         writer.write(proof_frame([proof(OLD, "listener", binding)]))
         await to_the_end(reader)
         await hang_up(writer)

@@ -73,7 +73,7 @@ def test_fault_log_remembers_a_limited_number_of_peers(steps: list[tuple[int, fl
             if faults.warn(name, "bad", now):
                 assert now - last.get(name, -10.0) >= 1.0
                 last[name] = now
-            assert len(faults._said) <= _MAX_PEERS
+            assert len(faults._last_lines) <= _MAX_PEERS
     finally:
         logging.getLogger("raftfast.net").disabled = False
 

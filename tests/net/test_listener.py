@@ -180,7 +180,7 @@ def test_port_that_closes_without_free_descriptors_stays_closed(run: Any, monkey
         tries.append(call)
         raise OSError(errno.EMFILE, "Too many open files")
 
-    monkeypatch.setattr(accepting, "_PAUSE", 0.05)
+    monkeypatch.setattr(accepting, "_RETRY_SECONDS", 0.05)
     monkeypatch.setattr(descriptors, "use", short)
 
     async def main() -> None:
@@ -189,7 +189,7 @@ def test_port_that_closes_without_free_descriptors_stays_closed(run: Any, monkey
             while not tries:
                 await asyncio.sleep(0)
             await listener.close()
-        await asyncio.sleep(accepting._PAUSE)  # ends after the pause of the port
+        await asyncio.sleep(accepting._RETRY_SECONDS)  # ends after the pause of the port
 
     run(main())
 
@@ -207,7 +207,7 @@ def test_port_without_free_descriptors_logs_once_and_tries_again(
     async def main() -> None:
         ours, theirs = Recorder(), Recorder()
         listener = await listen("127.0.0.1", 0, theirs, CONFIG)
-        monkeypatch.setattr(accepting, "_PAUSE", 0.01)
+        monkeypatch.setattr(accepting, "_RETRY_SECONDS", 0.01)
         with monkeypatch.context() as patch:
             patch.setattr(descriptors, "use", short)
             link = new_link(ours, outbound=True)

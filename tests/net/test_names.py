@@ -51,7 +51,7 @@ def test_slow_look_up_delays_no_other_look_up_and_no_thread_job(run: Any, answer
 
 
 def test_number_of_names_looked_up_at_once_is_limited(run: Any, answers: threading.Event, monkeypatch: Any) -> None:
-    monkeypatch.setattr(names, "_MOST", 1)
+    monkeypatch.setattr(names, "_MAX_LOOKUPS", 1)
 
     async def main() -> None:
         waiting = asyncio.ensure_future(names.look_up(GONE))
@@ -112,7 +112,7 @@ def test_forked_process_does_not_wait_for_look_ups_of_its_parent(answers: thread
         await asyncio.sleep(0)
         child = os.fork()
         if not child:
-            os._exit(len(names._asked))
+            os._exit(len(names._lookups))
         assert os.waitpid(child, 0)[1] == 0
         answers.set()
         await waiting

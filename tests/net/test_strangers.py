@@ -14,7 +14,7 @@ import pytest
 from recorder import CONFIG, NoSocket, Recorder, new_link
 
 from loop_turns import turns
-from raftfast.eviction import first_to_go, source_of
+from raftfast.eviction import choose_victim, source_of
 from raftfast.net import Dialer, LinkStats, Trust, listen, strangers
 from raftfast.net.strangers import Stranger, Strangers
 
@@ -41,8 +41,8 @@ def test_source_is_an_ipv4_address_or_an_ipv6_network(one: str, other: str, same
 
 def test_oldest_connection_of_the_busiest_source_is_dropped_first() -> None:
     came = ["10.0.0.1", "2001:db8::1", "10.0.0.2", "2001:db8::2", "10.0.0.3"]
-    assert first_to_go(came, str) == "2001:db8::1"
-    assert first_to_go(came[:1], str) == "10.0.0.1"
+    assert choose_victim(came, str) == "2001:db8::1"
+    assert choose_victim(came[:1], str) == "10.0.0.1"
 
 
 def silent(port: int) -> socket.socket:
@@ -77,7 +77,7 @@ def test_silent_strangers_do_not_keep_members_out(run: Any) -> None:
         peers += [silent(listener.port) for _ in range(6)]
         while listener.stats.strangers_refused < 5:
             await asyncio.sleep(0)
-        assert (len(new._there), len(met._there)) == (3, 4), "the member's address has places of its own"
+        assert (len(new._connections), len(met._connections)) == (3, 4), "the member's address has places of its own"
         assert not ours.closed + theirs.closed, "a proved link never counts"
         for peer in peers:
             peer.close()
@@ -94,7 +94,7 @@ def test_both_ends_list_the_sockets_of_handshakes(run: Any) -> None:
         trust = new_trust()
         ours, theirs = Recorder(), Recorder()
         listener = await listen(HOST, 0, theirs, CONFIG, trust=trust)
-        listener._strangers[0]._turns = -1e9
+        listener._strangers[0]._tokens = -1e9
         dialer = Dialer(ours, CONFIG, rng=random.Random(1), trust=trust)
         dialer.want({"n": (HOST, listener.port)})
         while not listener._strangers[0]._waiting:
@@ -111,7 +111,7 @@ def test_both_ends_list_the_sockets_of_handshakes(run: Any) -> None:
 def test_stranger_that_does_not_authenticate_in_time_is_disconnected(
     run: Any, monkeypatch: pytest.MonkeyPatch, caplog: Any
 ) -> None:
-    monkeypatch.setattr(strangers, "_LONGEST", 0.02)
+    monkeypatch.setattr(strangers, "_MAX_HANDSHAKE_SECONDS", 0.02)
 
     async def main() -> None:
         trust = new_trust()
@@ -136,7 +136,7 @@ def test_closed_connections_are_freed_without_the_garbage_collector(run: Any) ->
         trust = new_trust()
         ours, theirs = Recorder(), Recorder()
         listener = await listen(HOST, 0, theirs, CONFIG, trust=trust)
-        there = listener._strangers[0]._there
+        there = listener._strangers[0]._connections
         peer = silent(listener.port)
         while not there:
             await asyncio.sleep(0)
@@ -193,7 +193,7 @@ def test_handshakes_alternate_between_sources(run: Any, monkeypatch: pytest.Monk
             each.end("over")
         there.close()
         await turns()
-        assert not there._there
+        assert not there._connections
         assert not there._waiting
 
     run(main())
@@ -211,7 +211,7 @@ def test_crowd_of_strangers_does_not_keep_out_a_returning_member(run: Any) -> No
             dialer.want({"n": (HOST, listener.port)})
             await ours.until(lambda: len(ours.opened) > len(ours.closed))
             await dialer.close()
-            listener._strangers[0]._most, listener._strangers[0]._turns = 0, -1e9
+            listener._strangers[0]._capacity, listener._strangers[0]._tokens = 0, -1e9
         assert not ours.failed
         await listener.close()
 
@@ -221,10 +221,10 @@ def test_crowd_of_strangers_does_not_keep_out_a_returning_member(run: Any) -> No
 def test_number_of_addresses_that_a_node_remembers_is_limited() -> None:
     trust = new_trust()
     for number in range(2000):
-        trust.meet(f"10.0.{number // 250}.{number % 250}")
-        trust.meet("10.1.0.1")
-    assert [trust.has_met(ip) for ip in ("10.0.0.0", "10.0.7.249", "10.1.0.1")] == [False, True, True]
-    assert len(trust._met) == 1024
+        trust.remember(f"10.0.{number // 250}.{number % 250}")
+        trust.remember("10.1.0.1")
+    assert [trust.is_known(ip) for ip in ("10.0.0.0", "10.0.7.249", "10.1.0.1")] == [False, True, True]
+    assert len(trust._known) == 1024
 
 
 def test_connection_that_waits_for_its_handshake_gets_it(run: Any) -> None:
@@ -232,7 +232,7 @@ def test_connection_that_waits_for_its_handshake_gets_it(run: Any) -> None:
         trust = new_trust()
         ours, theirs = Recorder(), Recorder()
         listener = await listen(HOST, 0, theirs, CONFIG, trust=trust)
-        listener._strangers[0]._turns = -1.0
+        listener._strangers[0]._tokens = -1.0
         dialer = Dialer(ours, CONFIG, rng=random.Random(1), trust=trust)
         dialer.want({"n": (HOST, listener.port)})
         await ours.until(lambda: ours.opened)
@@ -247,12 +247,12 @@ def test_stranger_that_sends_too_much_is_disconnected(run: Any) -> None:
     async def main() -> None:
         trust = new_trust()
         there = Strangers(trust, CONFIG, LinkStats())
-        there._turns = 0.0
+        there._tokens = 0.0
         one = Told(there, "10.0.0.1", [])
         one.data_received(b"\x16" + b"x" * 16383)
-        assert one in there._there
+        assert one in there._connections
         one.data_received(b"x")
-        assert one not in there._there
+        assert one not in there._connections
         assert one._transport.ended == "close"
         there.close()
         await turns()

@@ -76,7 +76,7 @@ def test_listener_uses_its_first_secret_that_the_dialer_also_has(
     theirs: list[bytes], ours: list[bytes], common: bytes | None
 ) -> None:
     said = proof_frame(trusting(*theirs).proofs("dialer", BINDING))
-    assert trusting(*ours).proved("dialer", BINDING, said) == (key_of(common) if common else None)
+    assert trusting(*ours).verify_proof("dialer", BINDING, said) == (key_of(common) if common else None)
 
 
 @pytest.mark.parametrize(
@@ -93,20 +93,20 @@ def test_listener_uses_its_first_secret_that_the_dialer_also_has(
 def test_invalid_proof_frame_is_refused(change) -> None:
     trust = trusting(OLD)
     frame = proof_frame(trust.proofs("dialer", BINDING))
-    assert trust.proved("dialer", BINDING, frame)
-    assert trust.proved("dialer", BINDING, change(frame)) is None
+    assert trust.verify_proof("dialer", BINDING, frame)
+    assert trust.verify_proof("dialer", BINDING, change(frame)) is None
 
 
 @pytest.mark.parametrize(("side", "binding"), [("listener", BINDING), ("dialer", BINDING[::-1])])
 def test_proof_of_the_other_side_or_of_another_channel_is_refused(side: Side, binding: bytes) -> None:
     trust = trusting(OLD)
     said = proof_frame(trust.proofs("dialer", BINDING))
-    assert trust.proved(side, binding, said) is None
+    assert trust.verify_proof(side, binding, said) is None
 
 
 def test_listener_that_sends_two_proofs_is_refused() -> None:
     trust = trusting(NEW, OLD)
-    assert trust.proved("listener", BINDING, proof_frame(trust.proofs("listener", BINDING))) is None
+    assert trust.verify_proof("listener", BINDING, proof_frame(trust.proofs("listener", BINDING))) is None
 
 
 @pytest.mark.parametrize("ours", ["dialer", "listener"])

@@ -27,7 +27,7 @@ def born(folder: Path) -> int:
     """Returns the second in which the folder's lock file was created."""
     fd = os.open(folder / "raftfast.lock", os.O_RDONLY)
     try:
-        seconds = Disk().born(fd)
+        seconds = Disk().birth_time(fd)
     finally:
         os.close(fd)
     if seconds is None:

@@ -210,7 +210,7 @@ class Exhausted:
 
 def test_port_without_a_free_descriptor_pauses_and_logs_once(monkeypatch, caplog):
     """asyncio's own server would try again at once, and log a traceback each time."""
-    monkeypatch.setattr(accepting, "_PAUSE", 0.001)
+    monkeypatch.setattr(accepting, "_RETRY_SECONDS", 0.001)
     socks: list[Exhausted] = []
     bind = client_listener.bind
     monkeypatch.setattr(client_listener, "bind", lambda *where: socks.append(Exhausted(bind(*where), 3)) or socks[-1])
@@ -229,7 +229,7 @@ def test_port_accepts_connections_after_accept_failed_for_one(monkeypatch, caplo
     """Linux returns errors of the new connection from `accept`, such as those of its network."""
     bind = client_listener.bind
     monkeypatch.setattr(client_listener, "bind", lambda *where: Exhausted(bind(*where), 3, errno.EHOSTUNREACH))
-    monkeypatch.setattr(accepting, "_PAUSE", 1000)
+    monkeypatch.setattr(accepting, "_RETRY_SECONDS", 1000)
 
     async def body(site: Site) -> None:
         await (await site.connect()).ask(b"PING\r\n", b"+PONG\r\n")

@@ -62,7 +62,7 @@ def test_subscriber_that_does_not_read_is_disconnected_and_others_get_all_messag
 
 
 def test_number_of_subscriptions_and_size_of_patterns_are_limited(monkeypatch):
-    monkeypatch.setattr("raftfast.server.pubsub_commands.MOST_PATTERN_BYTES", 10)
+    monkeypatch.setattr("raftfast.server.pubsub_commands.MAX_TOTAL_PATTERN_BYTES", 10)
 
     async def body(site: Site) -> None:
         raw = await site.connect()
@@ -134,8 +134,8 @@ def test_message_is_never_sent_in_the_middle_of_a_long_reply():
 
 def test_publisher_waits_while_many_messages_are_still_undelivered(monkeypatch):
     """Other clients are served meanwhile, and no message is lost. Messages from other members can't wait."""
-    monkeypatch.setattr(pubsub, "_DELIVERIES_A_TURN", 1)
-    monkeypatch.setattr(pubsub, "_MOST_WAITING_BYTES", 16 << 10)
+    monkeypatch.setattr(pubsub, "_DELIVERIES_PER_TURN", 1)
+    monkeypatch.setattr(pubsub, "_MAX_WAITING_BYTES", 16 << 10)
 
     async def body(site: Site) -> None:
         listeners = [await subscribed(site, b"a") for _ in range(10)]

@@ -289,5 +289,5 @@ def test_the_error_of_an_invalid_app_line_does_not_quote_it() -> None:
     """The error is logged, and what follows the node lines may be data of a user."""
     head = SnapshotHead(len(HEAD) + 60)
     with pytest.raises(SnapshotError) as raised:
-        head.take(HEAD + b"app secret " + b"x" * 49)
+        head.feed(HEAD + b"app secret " + b"x" * 49)
     assert str(raised.value) == "the app line is invalid"

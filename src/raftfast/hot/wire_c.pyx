@@ -447,7 +447,7 @@ cdef class Port:
             count(stats.messages_in, messages)
             for message in messages:
                 if type(message) is Publish or type(message) is Module:
-                    stats.payload_came(message)
+                    stats.count_payload(message)
             try:
                 self._owner.link_messages(self, messages)
             except Exception as error:

@@ -946,7 +946,7 @@ class Port:
                 kind = type(message)
                 counts[kind] = counts.get(kind, 0) + 1
                 if kind is Publish or kind is Module:
-                    self.stats.payload_came(message)
+                    self.stats.count_payload(message)
             try:
                 self._owner.link_messages(self, messages)
             except Exception as error:

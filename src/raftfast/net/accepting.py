@@ -16,7 +16,7 @@ from .link import reason_of
 
 __all__ = ["Acceptor"]
 
-_PAUSE = 1.0
+_RETRY_SECONDS = 1.0
 """Seconds to wait before trying again when no connection can be accepted."""
 
 _HANDSHAKE_SECONDS = 10.0
@@ -28,31 +28,31 @@ _SHORTAGES = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 class Acceptor:
     """Creates a protocol for each connection to its sockets.
 
-    `take` accepts a connection, or refuses it and returns None. It is called up to `at_once` times in one turn of the
-    event loop. `short` is called with the reason when connections can't be accepted, and again only after one was
-    accepted.
+    `accept_one` accepts a connection, or refuses it and returns None. It is called up to `at_once` times in one turn of
+    the event loop. `on_shortage` is called with the reason when connections can't be accepted, and again only after one
+    was accepted.
     """
 
     def __init__(
         self,
-        take: Callable[[socket.socket], socket.socket | None],
+        accept_one: Callable[[socket.socket], socket.socket | None],
         new_protocol: Callable[[], asyncio.BaseProtocol],
-        short: Callable[[str], None],
+        on_shortage: Callable[[str], None],
         *,
         at_once: int = 1,
         ssl: SSLContext | None = None,
     ) -> None:
         self.sockets: list[socket.socket] = []
-        self.coming: dict[asyncio.Task[None], None] = {}
+        self.connecting: dict[asyncio.Task[None], None] = {}
         """Tasks of accepted connections that have no protocol yet, the oldest first."""
-        self._take = take
+        self._accept_one = accept_one
         self._new_protocol = new_protocol
-        self._short = short
+        self._on_shortage = on_shortage
         self.ssl = ssl
         """TLS settings for new connections."""
         self._at_once = at_once
         self._loop = asyncio.get_running_loop()
-        self._is_short = False
+        self._in_shortage = False
 
     def serve(self, sock: socket.socket) -> None:
         """Serves a socket. The acceptor owns it from now on, and closes it."""
@@ -70,17 +70,17 @@ class Acceptor:
             self._loop.remove_reader(sock)
             sock.close()
         await asyncio.sleep(0)  # lets each task start, so that it closes its socket in any case
-        for task in self.coming if self.ssl is not None else ():
+        for task in self.connecting if self.ssl is not None else ():
             task.cancel()
-        if self.coming:
-            await asyncio.wait(self.coming)
+        if self.connecting:
+            await asyncio.wait(self.connecting)
 
     def drop_oldest(self) -> bool:
         """Closes the connection that has been in its TLS handshake for longest. Returns whether there was one."""
-        if self.ssl is None or not self.coming:
+        if self.ssl is None or not self.connecting:
             return False
-        task = next(iter(self.coming))
-        del self.coming[task]
+        task = next(iter(self.connecting))
+        del self.connecting[task]
         self._loop.call_soon(task.cancel)  # by then it has started, and closes its socket
         return True
 
@@ -91,23 +91,23 @@ class Acceptor:
     def _accept(self, sock: socket.socket) -> None:
         for _ in range(self._at_once):
             try:
-                connection = self._take(sock)
+                connection = self._accept_one(sock)
             except BlockingIOError:
                 return
             except OSError as error:
                 if error.errno not in _SHORTAGES:
                     continue
-                if not self._is_short:
-                    self._short(reason_of(error))
-                self._is_short = True
+                if not self._in_shortage:
+                    self._on_shortage(reason_of(error))
+                self._in_shortage = True
                 self._loop.remove_reader(sock)
-                self._loop.call_later(_PAUSE, self._watch, sock)
+                self._loop.call_later(_RETRY_SECONDS, self._watch, sock)
                 return
-            self._is_short = False
+            self._in_shortage = False
             if connection is not None:
                 task = self._loop.create_task(self._connect(connection))
-                self.coming[task] = None
-                task.add_done_callback(lambda done: self.coming.pop(done, None))
+                self.connecting[task] = None
+                task.add_done_callback(lambda done: self.connecting.pop(done, None))
 
     async def _connect(self, connection: socket.socket) -> None:
         """Completes a connection. If this fails, nobody is notified."""

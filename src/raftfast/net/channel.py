@@ -14,13 +14,13 @@ from typing import cast
 from ..errors import ProtocolError
 from .cipher import CLOSED, Cipher, describe
 from .link import Link, descriptor_of, ip_of
-from .trust import MOST_PROOF_BYTES, Side, Trust, binding_of, proof, proof_frame
+from .trust import MAX_PROOF_BYTES, Side, Trust, binding_of, proof, proof_frame
 
 __all__ = ["ANOTHER_SECRET", "CLOSED", "Channel", "Handshake"]
 
 ANOTHER_SECRET = "it has another secret"
 
-_MOST_BYTES = 16 << 10
+_MAX_HANDSHAKE_BYTES = 16 << 10
 """Maximum bytes from a peer that has not authenticated itself.
 
 A member sends about 400 bytes, and its certificate if it is the listener.
@@ -95,16 +95,16 @@ class Channel(asyncio.Protocol):
 class Handshake(asyncio.Protocol):
     """A connection whose peer has not authenticated itself yet. `side` is the role of this node.
 
-    It calls `over` once: with None after it has opened a link made by `new_link`, or with the reason why it failed.
+    It calls `on_done` once: with None after it has opened a link made by `new_link`, or with the reason why it failed.
     """
 
     def __init__(
-        self, trust: Trust, side: Side, new_link: Callable[[], Link], over: Callable[[str | None], None]
+        self, trust: Trust, side: Side, new_link: Callable[[], Link], on_done: Callable[[str | None], None]
     ) -> None:
         self._trust = trust
         self._side: Side = side
         self._new_link = new_link
-        self._over: Callable[[str | None], None] | None = over
+        self._on_done: Callable[[str | None], None] | None = on_done
         """None after the end. This also avoids a reference cycle."""
         self._bytes = 0
         self._incoming = ssl.MemoryBIO()
@@ -114,30 +114,30 @@ class Handshake(asyncio.Protocol):
         self._keys = trust.keys  # to notice if they change during the handshake
         self._binding = b""
         """See `binding_of`. Empty until TLS is established, and with certificates."""
-        self._said = b""
+        self._proof_frame = b""
         self._is_established = False
 
     @property
     def descriptor(self) -> int:
         """The file descriptor of the socket, or -1 if there is none."""
-        return -1 if self._over is None or self._transport is None else descriptor_of(self._transport)
+        return -1 if self._on_done is None or self._transport is None else descriptor_of(self._transport)
 
     # ------------------------------------------------------------------ called by asyncio
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        if self._over is None:  # closed while it was connecting
+        if self._on_done is None:  # closed while it was connecting
             self._transport.abort()
         elif self._side == "dialer":
-            self._go_on()
+            self._advance()
 
     def data_received(self, data: bytes) -> None:
         self._bytes += len(data)
-        if self._bytes > _MOST_BYTES:
-            self.end(f"it sent more than {_MOST_BYTES} bytes without authenticating itself")
+        if self._bytes > _MAX_HANDSHAKE_BYTES:
+            self.end(f"it sent more than {_MAX_HANDSHAKE_BYTES} bytes without authenticating itself")
         else:
             self._incoming.write(data)
-            self._go_on()
+            self._advance()
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self.end(CLOSED)
@@ -146,18 +146,18 @@ class Handshake(asyncio.Protocol):
 
     def end(self, reason: str) -> None:
         """Closes the connection because of `reason`. Does nothing after the first call, or once there is a link."""
-        if self._over is not None:
+        if self._on_done is not None:
             if self._transport is not None:
                 self._transport.close()
-            self._tell(reason)
+            self._finish(reason)
 
-    def _tell(self, reason: str | None) -> None:
-        over = self._over
-        self._over = None
-        if over is not None:
-            over(reason)
+    def _finish(self, reason: str | None) -> None:
+        on_done = self._on_done
+        self._on_done = None
+        if on_done is not None:
+            on_done(reason)
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         """Continues the handshake as far as the received data allows."""
         try:
             if not self._is_established:
@@ -165,7 +165,7 @@ class Handshake(asyncio.Protocol):
                 self._is_established = True
                 if self._trust.keys:
                     self._begin_proof()
-            key = self._proved() if self._trust.keys else None
+            key = self._read_proof() if self._trust.keys else None
         except ssl.SSLWantReadError:
             self._flush()
         except ssl.SSLError as error:
@@ -183,17 +183,23 @@ class Handshake(asyncio.Protocol):
         if self._side == "dialer":
             self._tls.write(proof_frame(self._trust.proofs("dialer", self._binding)))
 
-    def _proved(self) -> bytes:
+    def _read_proof(self) -> bytes:
         """Returns the key that the peer has, when its PROOF is complete.
 
         Raises ProtocolError if it has none of ours.
         """
-        while len(self._said) < (int.from_bytes(self._said[4:8]) if len(self._said) >= 8 else 8) <= MOST_PROOF_BYTES:
-            piece = self._tls.read(MOST_PROOF_BYTES)
+        while (
+            len(self._proof_frame)
+            < (int.from_bytes(self._proof_frame[4:8]) if len(self._proof_frame) >= 8 else 8)
+            <= MAX_PROOF_BYTES
+        ):
+            piece = self._tls.read(MAX_PROOF_BYTES)
             if not piece:
                 raise ProtocolError(CLOSED)
-            self._said += piece
-        key = self._trust.proved("dialer" if self._side == "listener" else "listener", self._binding, self._said)
+            self._proof_frame += piece
+        key = self._trust.verify_proof(
+            "dialer" if self._side == "listener" else "listener", self._binding, self._proof_frame
+        )
         if key is None:
             raise ProtocolError(ANOTHER_SECRET)
         if self._side == "listener":
@@ -214,8 +220,8 @@ class Handshake(asyncio.Protocol):
         link = self._new_link()
         channel = Channel(transport, Cipher(self._tls, self._incoming, self._outgoing), link, key, self._trust)
         self._trust.channels.add(channel)
-        self._trust.meet(ip_of(transport.get_extra_info("peername")))
+        self._trust.remember(ip_of(transport.get_extra_info("peername")))
         transport.set_protocol(channel)
-        self._tell(None)
+        self._finish(None)
         link.connection_made(cast(asyncio.Transport, channel))
         channel.data_received(b"")  # processes data that arrived with the last step

@@ -25,12 +25,14 @@ from .trust import Trust
 __all__ = ["DialOwner", "Dialer", "backoff_delay"]
 
 _FIRST_DELAY = 0.050
-_LONGEST_DELAY = 1.0
-_FOR_A_DIAL = 4
+_MAX_DELAY = 1.0
+_DESCRIPTORS_PER_DIAL = 4
 """Descriptors needed for a dial: one for the link, the others temporarily for name resolution."""
 
 _NO_COMMON_SECRET = "it has no common secret with this node"
-_AT_PROOF = "closed the link during authentication: it has another secret or none, or no node is behind that port"
+_CLOSED_AT_PROOF = (
+    "closed the link during authentication: it has another secret or none, or no node is behind that port"
+)
 
 _logger = logging.getLogger("raftfast.net")
 
@@ -83,15 +85,15 @@ async def _connect(
 class _Target:
     """An address to which a link is kept."""
 
-    __slots__ = ("address", "failures", "hint", "key", "link", "said", "task")
+    __slots__ = ("address", "failures", "hint", "key", "link", "logged_hint", "task")
 
     def __init__(self, key: str, address: tuple[str, int]) -> None:
         self.key = key
         self.address = address
         self.failures = 0
         self.hint = ""
-        """What the end of the last dial suggests about the secrets, if anything."""
-        self.said = ""
+        """A hint about the secrets from the end of the last dial, or empty."""
+        self.logged_hint = ""
         """The last hint that was logged. Empty after a HI."""
         self.link: Link | None = None
         self.task: asyncio.Task[None] | None = None
@@ -119,7 +121,7 @@ class Dialer:
         rng: random.Random,
         trust: Trust | None = None,
         connect_timeout: float | None = None,
-        backoff: tuple[float, float] = (_FIRST_DELAY, _LONGEST_DELAY),
+        backoff: tuple[float, float] = (_FIRST_DELAY, _MAX_DELAY),
     ) -> None:
         self.stats = LinkStats()
         self.own_addresses: list[tuple[str, int]] = []
@@ -159,7 +161,7 @@ class Dialer:
         target = self._wanted.get(key)
         if target is not None:
             target.failures = 0
-            target.said = ""
+            target.logged_hint = ""
             if target.link is not None:
                 target.link.unanswered = False
 
@@ -188,7 +190,7 @@ class Dialer:
         return [*handshakes, *(link.descriptor for link in self._links)]
 
     def _start(self, target: _Target) -> _Target:
-        task = asyncio.get_running_loop().create_task(self._keep(target), name=f"raftfast dial {target.key}")
+        task = asyncio.get_running_loop().create_task(self._keep_dialing(target), name=f"raftfast dial {target.key}")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         target.task = task
@@ -201,7 +203,7 @@ class Dialer:
         if target.task is not None:
             target.task.cancel()
 
-    async def _keep(self, target: _Target) -> None:
+    async def _keep_dialing(self, target: _Target) -> None:
         """Dials a target again and again, as long as it is wanted."""
         while True:
             await self._dial(target)
@@ -233,23 +235,23 @@ class Dialer:
         if link.opened:
             await link.wait_released()
             is_mute = link.unanswered and (link.close_reason or "").endswith(BEFORE_HI)
-            self._note(target, f"closed the link{BEFORE_HI}" if is_mute else "")
+            self._log_hint(target, f"closed the link{BEFORE_HI}" if is_mute else "")
             return
         self.stats.dial_failures += 1
         is_other = link.close_reason == _NO_COMMON_SECRET
-        self._note(target, _AT_PROOF if is_other else "")
+        self._log_hint(target, _CLOSED_AT_PROOF if is_other else "")
         call_owner(self._owner.dial_failed, target.key, link.close_reason or "failed")
 
-    def _note(self, target: _Target, hint: str) -> None:
+    def _log_hint(self, target: _Target, hint: str) -> None:
         """Warns when two dials in a row end with the same hint. Once is normal while a peer starts or stops."""
-        if hint and target.hint == hint != target.said:
-            target.said = hint
+        if hint and target.hint == hint != target.logged_hint:
+            target.logged_hint = hint
             _logger.warning("%s:%d %s", *target.address, hint)
         target.hint = hint
 
     async def _connect(self, link: Link, address: tuple[str, int]) -> None:
         """Connects a link, and authenticates its peer if required."""
-        descriptors.make_room(_FOR_A_DIAL)
+        descriptors.ensure_free(_DESCRIPTORS_PER_DIAL)
         async with asyncio.timeout(self._connect_timeout or self._config.node_timeout / 2):
             if self._trust is None:
                 link.unanswered = True

@@ -68,13 +68,13 @@ class Link(wire.Port, asyncio.Protocol):
 
     __slots__ = (
         "__weakref__",
+        "_is_close_reported",
         "_linger",
         "_loop",
         "_offered",
         "_offered_bytes",
         "_paused",
         "_released",
-        "_told_closed",
         "cipher",
         "created_ms",
         "id",
@@ -120,7 +120,7 @@ class Link(wire.Port, asyncio.Protocol):
         """Waiting Pub/Sub messages, as triples of their frames, their number and their payload bytes."""
         self._offered_bytes = 0
         self._paused = False
-        self._told_closed = False
+        self._is_close_reported = False
         self._linger: asyncio.TimerHandle | None = None
         self._released: asyncio.Future[None] = self._loop.create_future()
 
@@ -287,7 +287,7 @@ class Link(wire.Port, asyncio.Protocol):
         if self.close_reason is None:
             lost = f"lost: {reason_of(exc)}" if exc is not None else "closed"
             self.close_reason = f"{lost}{BEFORE_HI if self.unanswered else ''}"
-        self._tell_closed()
+        self._report_closed()
         self._transport = None
         self._release()
 
@@ -299,7 +299,7 @@ class Link(wire.Port, asyncio.Protocol):
         self.abort("send buffer limit")
 
     def owner_failed(self, error: Exception) -> None:
-        tell_of(self._owner.link_messages, error)
+        report_owner_error(self._owner.link_messages, error)
         self.abort("its owner failed")
 
     def fault_found(self, data: bytes, fault: ProtocolError) -> None:
@@ -320,7 +320,7 @@ class Link(wire.Port, asyncio.Protocol):
         """
         self.close_reason = reason
         if self.opened:
-            self._loop.call_soon(self._tell_closed)
+            self._loop.call_soon(self._report_closed)
         elif self._transport is None:
             self._release()
 
@@ -332,9 +332,9 @@ class Link(wire.Port, asyncio.Protocol):
         if not self._released.done():
             self._released.set_result(None)
 
-    def _tell_closed(self) -> None:
-        if self.opened and not self._told_closed:
-            self._told_closed = True
+    def _report_closed(self) -> None:
+        if self.opened and not self._is_close_reported:
+            self._is_close_reported = True
             self.stats.links_closed += 1
             call_owner(self._owner.link_closed, self, self.close_reason or "closed")
 
@@ -344,12 +344,12 @@ def call_owner(callback: Callable[..., None], *args: object) -> bool:
     try:
         callback(*args)
     except Exception as error:
-        tell_of(callback, error)
+        report_owner_error(callback, error)
         return False
     return True
 
 
-def tell_of(callback: Callable[..., None], error: Exception) -> None:
+def report_owner_error(callback: Callable[..., None], error: Exception) -> None:
     """Reports an exception of an owner to the event loop's exception handler."""
     name = getattr(callback, "__qualname__", repr(callback))
     asyncio.get_running_loop().call_exception_handler(

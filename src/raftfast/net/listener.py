@@ -35,7 +35,7 @@ class Listener:
         self._owner = owner
         self._config = config
         self.stats = stats
-        self._acceptor = Acceptor(_take, self._accept, _tell_short)
+        self._acceptor = Acceptor(_accept_one, self._accept, _log_shortage)
         self._closed = False
         # One for new addresses and one for addresses where a peer has authenticated itself before. So new connections
         # can't keep out a member that returns.
@@ -105,7 +105,7 @@ class Listener:
         try:
             for ip in await look_up(host or None):
                 try:
-                    sock = _bound(ip, port)
+                    sock = _bind(ip, port)
                 except OSError as error:
                     if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                         raise
@@ -120,7 +120,7 @@ class Listener:
             raise
 
 
-def _bound(ip: str, port: int) -> socket.socket:
+def _bind(ip: str, port: int) -> socket.socket:
     """Returns a socket that is bound to an address. Raises OSError."""
     sock = socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET)
     try:
@@ -134,12 +134,12 @@ def _bound(ip: str, port: int) -> socket.socket:
     return sock
 
 
-def _take(port: socket.socket) -> socket.socket:
+def _accept_one(port: socket.socket) -> socket.socket:
     """Accepts a connection. Uses a reserved descriptor if necessary, since otherwise members could not reconnect."""
     return descriptors.use(port.accept)[0]
 
 
-def _tell_short(why: str) -> None:
+def _log_shortage(why: str) -> None:
     _log.warning("can't accept connections on the bus port: %s; trying again every second", why)
 
 
@@ -164,7 +164,7 @@ async def listen(
     try:
         await listener._open(host, port)
     except (OSError, UnicodeError) as exc:
-        raise _one_line(host, port, exc) from exc
+        raise _listen_error(host, port, exc) from exc
     return listener
 
 
@@ -176,16 +176,16 @@ async def check_free(host: str, port: int) -> None:
     try:
         found = await look_up(host or None)
     except (OSError, UnicodeError) as exc:
-        raise _one_line(host, port, exc) from exc
+        raise _listen_error(host, port, exc) from exc
     for ip in found:
         try:
-            _bound(ip, port).close()
+            _bind(ip, port).close()
         except OSError as exc:
             if exc.errno in (errno.EADDRINUSE, errno.EACCES):
-                raise _one_line(host, port, exc) from exc
+                raise _listen_error(host, port, exc) from exc
 
 
-def _one_line(host: str, port: int, exc: OSError | UnicodeError) -> OSError:
+def _listen_error(host: str, port: int, exc: OSError | UnicodeError) -> OSError:
     """Returns the error with a readable text and its `errno`."""
     shown = f"[{host}]" if ":" in host else host or "*"
     error = OSError(f"cannot listen on {shown}:{port}: {reason_of(exc)}")

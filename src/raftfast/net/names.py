@@ -15,13 +15,13 @@ from .threads import in_own_thread
 
 __all__ = ["is_ours", "is_shared", "leads_elsewhere_too", "look_up"]
 
-_MOST = 256
+_MAX_LOOKUPS = 256
 """Maximum number of names that are looked up at the same time."""
 
 _AS_NUMBERS = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
 
 _guard = threading.Lock()
-_asked: dict[str | None, Future[list[str]]] = {}
+_lookups: dict[str | None, Future[list[str]]] = {}
 """Look-ups that have not ended, by name. All callers that ask for the same name share one."""
 
 
@@ -34,11 +34,11 @@ async def look_up(host: str | None) -> list[str]:
     if host is not None and _is_ip(host):
         return [host]
     with _guard:
-        answer = _asked.get(host)
+        answer = _lookups.get(host)
         if answer is None:
-            if len(_asked) >= _MOST:
-                raise OSError(f"{_MOST} names are being looked up already")
-            answer = _asked[host] = in_own_thread("raftfast-name", partial(_ask, host))
+            if len(_lookups) >= _MAX_LOOKUPS:
+                raise OSError(f"{_MAX_LOOKUPS} names are being looked up already")
+            answer = _lookups[host] = in_own_thread("raftfast-name", partial(_getaddrinfo, host))
     return await asyncio.wrap_future(answer)
 
 
@@ -81,20 +81,20 @@ def _is_ip(host: str) -> bool:
     return True
 
 
-def _ask(host: str | None) -> list[str]:
+def _getaddrinfo(host: str | None) -> list[str]:
     try:
         found = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         return list(dict.fromkeys(socket.getnameinfo(each[4], _AS_NUMBERS)[0] for each in found))
     finally:
         with _guard:
-            _asked.pop(host, None)
+            _lookups.pop(host, None)
 
 
 def _in_child() -> None:
     """Forgets all look-ups in a forked child, which has none of their threads."""
     global _guard
     _guard = threading.Lock()
-    _asked.clear()
+    _lookups.clear()
 
 
 os.register_at_fork(after_in_child=_in_child)

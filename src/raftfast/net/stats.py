@@ -20,13 +20,13 @@ class FaultLog:
     so that forged addresses need little memory. If there are more within one interval, their errors are not logged.
     """
 
-    __slots__ = ("_interval", "_said")
+    __slots__ = ("_interval", "_last_lines")
 
     def __init__(self, interval: float = 1.0) -> None:
         self._interval = interval
         # peer -> (time of its last line, number of lines suppressed since). The oldest is first, because each logged
         # peer is moved to the end.
-        self._said: dict[str, tuple[float, int]] = {}
+        self._last_lines: dict[str, tuple[float, int]] = {}
 
     def warn(self, peer: str, text: str, now: float) -> bool:
         """Logs `text` for `peer` unless the peer had a line within the interval. Returns whether it did.
@@ -35,19 +35,19 @@ class FaultLog:
         """
         # control characters from a peer must not reach the terminal that shows the log
         text = text if text.isprintable() else ascii(text)
-        return self.say(peer, f"{peer or 'unknown address'}: {text}", now)
+        return self.log(peer, f"{peer or 'unknown address'}: {text}", now)
 
-    def say(self, peer: str, text: str, now: float) -> bool:
+    def log(self, peer: str, text: str, now: float) -> bool:
         """Logs like `warn`, but without the peer's address in front."""
-        at, held = self._said.get(peer, (float("-inf"), 0))
+        at, held = self._last_lines.get(peer, (float("-inf"), 0))
         if now - at < self._interval:
-            self._said[peer] = (at, held + 1)
+            self._last_lines[peer] = (at, held + 1)
             return False
-        self._said.pop(peer, None)
+        self._last_lines.pop(peer, None)
         self._forget(now)
-        if len(self._said) >= _MAX_PEERS:
+        if len(self._last_lines) >= _MAX_PEERS:
             return False
-        self._said[peer] = (now, 0)
+        self._last_lines[peer] = (now, 0)
         more = f" ({held} more since the last line)" if held else ""
         _logger.warning("%s%s", text, more)
         return True
@@ -57,13 +57,13 @@ class FaultLog:
 
         If the log is full, also removes those with suppressed lines.
         """
-        full = len(self._said) >= _MAX_PEERS
-        while self._said:
-            peer = next(iter(self._said))
-            at, held = self._said[peer]
+        full = len(self._last_lines) >= _MAX_PEERS
+        while self._last_lines:
+            peer = next(iter(self._last_lines))
+            at, held = self._last_lines[peer]
             if now - at < self._interval or (held and not full):
                 return
-            del self._said[peer]
+            del self._last_lines[peer]
 
 
 class LinkStats:
@@ -124,9 +124,9 @@ class LinkStats:
         At most one line in ten seconds is logged for all of them.
         """
         self.strangers_refused += 1
-        self.refusals.say("", f"refused {ip}: {reason}", now)
+        self.refusals.log("", f"refused {ip}: {reason}", now)
 
-    def payload_came(self, message: Message) -> None:
+    def count_payload(self, message: Message) -> None:
         """Counts the payload bytes of a received message."""
         if isinstance(message, Publish):
             self.publish_bytes_in += len(message.channel) + len(message.message)

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 
 from ..config import Config
-from ..eviction import first_to_go, source_of
+from ..eviction import choose_victim, source_of
 from .channel import CLOSED, Handshake
 from .link import Link, ip_of
 from .stats import LinkStats
@@ -19,7 +19,7 @@ from .trust import Trust
 
 __all__ = ["Stranger", "Strangers"]
 
-_LONGEST = 5.0
+_MAX_HANDSHAKE_SECONDS = 5.0
 _BURST = 10
 _HANDSHAKES_PER_SECOND = 100.0
 
@@ -27,27 +27,27 @@ _HANDSHAKES_PER_SECOND = 100.0
 class Stranger(Handshake):
     """An inbound connection that has not authenticated itself. Its handshake starts when `Strangers` says so.
 
-    It belongs to `strangers`, or to `met` if a peer has authenticated itself at the same address before.
+    It belongs to `strangers`, or to `known` if a peer has authenticated itself at the same address before.
     """
 
-    def __init__(self, strangers: Strangers, met: Strangers, new_link: Callable[[], Link]) -> None:
-        super().__init__(strangers.trust, "listener", new_link, self._left)
-        self._met = met
+    def __init__(self, strangers: Strangers, known: Strangers, new_link: Callable[[], Link]) -> None:
+        super().__init__(strangers.trust, "listener", new_link, self._on_end)
+        self._known = known
         self.ip = ""
         self._strangers = strangers
-        self._has_turn = False
+        self._is_started = False
         self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.ip = ip_of(transport.get_extra_info("peername"))
-        if self._trust.has_met(self.ip):
-            self._strangers = self._met
-        limit = self._strangers.limit
+        if self._trust.is_known(self.ip):
+            self._strangers = self._known
+        limit = self._strangers.timeout
         self._timer = asyncio.get_running_loop().call_later(
             limit, self.end, f"it did not authenticate itself within {limit:g} s"
         )
-        self._strangers.came(self)
+        self._strangers.add(self)
 
     def data_received(self, data: bytes) -> None:
         is_first = not self._bytes
@@ -55,22 +55,22 @@ class Stranger(Handshake):
             self.end("it uses no secret")
             return
         super().data_received(data)
-        if is_first and self._over is not None:
-            self._strangers.asks(self)
+        if is_first and self._on_done is not None:
+            self._strangers.queue_handshake(self)
 
     def begin(self) -> None:
         """Starts the handshake."""
-        self._has_turn = True
-        self._go_on()
+        self._is_started = True
+        self._advance()
 
-    def _go_on(self) -> None:
-        if self._has_turn:
-            super()._go_on()
+    def _advance(self) -> None:
+        if self._is_started:
+            super()._advance()
 
-    def _left(self, reason: str | None) -> None:
+    def _on_end(self, reason: str | None) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._strangers.left(self, reason)
+        self._strangers.remove(self, reason)
 
 
 class Strangers:
@@ -84,35 +84,37 @@ class Strangers:
     def __init__(self, trust: Trust, config: Config, stats: LinkStats) -> None:
         self.trust = trust
         self._config = config
-        self._most = config.max_unknown_links
+        self._capacity = config.max_unknown_links
         self._stats = stats
         self._loop = asyncio.get_running_loop()
-        self._there: dict[Stranger, None] = {}
+        self._connections: dict[Stranger, None] = {}
         """All connections, the oldest first."""
         self._waiting: deque[Stranger] = deque()
-        self._served: deque[str] = deque(maxlen=self._most)
+        self._served: deque[str] = deque(maxlen=self._capacity)
         """Sources in the order of their last handshake."""
-        self._turns = float(_BURST)
+        self._tokens = float(_BURST)
         self._counted_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
 
     @property
-    def limit(self) -> float:
+    def timeout(self) -> float:
         """Seconds that a connection has to authenticate itself."""
-        return min(self._config.node_timeout, _LONGEST)
+        return min(self._config.node_timeout, _MAX_HANDSHAKE_SECONDS)
 
-    def came(self, stranger: Stranger) -> None:
+    def add(self, stranger: Stranger) -> None:
         """Adds a connection."""
-        self._there[stranger] = None
+        self._connections[stranger] = None
         if self._closed:
             stranger.end(CLOSED)
-        if len(self._there) > self._most:
-            first_to_go(self._there, lambda each: each.ip).end("too many connections have not authenticated themselves")
+        if len(self._connections) > self._capacity:
+            choose_victim(self._connections, lambda each: each.ip).end(
+                "too many connections have not authenticated themselves"
+            )
 
-    def left(self, stranger: Stranger, reason: str | None) -> None:
+    def remove(self, stranger: Stranger, reason: str | None) -> None:
         """Removes a connection that has authenticated itself or ended."""
-        self._there.pop(stranger, None)
+        self._connections.pop(stranger, None)
         if stranger in self._waiting:
             self._waiting.remove(stranger)
         if reason is not None and reason != CLOSED:
@@ -120,24 +122,24 @@ class Strangers:
 
     def descriptors(self) -> list[int]:
         """Returns the file descriptors of all connections."""
-        return [stranger.descriptor for stranger in self._there]
+        return [stranger.descriptor for stranger in self._connections]
 
-    def asks(self, stranger: Stranger) -> None:
+    def queue_handshake(self, stranger: Stranger) -> None:
         """Queues a handshake, since the first bytes of the connection have arrived."""
         self._waiting.append(stranger)
         self._serve()
 
     def _serve(self) -> None:
         now = self._loop.time()
-        self._turns = min(_BURST, self._turns + (now - self._counted_at) * _HANDSHAKES_PER_SECOND)
+        self._tokens = min(_BURST, self._tokens + (now - self._counted_at) * _HANDSHAKES_PER_SECOND)
         self._counted_at = now
-        while self._waiting and self._turns >= 1:
-            self._turns -= 1
+        while self._waiting and self._tokens >= 1:
+            self._tokens -= 1
             self._next().begin()
         if self._waiting and self._timer is None:
-            self._timer = self._loop.call_later((1 - self._turns) / _HANDSHAKES_PER_SECOND, self._go_on)
+            self._timer = self._loop.call_later((1 - self._tokens) / _HANDSHAKES_PER_SECOND, self._on_timer)
 
-    def _go_on(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self._serve()
 
@@ -154,7 +156,7 @@ class Strangers:
     def close(self) -> None:
         """Closes all connections, and those that come later."""
         self._closed = True
-        for stranger in list(self._there):
+        for stranger in list(self._connections):
             stranger.end(CLOSED)
         if self._timer is not None:
             self._timer.cancel()

@@ -18,16 +18,16 @@ from ..errors import ConfigError
 from ..eviction import source_of
 from .link import Link
 
-__all__ = ["MOST_PROOF_BYTES", "Side", "Trust", "binding_of", "key_of", "load_certificates", "proof", "proof_frame"]
+__all__ = ["MAX_PROOF_BYTES", "Side", "Trust", "binding_of", "key_of", "load_certificates", "proof", "proof_frame"]
 
 Side = Literal["dialer", "listener"]
 
-MOST_PROOF_BYTES = 256
+MAX_PROOF_BYTES = 256
 """Maximum length of a PROOF, including its header."""
 
-_MOST_MET = 1024
+_MAX_KNOWN_SOURCES = 1024
 
-_SHOWN = Path(__file__).with_name("bus.pem")
+_PUBLIC_PEM = Path(__file__).with_name("not-a-secret.pem")
 _SALT = b"raftfast cluster secret"
 _ROUNDS = 100_000
 
@@ -108,7 +108,7 @@ def _reason(error: Exception) -> str:
     return getattr(error, "reason", None) or str(error)
 
 
-class Proved(Protocol):
+class AuthenticatedChannel(Protocol):
     """An open channel: its link, and the key that the peer has proved to have."""
 
     link: Link
@@ -116,7 +116,7 @@ class Proved(Protocol):
 
 
 class Trust:
-    """What a node requires of its peers, and the open channels that were accepted by it.
+    """The credentials that a node requires of its peers, and the open channels that they authenticated.
 
     `keys` belong to the secrets, the newest first. They are empty with certificates. They may change while the node
     runs, and then apply to new connections.
@@ -125,8 +125,8 @@ class Trust:
     def __init__(self, keys: tuple[bytes, ...], contexts: dict[Side, ssl.SSLContext]) -> None:
         self.keys = keys
         self.contexts = contexts
-        self.channels: set[Proved] = set()
-        self._met: dict[str, None] = {}
+        self.channels: set[AuthenticatedChannel] = set()
+        self._known: dict[str, None] = {}
         """Sources at which a peer has authenticated itself, the latest last."""
 
     @classmethod
@@ -138,7 +138,7 @@ class Trust:
         if _EXPORTER in ssl.CHANNEL_BINDING_TYPES:
             for context in contexts.values():
                 context.set_alpn_protocols([_EXPORTER])
-        contexts["listener"].load_cert_chain(_SHOWN)
+        contexts["listener"].load_cert_chain(_PUBLIC_PEM)
         return cls(keys, contexts)
 
     @classmethod
@@ -150,22 +150,22 @@ class Trust:
             context.verify_mode = ssl.CERT_REQUIRED
         return cls((), contexts)
 
-    def has_met(self, ip: str) -> bool:
+    def is_known(self, ip: str) -> bool:
         """Returns whether a peer has authenticated itself at this address before, in either direction."""
-        return source_of(ip) in self._met
+        return source_of(ip) in self._known
 
-    def meet(self, ip: str) -> None:
+    def remember(self, ip: str) -> None:
         """Remembers that a peer has authenticated itself at this address."""
-        self._met.pop(source_of(ip), None)
-        self._met[source_of(ip)] = None
-        if len(self._met) > _MOST_MET:
-            del self._met[next(iter(self._met))]
+        self._known.pop(source_of(ip), None)
+        self._known[source_of(ip)] = None
+        if len(self._known) > _MAX_KNOWN_SOURCES:
+            del self._known[next(iter(self._known))]
 
     def proofs(self, side: Side, binding: bytes) -> list[bytes]:
         """Returns the proofs of `side` for all secrets."""
         return [proof(key, side, binding) for key in self.keys]
 
-    def proved(self, side: Side, binding: bytes, frame: bytes) -> bytes | None:
+    def verify_proof(self, side: Side, binding: bytes, frame: bytes) -> bytes | None:
         """Returns the first of our keys that this PROOF of `side` proves, or None."""
         found = _PROOFS.fullmatch(frame, 8)
         said = [each for each in found.groups() if each is not None] if found is not None else []
@@ -182,7 +182,7 @@ class Trust:
         """Number of open links that were authenticated with a secret other than the newest."""
         return sum(channel.key != self.keys[0] for channel in self.channels) if self.keys else 0
 
-    def become(self, other: Trust) -> list[Proved]:
+    def update_from(self, other: Trust) -> list[AuthenticatedChannel]:
         """Adopts the secrets or certificates of `other`. Closes links whose secret was removed.
 
         Returns the channels that must be opened again because they use an old secret.

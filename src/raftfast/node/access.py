@@ -150,7 +150,7 @@ class Access:
         while self._watched is not None:
             found = await self._watched.change()
             self._log_change(len(found.keys))
-            for channel in trust.become(found):
+            for channel in trust.update_from(found):
                 channel.link.close("reconnecting with the newest secret")
                 await asyncio.sleep(RELINK_INTERVAL)
 

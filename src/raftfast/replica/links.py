@@ -13,7 +13,7 @@ from typing import Protocol
 
 from ..cluster.members import canonical_address
 from ..errors import EntryError, ParseError
-from ..eviction import first_to_go
+from ..eviction import choose_victim
 from ..hot import nodesconf, wire
 from ..messages import Hello, Hi, Message, Module, Unknown
 from ..records import Address
@@ -145,7 +145,7 @@ class Links:
         # keep the newest: it may be a member that is about to say HELLO
         if len(unknown) > context.config.max_unknown_links:
             context.count("links_refused")
-            self.close(first_to_go(unknown, lambda info: info.peer_ip), "too many links from unknown nodes")
+            self.close(choose_victim(unknown, lambda info: info.peer_ip), "too many links from unknown nodes")
 
     def closed(self, link: int, reason: str) -> None:
         """Removes a link whose connection has ended."""
@@ -288,7 +288,7 @@ class Links:
             keeping = [each for each in self.infos.values() if each.early]
             if sum(each.early_bytes for each in keeping) <= self._context.config.max_frame:
                 return
-            self.close(first_to_go(keeping, lambda each: each.peer_ip), "too much was sent before HELLO")
+            self.close(choose_victim(keeping, lambda each: each.peer_ip), "too much was sent before HELLO")
 
     def _greeted(self, info: LinkInfo, greeting: Hello | Hi, now: float) -> None:
         """Handles HELLO on an inbound link and HI on an outbound one (PROTOCOL 9)."""

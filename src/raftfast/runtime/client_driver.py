@@ -69,7 +69,7 @@ class ClientDriver(Driver):
         head = SnapshotHead(sum(map(len, pieces)))
         crc = 0
         for _ in range(len(pieces)):
-            pieces.append(head.take(pieces.popleft()))
+            pieces.append(head.feed(pieces.popleft()))
             crc = nodesconf.crc64(pieces[-1], crc)
         try:
             head.check(crc)

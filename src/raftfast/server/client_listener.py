@@ -137,7 +137,7 @@ class Server:
         """
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         reserved = min(limit // 4, _MAX_RESERVED)
-        clients = len(self._port.clients) + len(self._acceptor.coming)
+        clients = len(self._port.clients) + len(self._acceptor.connecting)
         if clients < self._port.limits.max_clients and newest < limit - reserved:
             return True
         # a dropped client keeps its descriptor for a moment, so part of the reserve may be used

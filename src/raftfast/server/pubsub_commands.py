@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from ..commands import Encoded, Key, Push, ReplyError, Value, encode_reply
 from ..messages import Publish
 from ..patterns import glob
-from ..pubsub import CHANNELS, MOST_PATTERN_BYTES, PATTERNS, SHARD_CHANNELS, Delivery, Test, new_message
+from ..pubsub import CHANNELS, MAX_TOTAL_PATTERN_BYTES, PATTERNS, SHARD_CHANNELS, Delivery, Matcher, new_message
 from ..store import check_pattern
 from .command import Client, commands, refuse_if_not_allowed
 from .resp import Parts, Reply, gathered
@@ -21,7 +21,7 @@ _NAMES_AT_ONCE = 1000
 _COMPILED_AT_ONCE = 64
 """Bytes of patterns compiled in one step."""
 
-_NO_TESTS: Mapping[bytes, Test] = {}
+_NO_MATCHERS: Mapping[bytes, Matcher] = {}
 _STEP = 1 << 20
 """Limit for comparing patterns in one step, which takes up to 2 ms: bytes of patterns times bytes of the channel."""
 
@@ -50,7 +50,7 @@ def _confirmation(client: Client, word: bytes, kind: bytes, name: bytes | None) 
 
 
 def _subscribe(
-    client: Client, kind: bytes, names: tuple[bytes, ...], tests: Mapping[bytes, Test] = _NO_TESTS
+    client: Client, kind: bytes, names: tuple[bytes, ...], matchers: Mapping[bytes, Matcher] = _NO_MATCHERS
 ) -> Encoded:
     """Subscribes a client to all given names, or to none if a limit would be exceeded. Raises ReplyError then."""
     mine = client.subscribed[kind]
@@ -63,7 +63,7 @@ def _subscribe(
             new.remove(name)
             mine[name] = None
             client.subscription_bytes += _memory_of(name)
-            pubsub.subscribe(kind, name, client.tell, tests.get(name))
+            pubsub.subscribe(kind, name, client.tell, matchers.get(name))
         notices.append(_confirmation(client, b"subscribe", kind, name))
     return Encoded(b"".join(notices))
 
@@ -79,8 +79,10 @@ def _check(client: Client, kind: bytes, new: set[bytes]) -> None:
         check_pattern(name)
     pubsub = client.port.pubsub
     added = sum(len(name) for name in new if name not in pubsub.subscribers[kind])
-    if pubsub.pattern_bytes + added > MOST_PATTERN_BYTES:
-        raise ReplyError(f"ERR the patterns of all clients of this node may have at most {MOST_PATTERN_BYTES} bytes")
+    if pubsub.pattern_bytes + added > MAX_TOTAL_PATTERN_BYTES:
+        raise ReplyError(
+            f"ERR the patterns of all clients of this node may have at most {MAX_TOTAL_PATTERN_BYTES} bytes"
+        )
 
 
 def _unsubscribe(client: Client, kind: bytes, names: tuple[bytes, ...]) -> Encoded:
@@ -131,14 +133,14 @@ def psubscribe(client: Client, pattern: bytes, *patterns: bytes) -> Reply:
     _check(client, PATTERNS, set(names) - client.subscribed[PATTERNS].keys())
 
     def pieces() -> Iterator[bytes]:
-        tests = {}  # compiling a pattern may take some milliseconds
+        matchers = {}  # compiling a pattern may take some milliseconds
         for name in set(names):
-            tests[name] = glob(name)
+            matchers[name] = glob(name)
             for _ in range(0, len(name) + 1, _COMPILED_AT_ONCE):
                 yield b""
         try:
             refuse_if_not_allowed(client, client.port.commands[b"PSUBSCRIBE"])
-            yield _subscribe(client, PATTERNS, names, tests)
+            yield _subscribe(client, PATTERNS, names, matchers)
         except ReplyError as refusal:  # a limit was reached, or the client's rights changed, in the meantime
             yield encode_reply(refusal)
 

@@ -25,7 +25,7 @@ _HEAD = re.compile(
     _START + rb"1 (0|[1-9][0-9]{0,19}) (0|[1-9][0-9]{0,19}) (0|[1-9][0-9]{0,19}) "
     rb"([0-9a-z]{40}|-) (0|[1-9][0-9]{0,19})\n"
 )
-_LONGEST_HEAD = 200
+_MAX_HEAD_BYTES = 200
 _TAIL = re.compile(rb"crc ([0-9a-f]{16})\n")
 _TAIL_BYTES = len("crc 0123456789abcdef\n")
 _NO_HARD_LINKS = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS})
@@ -129,13 +129,13 @@ class BackupWriter:
             self._fd = -1
             self._disk.close(fd)
             BackupFile(self._part, self._disk).close()  # check that the written file can be read
-            self._take_name()
+            self._link_into_place()
             self._disk.fsync_folder(os.path.dirname(os.path.abspath(self._path)))
         except OSError as error:
             raise error_at(self._path, error) from error
         return self._size
 
-    def _take_name(self) -> None:
+    def _link_into_place(self) -> None:
         """Gives the temporary file its final name. A file that was created there meanwhile is never overwritten."""
         try:
             os.link(self._part, self._path)
@@ -205,7 +205,7 @@ class BackupFile:
 
     def _read_through(self) -> None:
         size = self._disk.size(self._fd)
-        start = self._disk.pread(self._fd, _LONGEST_HEAD, 0)
+        start = self._disk.pread(self._fd, _MAX_HEAD_BYTES, 0)
         first = start[: start.find(b"\n") + 1]
         self.head = BackupHead.decode(first)
         end = len(first) + self.head.total
@@ -216,7 +216,7 @@ class BackupFile:
         app_crc = 0
         for piece in read_pieces(self._disk, self._fd, len(first), end):
             crc = nodesconf.crc64(piece, crc)
-            app_crc = nodesconf.crc64(snapshot.take(piece), app_crc)
+            app_crc = nodesconf.crc64(snapshot.feed(piece), app_crc)
         tail = _TAIL.fullmatch(read_exactly(self._disk, self._fd, _TAIL_BYTES, end))
         if tail is None or int(tail[1], 16) != crc:
             raise SnapshotError(f"it is damaged: its checksum is {crc:016x}, which differs from its last line")

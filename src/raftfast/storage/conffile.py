@@ -28,7 +28,7 @@ _OWN_VARS = frozenset(
     }
 )  # fmt: skip
 
-_MOST_INDEX = (1 << 63) - 1
+_MAX_STORED_INDEX = (1 << 63) - 1
 """Highest index of a stored state with which a node starts. It leaves half of the possible indexes for the log."""
 
 
@@ -79,7 +79,7 @@ def refusal_of(conf: NodesConf) -> str:
     last_applied = int(conf.vars.get("lastApplied", 0))
     if last_applied > 0 and "snapshotTerm" not in conf.vars:
         return "lastApplied without snapshotTerm: the term of the stored state is unknown"
-    if last_applied > _MOST_INDEX:
+    if last_applied > _MAX_STORED_INDEX:
         return f"lastApplied {last_applied} is too large: it leaves no room for a log"
     for node in conf.nodes:
         if "handshake" in node.flags and "myself" not in node.flags:
@@ -125,7 +125,10 @@ def next_hard_state(old: HardState, new: HardState | None, *, reset: bool = Fals
 def rewritten_hard_state(
     old: HardState, new: HardState | None, old_index: int, stored: StoredState, keep_above: int | None, *, reset: bool
 ) -> HardState:
-    """Returns the term and vote for a rewrite that moves S from `old_index`. Raises the errors of `Storage.rewrite`."""
+    """Returns the term and vote for a rewrite that advances the stored index from `old_index`.
+
+    Raises the errors of `Storage.rewrite`.
+    """
     hard = next_hard_state(old, new, reset=reset)
     if not reset and stored.last_applied < old_index:
         raise InvariantViolation(f"S would go back from {old_index} to {stored.last_applied}")
@@ -158,12 +161,12 @@ def head_of(stored: StoredState, hard: HardState, salt: int = 0) -> bytes:
     if stored.app is not None:
         pairs.update(appSnapshot=stored.app.name, appLength=stored.app.length, appCrc=f"{stored.app.crc:016x}")
     try:
-        return nodesconf.dump(NodesConf(nodes=_flagged(stored), vars={**pairs, **stored.extra}))
+        return nodesconf.dump(NodesConf(nodes=_flagged_nodes(stored), vars={**pairs, **stored.extra}))
     except ParseError as error:
         raise InvariantViolation(f"the state can't be stored: {error.reason}") from error
 
 
-def _flagged(stored: StoredState) -> tuple[NodeRecord, ...]:
+def _flagged_nodes(stored: StoredState) -> tuple[NodeRecord, ...]:
     """Returns the node lines. Above level 1, the node's own line names the release that the file needs."""
     highest = max(stored.level, FILL_LEVEL if stored.is_filled else 1)
     needed = tuple(f"needs-raftfast-{release}" for level, release in LEVELS.items() if level <= highest)[-1:]

@@ -18,7 +18,7 @@ from .. import descriptors, portable
 from ..errors import StorageError
 from ..hot import PythonWriter, Writer
 
-__all__ = ["PIECE_BYTES", "Disk", "all_written", "error_at", "open_new", "read_exactly", "read_pieces", "write_all"]
+__all__ = ["PIECE_BYTES", "Disk", "check_written", "error_at", "open_new", "read_exactly", "read_pieces", "write_all"]
 
 PIECE_BYTES = 1 << 20
 """Bytes that are read or copied at a time."""
@@ -60,7 +60,7 @@ class Disk:
             return False
         return fd is None or os.path.samestat(found, os.fstat(fd))
 
-    def born(self, fd: int) -> int | None:
+    def birth_time(self, fd: int) -> int | None:
         """Returns when an open file was created, in seconds, or None if that is unknown.
 
         Some file systems store no fractions.
@@ -156,10 +156,10 @@ def open_new(disk: Disk, prefix: str) -> tuple[str, int]:
 
 def write_all(disk: Disk, fd: int, data: bytes, offset: int) -> None:
     """Writes all of `data` in one call, or raises OSError."""
-    all_written(disk.pwrite(fd, data, offset), len(data))
+    check_written(disk.pwrite(fd, data, offset), len(data))
 
 
-def all_written(written: int, size: int) -> None:
+def check_written(written: int, size: int) -> None:
     """Raises OSError unless `written`, the result of a write of `size` bytes, is `size`. Negative results are error
     numbers.
 

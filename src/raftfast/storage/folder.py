@@ -115,7 +115,7 @@ class Folder:
         self._guard = threading.Lock()
         self._held: set[str] = set()
         self._pins: Counter[str] = Counter()
-        self._left: list[int] = []
+        self._old_lock_fds: list[int] = []
         """Locks still held on earlier copies of this folder that were moved or deleted."""
         self._make()
         self._lock_fd = self._take_lock()
@@ -125,13 +125,13 @@ class Folder:
         """Closes the lock file, which unlocks the folder. Idempotent."""
         self._closed = True
         if self._lock_fd >= 0:
-            left = [*self._left, self._lock_fd]
+            left = [*self._old_lock_fds, self._lock_fd]
             self._lock_fd = -1
             for fd in left:
                 # the descriptor is closed and the lock is gone in spite of the error
                 with contextlib.suppress(OSError):
                     self.disk.close(fd)
-            descriptors.let_go()
+            descriptors.release()
 
     def _refuse_if_unusable(self) -> None:
         if self.failed is not None:
@@ -171,7 +171,7 @@ class Folder:
             _lock(self.disk, fd, self.directory)
             mark = self.disk.pread(fd, 64, 0).partition(b"\n")[2]
             self._mark = mark if _MARK.fullmatch(mark) else b""  # it was not synced, so a crash may have left anything
-            self._sign(fd)
+            self._write_lock_file(fd)
         except BaseException as error:
             self.disk.close(fd)
             if isinstance(error, OSError):
@@ -179,7 +179,7 @@ class Folder:
             raise
         return fd
 
-    def _sign(self, fd: int) -> None:
+    def _write_lock_file(self, fd: int) -> None:
         """Writes the process id and the mark into the lock file."""
         text = b"%d\n%b" % (os.getpid(), self._mark)
         write_all(self.disk, fd, text, 0)
@@ -192,7 +192,7 @@ class Folder:
         time survives mounting a volume again. Raises StorageError if the mark does not match, unless the folder is
         empty. If the file system does not provide creation times, nothing is marked.
         """
-        born = self.disk.born(self._lock_fd)
+        born = self.disk.birth_time(self._lock_fd)
         mark = b"" if born is None else b"made %d\n" % born
         if self._mark and mark and self._mark != mark and not is_fresh:
             raise StorageError(
@@ -202,7 +202,7 @@ class Folder:
                 "and the node joins with a new id"
             )
         self._mark = mark
-        self._sign(self._lock_fd)
+        self._write_lock_file(self._lock_fd)
 
     def reclaim(self) -> None:
         """Creates and locks the folder again after it was removed or moved while the node was running.
@@ -214,14 +214,14 @@ class Folder:
         if not self.disk.is_at(self.file(LOCK_NAME), self._lock_fd):
             new = self._take_lock()
             self._mark = b"made 0\n"
-            self._sign(self._lock_fd)
-            self._left.append(self._lock_fd)
+            self._write_lock_file(self._lock_fd)
+            self._old_lock_fds.append(self._lock_fd)
             self._lock_fd = new
             self.claim(is_fresh=True)
 
     # App state files
 
-    def states(self) -> list[str]:
+    def app_file_names(self) -> list[str]:
         """Returns the names of all existing app state files, whether needed or not."""
         return sorted(filter(_APP_NAME.fullmatch, self.disk.names(self.directory)))
 
@@ -310,9 +310,9 @@ class Folder:
 
         Does nothing if the file has been stored.
         """
-        self.let_go(app.name)
+        self.release_name(app.name)
 
-    def let_go(self, name: str) -> None:
+    def release_name(self, name: str) -> None:
         """Stops holding a name, and removes the file if it is not needed any more."""
         with self._guard:
             self._held.discard(name)
@@ -366,13 +366,13 @@ class AppWriter:
         A large piece is processed in parts, because copying and checksumming it blocks all other threads.
         """
         if len(piece) <= PIECE_BYTES:
-            self._take(piece)
+            self._buffer_part(piece)
             return
         view = memoryview(piece)
         for start in range(0, len(piece), PIECE_BYTES):
-            self._take(view[start : start + PIECE_BYTES])
+            self._buffer_part(view[start : start + PIECE_BYTES])
 
-    def _take(self, part: bytes | memoryview) -> None:
+    def _buffer_part(self, part: bytes | memoryview) -> None:
         self._buffer += part
         if len(self._buffer) >= PIECE_BYTES:
             self.flush()
@@ -411,4 +411,4 @@ class AppWriter:
             self._fd = -1
             with contextlib.suppress(OSError):
                 self._folder.disk.close(fd)
-        self._folder.let_go(self._name)
+        self._folder.release_name(self._name)

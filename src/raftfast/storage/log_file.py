@@ -11,7 +11,7 @@ from bisect import bisect_left, bisect_right
 from ..hot import nodesconf
 from ..hot.nodesconf_filled import SEAL_BYTES, seal, write_sealed
 from ..records import HardState
-from .disk import PIECE_BYTES, Disk, all_written, read_exactly, read_pieces, write_all
+from .disk import PIECE_BYTES, Disk, check_written, read_exactly, read_pieces, write_all
 
 __all__ = ["ConfFile"]
 
@@ -71,7 +71,7 @@ class ConfFile:
         data = pair + text
         if self.salt:
             written = write_sealed(self.disk, self.fd, self.size, data, self.salt, nodesconf.crc64)
-            all_written(written, len(data) + SEAL_BYTES)
+            check_written(written, len(data) + SEAL_BYTES)
         else:
             write_all(self.disk, self.fd, data, self.size)
         self.disk.fdatasync(self.fd)

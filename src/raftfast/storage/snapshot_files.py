@@ -101,8 +101,8 @@ class SnapshotHead:
         self.app_crc = 0
         self._searched = 0
 
-    def take(self, data: bytes) -> bytes:
-        """Takes the next bytes and returns those that belong to the app state.
+    def feed(self, data: bytes) -> bytes:
+        """Parses the next bytes and returns those that belong to the app state.
 
         Raises SnapshotError if the app line is invalid, or if there are too many node lines.
         """
@@ -183,7 +183,7 @@ class IncomingSnapshot:
             raise SnapshotError(f"a piece of {len(data)} bytes, but only {self.total - self.next_offset} are missing")
         self.next_offset += len(data)
         try:
-            app = self._head.take(data)
+            app = self._head.feed(data)
             if self._writer is None and self._head.app_length is not None:
                 self._writer = AppWriter(self._folder, self.index)
             if self._writer is not None:

@@ -18,7 +18,7 @@ from ..hot import Writer, nodesconf
 from ..hot.nodesconf_filled import MAX_FILLER_BYTES
 from ..records import AppFile, HardState, NodesConf, StoredState
 from .conffile import head_of, log_texts, next_hard_state, refusal_of, rewritten_hard_state, salt_of, stored_in
-from .disk import Disk, all_written, error_at, open_new, read_exactly, write_all
+from .disk import Disk, check_written, error_at, open_new, read_exactly, write_all
 from .folder import CONF_NAME, Folder, check_app
 from .log_file import ConfFile
 from .snapshot_files import IncomingSnapshot, SnapshotFile
@@ -178,7 +178,7 @@ class Storage(Folder):
         A node stores its file before any app state, so the file was lost. The first rewrite would remove the app state
         too.
         """
-        if states := self.states():
+        if states := self.app_file_names():
             raise StorageError(
                 f"{self.path} is missing or empty, but {states[-1]} beside it holds a node's state: restore "
                 "the file, or start in an empty folder to begin without that state"
@@ -298,7 +298,7 @@ class Storage(Folder):
     @property
     def end(self) -> tuple[int, int, int]:
         """The descriptor of the node's file, the end of its last line, and its salt."""
-        conf = self._ready()
+        conf = self._require_file()
         return conf.fd, conf.size, conf.salt
 
     def prepare(self, first_index: int, lines: Sequence[bytes]) -> tuple[int, int, bytes, int]:
@@ -310,7 +310,7 @@ class Storage(Folder):
         """
         conf = self._conf
         if conf is None or self.failed is not None or self._closed or self._is_storing or self._prepared is not None:
-            conf = self._ready()
+            conf = self._require_file()
         text = self._text_of(conf, self._hard, conf.first_index + len(conf.starts), first_index, lines)
         self._prepared = text
         return conf.fd, conf.size, text, conf.salt
@@ -341,14 +341,14 @@ class Storage(Folder):
         if text is None or conf is None:
             raise InvariantViolation("no append was prepared")
         if result != len(text) + conf.seal_bytes:
-            with self._or_fail("append"):
-                all_written(result, len(text) + conf.seal_bytes)
+            with self._fail_on_error("append"):
+                check_written(result, len(text) + conf.seal_bytes)
         self._prepared = None
         conf.grow(text, conf.seal_bytes)
 
     def took(self, first_index: int, text: bytes) -> None:
         """Records the log lines and seals that the writer has stored by itself at `end`."""
-        conf = self._ready()
+        conf = self._require_file()
         if first_index != conf.last_index + 1:
             raise InvariantViolation(f"an append at index {first_index}, but the next index is {conf.last_index + 1}")
         conf.grow(text)
@@ -367,7 +367,7 @@ class Storage(Folder):
         **Cost:** one write and one fdatasync. Removing lines takes another fdatasync or a rewrite of the file, see
         `_cut`.
         """
-        conf = self._ready()
+        conf = self._require_file()
         hard = next_hard_state(self._hard, hard_state)
         cut_index = self._checked_cut(conf, truncate_from)
         wanted = conf.last_index + 1 if cut_index is None else cut_index
@@ -375,7 +375,7 @@ class Storage(Folder):
         changed = None if hard == self._hard else hard
         if cut_index is None and changed is None and not text:
             return
-        with self._or_fail("append"):
+        with self._fail_on_error("append"):
             if cut_index is not None and self._cut(conf, cut_index, hard, text):
                 return
             if changed is not None or text:
@@ -414,7 +414,7 @@ class Storage(Folder):
         **Raises** InvariantViolation, without storing anything, if a value goes back, `keep_above` is not S, the app
         state file was not held, or the state could not be parsed again. Raises StorageError if the disk fails.
         """
-        self._idle()
+        self._require_idle()
         hard = rewritten_hard_state(self._hard, hard_state, self.stored_index, stored, keep_above, reset=reset)
         head = _new_head(stored, hard)
         if stored.app is not None:
@@ -422,12 +422,12 @@ class Storage(Folder):
         kept = range(0)
         if keep_above is not None and self._conf is not None and keep_above < self._conf.last_index:
             kept = range(keep_above + 1, self._conf.last_index + 1)
-        with self._or_fail("rewrite"):
+        with self._fail_on_error("rewrite"):
             self._replace(stored, hard, kept, (), head)
 
     def fill_ahead(self) -> None:
         """Rewrites the file as a filled one with the same content, unless it is filled. Raises as `rewrite` does."""
-        self._ready()
+        self._require_file()
         if not self.is_filled:
             self.rewrite(replace(self._stored, is_filled=True), self.stored_index)
 
@@ -526,13 +526,13 @@ class Storage(Folder):
 
     # Checks
 
-    def _idle(self) -> None:
+    def _require_idle(self) -> None:
         self._refuse_if_unusable()
         if self._is_storing or self._prepared is not None:
             raise InvariantViolation("the storage is busy: only one append or rewrite may run at a time")
 
-    def _ready(self) -> ConfFile:
-        self._idle()
+    def _require_file(self) -> ConfFile:
+        self._require_idle()
         if self._conf is None:
             raise InvariantViolation("an append before the first rewrite: there is no stored state yet")
         return self._conf
@@ -550,7 +550,7 @@ class Storage(Folder):
         return truncate_from
 
     @contextlib.contextmanager
-    def _or_fail(self, what: str) -> Iterator[None]:
+    def _fail_on_error(self, what: str) -> Iterator[None]:
         """Makes the storage refuse all later calls if the block raises, since the content of the file is then
         uncertain.
 
@@ -574,7 +574,7 @@ class Storage(Folder):
 
     def check(self) -> None:
         """Compares the file with the data in memory, for tests. Raises InvariantViolation."""
-        conf = self._ready()
+        conf = self._require_file()
         data = read_exactly(self.disk, conf.fd, self.disk.size(conf.fd), 0)
         parsed = nodesconf.parse(data)
         indexes = [index for index, _, _ in parsed.entries]

@@ -398,7 +398,7 @@ class _Incoming:
         if len(self._data) != self._total:
             raise SnapshotError("the snapshot is incomplete")
         head = SnapshotHead(self._total)
-        app = head.take(bytes(self._data))
+        app = head.feed(bytes(self._data))
         head.check(nodesconf.crc64(app))
         if head.app_length is not None:
             self._app = self._disk.write_app(self._index, [app])
