@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftfast.cluster.entries import AddVoter, Entry, NodeJoin, SetReplicaOf, SlotChange
-from raftfast.cluster.state import ClusterState, Kind
+from raftfast.cluster.state import ClusterState, VerdictKind
 
 A, B, C, D, E = (letter * 40 for letter in "abcde")
 """Node ids."""
@@ -28,7 +28,7 @@ def applied(*entries: Entry, state: ClusterState | None = None) -> ClusterState:
     state = ClusterState() if state is None else state
     for index, entry in enumerate(entries, 1):
         verdict = state.apply(index, entry)
-        assert verdict.kind is Kind.VALID, (entry, verdict)
+        assert verdict.kind is VerdictKind.VALID, (entry, verdict)
         state.verify()
     return state
 

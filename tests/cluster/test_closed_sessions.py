@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from raftfast.cluster.sessions import Look, Sessions, stamped
+from raftfast.cluster.sessions import EntryStatus, Sessions, stamped_id
 
 OLD_ID = "f" * 40
 """A random id, as raftfast 0.2 makes them."""
 
 
 def opened(table: Sessions, index: int, level: int = 3) -> str:
-    client_id = stamped(f"{index:040x}", index - 1)
+    client_id = stamped_id(f"{index:040x}", index - 1)
     assert table.open(client_id, index, level)
     return client_id
 
@@ -30,8 +30,8 @@ def test_closed_session_leaves_only_the_floor() -> None:
     table = Sessions()
     client_id = opened(table, 7)
     table.close(client_id)
-    assert table.look(client_id, 1) is Look.NOT_OPEN
-    assert table.is_over(client_id, 9)
+    assert table.status_of(client_id, 1) is EntryStatus.NOT_OPEN
+    assert table.is_closed_for_good(client_id, 9)
     assert table.encode() == b"v3 0 0 0 7\n"
     opened(table, 9)
 

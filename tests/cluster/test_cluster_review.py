@@ -19,7 +19,7 @@ from raftfast.cluster.entries import (
     parse_entry,
 )
 from raftfast.cluster.snapshot import node_lines, parse_nodes
-from raftfast.cluster.state import ClusterState, Kind
+from raftfast.cluster.state import ClusterState, VerdictKind
 from raftfast.consensus.voters import VoterHistory, voter_change
 from raftfast.errors import EntryError
 from raftfast.hot import batch, nodesconf, wire
@@ -53,7 +53,7 @@ def test_malformed_entry_does_not_change_the_state(kind: bytes, pieces: list[str
     assert entry.encode() == raw
     verdict = state.apply(1, entry)
     state.verify()
-    assert verdict.kind is Kind.VALID or node_lines(state) == before
+    assert verdict.kind is VerdictKind.VALID or node_lines(state) == before
 
 
 # ---------------------------------------------------------------------- the voters that are shown
@@ -92,7 +92,7 @@ def test_state_has_the_same_voters_as_the_log(wanted: list[Entry]) -> None:
     state, history = ClusterState(), VoterHistory(())
     for index, entry in enumerate([join(A, voter=True), *wanted], 1):
         if state.check(entry).success:
-            history.appended(index, b"1 " + entry.encode())
+            history.on_appended(index, b"1 " + entry.encode())
             state.apply(index, entry)
         assert history.current == state.voters()
 
@@ -110,7 +110,7 @@ def test_file_of_valkey_gives_a_valid_state_and_log() -> None:
     )
     for index, _, line in conf.entries:
         verdict = state.apply(index, parse_entry(line.split(b" ", 1)[1]))
-        assert verdict.kind is Kind.VALID, (line, verdict)
+        assert verdict.kind is VerdictKind.VALID, (line, verdict)
         state.verify()
     lines = node_lines(state)
     members = sorted(state.nodes)

@@ -27,7 +27,7 @@ from raftfast.cluster.entries import (
     parse_entry,
 )
 from raftfast.cluster.snapshot import node_lines, parse_nodes
-from raftfast.cluster.state import ClusterState, Kind, Verdict
+from raftfast.cluster.state import ClusterState, Verdict, VerdictKind
 from raftfast.hot import nodesconf
 
 T = TypeVar("T")
@@ -99,8 +99,12 @@ class Members:
         verdict = state.check(entry)
         assert state == before, "a check changes nothing"
         advice, verdict = verdict, state.apply(self.index, entry)
-        assert verdict == advice or (verdict.kind, advice.kind) == (Kind.VALID, Kind.REJECTED), "or more than that"
-        assert (state != before) == (verdict.kind is Kind.VALID and entry != Noop()), "only VALID changes the state"
+        assert verdict == advice or (verdict.kind, advice.kind) == (VerdictKind.VALID, VerdictKind.REJECTED), (
+            "or more than that"
+        )
+        assert (state != before) == (verdict.kind is VerdictKind.VALID and entry != Noop()), (
+            "only VALID changes the state"
+        )
         state.verify()
         before.verify()
         # The log and the state have the same voters (PROTOCOL 8), for each entry that a leader accepts.
@@ -134,7 +138,7 @@ def test_members_agree_after_a_short_random_log(data: st.DataObject, begin: Call
 
 
 def test_members_agree_after_long_logs_with_all_verdicts() -> None:
-    seen: Counter[tuple[type[Entry], Kind]] = Counter()
+    seen: Counter[tuple[type[Entry], VerdictKind]] = Counter()
     for seed in range(6):
         print(f"seed {seed}")
         source = random.Random(seed)
@@ -143,6 +147,6 @@ def test_members_agree_after_long_logs_with_all_verdicts() -> None:
             entry = entry_for(members.first, source.choice)
             seen[type(entry), members.apply(entry).kind] += 1
     for kind in KINDS:
-        assert seen[kind, Kind.VALID] > 3, (kind, seen)
+        assert seen[kind, VerdictKind.VALID] > 3, (kind, seen)
     for kind in (NodeForget, SlotChange, SetReplicaOf, Failover):
-        assert all(seen[kind, verdict] for verdict in Kind), (kind, seen)
+        assert all(seen[kind, verdict] for verdict in VerdictKind), (kind, seen)

@@ -23,7 +23,7 @@ from raftfast.cluster.entries import (
     SlotChange,
 )
 from raftfast.cluster.members import bits_of, ranges_of
-from raftfast.cluster.state import HOLDS, VALID, ClusterState, Kind
+from raftfast.cluster.state import HOLDS, VALID, ClusterState, VerdictKind
 from raftfast.errors import EntryError, InvariantViolation
 from raftfast.hot import nodesconf
 from raftfast.records import Address, NodeRecord
@@ -31,83 +31,93 @@ from raftfast.records import Address, NodeRecord
 EMPTY = ClusterState()
 # In three(): A's shard is at epoch 1 (C came), the others at 0.
 
-RULES: list[tuple[str, Entry, Kind, str]] = [
-    ("noop", Noop(), Kind.VALID, ""),
-    ("join: unknown", join(E), Kind.VALID, ""),
-    ("join: known, same address", join(D), Kind.HOLDS, ""),
-    ("join: known, other address", join(D, host="h"), Kind.VALID, ""),
-    ("join: known, other shard", join(D, shard=SE), Kind.HOLDS, ""),
-    ("join: as a second voter", join(E, voter=True), Kind.VALID, ""),
-    ("join: a learner as voter", join(D, voter=True), Kind.HOLDS, ""),
-    ("join: a voter as voter", join(B, voter=True), Kind.HOLDS, ""),
-    ("join: a voter as learner", join(B), Kind.HOLDS, ""),
-    ("join: no shard", NodeJoin(E, "h:1@2,"), Kind.REJECTED, "shard-id"),
-    ("join: bad address", NodeJoin(E, "nowhere"), Kind.REJECTED, "bad address"),
-    ("forget: learner", NodeForget(D, 0), Kind.VALID, ""),
-    ("forget: replica", NodeForget(C, 1), Kind.VALID, ""),
-    ("forget: unknown", NodeForget(E, 9), Kind.HOLDS, ""),
-    ("forget: with slots", NodeForget(B, 0), Kind.REJECTED, "has slots"),
-    ("forget: stale", NodeForget(C, 0), Kind.CONFLICT, "at epoch 1, not 0"),
-    ("forget: epoch unset", NodeForget(D, 7), Kind.VALID, ""),
-    ("add: learner", AddVoter(D), Kind.VALID, ""),
-    ("add: voter", AddVoter(B), Kind.HOLDS, ""),
-    ("add: unknown", AddVoter(E), Kind.REJECTED, "not known"),
-    ("del: voter", DelVoter(B), Kind.VALID, ""),
-    ("del: learner", DelVoter(D), Kind.HOLDS, ""),
-    ("del: unknown", DelVoter(E), Kind.HOLDS, ""),
-    ("level: higher", Level(2), Kind.VALID, ""),
-    ("level: this one", Level(1), Kind.HOLDS, ""),
-    ("level: lower", Level(0), Kind.HOLDS, ""),
-    ("slots: move", SlotChange(A, 1, B, 0, ((0, 5), (9, 9))), Kind.VALID, ""),
-    ("slots: free", SlotChange(A, 1, None, 0, ((0, 9999),)), Kind.VALID, ""),
-    ("slots: to a learner", SlotChange(A, 1, D, 0, ((0, 0),)), Kind.VALID, ""),
-    ("slots: all there already", SlotChange(None, 0, A, 0, ((0, 9999),)), Kind.HOLDS, ""),
-    ("slots: some there already", SlotChange(None, 0, A, 1, ((0, 10000),)), Kind.REJECTED, "slot 0 has an owner"),
-    ("slots: not the source's", SlotChange(A, 1, B, 0, ((9999, 10000),)), Kind.REJECTED, "slot 10000 is not owned"),
-    ("slots: to itself", SlotChange(A, 1, A, 1, ((0, 5),)), Kind.HOLDS, ""),
-    ("slots: to itself, not its own", SlotChange(B, 0, B, 0, ((0, 5),)), Kind.REJECTED, "slot 0"),
-    ("slots: source stale", SlotChange(A, 0, B, 0, ((0, 5),)), Kind.CONFLICT, "at epoch 1"),
-    ("slots: target stale", SlotChange(B, 0, A, 2, ((10000, 10001),)), Kind.CONFLICT, "at epoch 1"),
-    ("slots: stale before owner", SlotChange(A, 0, B, 0, ((16383, 16383), (0, 1))), Kind.CONFLICT, "at epoch 1"),
-    ("slots: epoch beside None", SlotChange(B, 0, None, 77, ((16383, 16383),)), Kind.VALID, ""),
-    ("slots: target unknown", SlotChange(A, 1, E, 0, ((0, 5),)), Kind.REJECTED, "not known"),
-    ("slots: source unknown", SlotChange(E, 0, A, 1, ((10000, 10000),)), Kind.REJECTED, "not known"),
-    ("slots: to a replica", SlotChange(A, 1, C, 1, ((0, 5),)), Kind.REJECTED, "is a replica"),
-    ("replica: learner", SetReplicaOf(D, SD, 0, A, SA, 1), Kind.VALID, ""),
-    ("replica: elsewhere", SetReplicaOf(C, SA, 1, B, SB, 0), Kind.VALID, ""),
-    ("replica: already", SetReplicaOf(C, SC, 0, A, SA, 0), Kind.HOLDS, ""),
-    ("replica: source stale", SetReplicaOf(C, SA, 0, B, SB, 0), Kind.CONFLICT, "at epoch 1"),
-    ("replica: target stale", SetReplicaOf(D, SD, 0, A, SA, 0), Kind.CONFLICT, "at epoch 1"),
-    ("replica: with slots", SetReplicaOf(B, SB, 0, D, SD, 0), Kind.REJECTED, "has slots"),
-    ("replica: of a replica", SetReplicaOf(D, SD, 0, C, SA, 1), Kind.VALID, ""),
-    ("replica: of itself", SetReplicaOf(D, SD, 0, D, SD, 0), Kind.REJECTED, "itself"),
-    ("replica: of an unknown", SetReplicaOf(D, SD, 0, E, SE, 0), Kind.REJECTED, "not known"),
-    ("replica: unknown", SetReplicaOf(E, SE, 0, A, SA, 1), Kind.REJECTED, "not known"),
-    ("replica: wrong source", SetReplicaOf(D, SC, 0, A, SA, 1), Kind.REJECTED, "not in the shard"),
-    ("replica: wrong target", SetReplicaOf(D, SD, 0, A, SB, 0), Kind.REJECTED, "not in the shard"),
-    ("promote", SetReplicaOf(C, SA, 1, None, FREE, 0), Kind.VALID, ""),
-    ("promote: already", SetReplicaOf(D, SD, 0, None, SD, 0), Kind.HOLDS, ""),
-    ("promote: a primary", SetReplicaOf(D, SD, 0, None, FREE, 0), Kind.REJECTED, "a primary already"),
-    ("promote: taken shard", SetReplicaOf(C, SA, 1, None, SB, 0), Kind.REJECTED, "has members"),
-    ("promote: own shard", SetReplicaOf(C, SA, 1, None, SA, 1), Kind.REJECTED, "has members"),
-    ("promote: stale", SetReplicaOf(C, SA, 2, None, FREE, 0), Kind.CONFLICT, "at epoch 1"),
-    ("failover", Failover(C, A, SA, 1), Kind.VALID, ""),
-    ("failover: stale", Failover(C, A, SA, 2), Kind.CONFLICT, "at epoch 1"),
-    ("failover: no epoch", Failover(C, A, SA, 0), Kind.CONFLICT, "at epoch 1"),
-    ("failover: not its replica", Failover(C, B, SB, 0), Kind.REJECTED, "not a replica of"),
-    ("failover: a primary", Failover(B, A, SA, 1), Kind.REJECTED, "not a replica of"),
-    ("failover: other shard", Failover(C, A, SC, 0), Kind.REJECTED, "not in the shard"),
-    ("failover: unknown replica", Failover(E, A, SA, 1), Kind.REJECTED, f"{E} is not known"),
-    ("failover: unknown primary", Failover(C, E, SA, 1), Kind.REJECTED, f"{E} is not known"),
-    ("info: new", NodeInfo(D, "h:1@2,"), Kind.VALID, ""),
-    ("info: same", NodeInfo(D, "127.0.0.1:7003@17003"), Kind.HOLDS, ""),
-    ("info: only the flag", NodeInfo(D, "127.0.0.1:7003@17003", True), Kind.VALID, ""),
-    ("info: unknown", NodeInfo(E, "h:1@2,"), Kind.REJECTED, "not known"),
-    ("info: bad address", NodeInfo(D, "h"), Kind.REJECTED, "bad address"),
-    ("fail", NodeFail(D), Kind.VALID, ""),
-    ("fail: unknown", NodeFail(E), Kind.REJECTED, "not known"),
-    ("recover: not failed", NodeRecover(D), Kind.HOLDS, ""),
-    ("recover: unknown", NodeRecover(E), Kind.REJECTED, "not known"),
+RULES: list[tuple[str, Entry, VerdictKind, str]] = [
+    ("noop", Noop(), VerdictKind.VALID, ""),
+    ("join: unknown", join(E), VerdictKind.VALID, ""),
+    ("join: known, same address", join(D), VerdictKind.HOLDS, ""),
+    ("join: known, other address", join(D, host="h"), VerdictKind.VALID, ""),
+    ("join: known, other shard", join(D, shard=SE), VerdictKind.HOLDS, ""),
+    ("join: as a second voter", join(E, voter=True), VerdictKind.VALID, ""),
+    ("join: a learner as voter", join(D, voter=True), VerdictKind.HOLDS, ""),
+    ("join: a voter as voter", join(B, voter=True), VerdictKind.HOLDS, ""),
+    ("join: a voter as learner", join(B), VerdictKind.HOLDS, ""),
+    ("join: no shard", NodeJoin(E, "h:1@2,"), VerdictKind.REJECTED, "shard-id"),
+    ("join: bad address", NodeJoin(E, "nowhere"), VerdictKind.REJECTED, "bad address"),
+    ("forget: learner", NodeForget(D, 0), VerdictKind.VALID, ""),
+    ("forget: replica", NodeForget(C, 1), VerdictKind.VALID, ""),
+    ("forget: unknown", NodeForget(E, 9), VerdictKind.HOLDS, ""),
+    ("forget: with slots", NodeForget(B, 0), VerdictKind.REJECTED, "has slots"),
+    ("forget: stale", NodeForget(C, 0), VerdictKind.CONFLICT, "at epoch 1, not 0"),
+    ("forget: epoch unset", NodeForget(D, 7), VerdictKind.VALID, ""),
+    ("add: learner", AddVoter(D), VerdictKind.VALID, ""),
+    ("add: voter", AddVoter(B), VerdictKind.HOLDS, ""),
+    ("add: unknown", AddVoter(E), VerdictKind.REJECTED, "not known"),
+    ("del: voter", DelVoter(B), VerdictKind.VALID, ""),
+    ("del: learner", DelVoter(D), VerdictKind.HOLDS, ""),
+    ("del: unknown", DelVoter(E), VerdictKind.HOLDS, ""),
+    ("level: higher", Level(2), VerdictKind.VALID, ""),
+    ("level: this one", Level(1), VerdictKind.HOLDS, ""),
+    ("level: lower", Level(0), VerdictKind.HOLDS, ""),
+    ("slots: move", SlotChange(A, 1, B, 0, ((0, 5), (9, 9))), VerdictKind.VALID, ""),
+    ("slots: free", SlotChange(A, 1, None, 0, ((0, 9999),)), VerdictKind.VALID, ""),
+    ("slots: to a learner", SlotChange(A, 1, D, 0, ((0, 0),)), VerdictKind.VALID, ""),
+    ("slots: all there already", SlotChange(None, 0, A, 0, ((0, 9999),)), VerdictKind.HOLDS, ""),
+    (
+        "slots: some there already",
+        SlotChange(None, 0, A, 1, ((0, 10000),)),
+        VerdictKind.REJECTED,
+        "slot 0 has an owner",
+    ),
+    (
+        "slots: not the source's",
+        SlotChange(A, 1, B, 0, ((9999, 10000),)),
+        VerdictKind.REJECTED,
+        "slot 10000 is not owned",
+    ),
+    ("slots: to itself", SlotChange(A, 1, A, 1, ((0, 5),)), VerdictKind.HOLDS, ""),
+    ("slots: to itself, not its own", SlotChange(B, 0, B, 0, ((0, 5),)), VerdictKind.REJECTED, "slot 0"),
+    ("slots: source stale", SlotChange(A, 0, B, 0, ((0, 5),)), VerdictKind.CONFLICT, "at epoch 1"),
+    ("slots: target stale", SlotChange(B, 0, A, 2, ((10000, 10001),)), VerdictKind.CONFLICT, "at epoch 1"),
+    ("slots: stale before owner", SlotChange(A, 0, B, 0, ((16383, 16383), (0, 1))), VerdictKind.CONFLICT, "at epoch 1"),
+    ("slots: epoch beside None", SlotChange(B, 0, None, 77, ((16383, 16383),)), VerdictKind.VALID, ""),
+    ("slots: target unknown", SlotChange(A, 1, E, 0, ((0, 5),)), VerdictKind.REJECTED, "not known"),
+    ("slots: source unknown", SlotChange(E, 0, A, 1, ((10000, 10000),)), VerdictKind.REJECTED, "not known"),
+    ("slots: to a replica", SlotChange(A, 1, C, 1, ((0, 5),)), VerdictKind.REJECTED, "is a replica"),
+    ("replica: learner", SetReplicaOf(D, SD, 0, A, SA, 1), VerdictKind.VALID, ""),
+    ("replica: elsewhere", SetReplicaOf(C, SA, 1, B, SB, 0), VerdictKind.VALID, ""),
+    ("replica: already", SetReplicaOf(C, SC, 0, A, SA, 0), VerdictKind.HOLDS, ""),
+    ("replica: source stale", SetReplicaOf(C, SA, 0, B, SB, 0), VerdictKind.CONFLICT, "at epoch 1"),
+    ("replica: target stale", SetReplicaOf(D, SD, 0, A, SA, 0), VerdictKind.CONFLICT, "at epoch 1"),
+    ("replica: with slots", SetReplicaOf(B, SB, 0, D, SD, 0), VerdictKind.REJECTED, "has slots"),
+    ("replica: of a replica", SetReplicaOf(D, SD, 0, C, SA, 1), VerdictKind.VALID, ""),
+    ("replica: of itself", SetReplicaOf(D, SD, 0, D, SD, 0), VerdictKind.REJECTED, "itself"),
+    ("replica: of an unknown", SetReplicaOf(D, SD, 0, E, SE, 0), VerdictKind.REJECTED, "not known"),
+    ("replica: unknown", SetReplicaOf(E, SE, 0, A, SA, 1), VerdictKind.REJECTED, "not known"),
+    ("replica: wrong source", SetReplicaOf(D, SC, 0, A, SA, 1), VerdictKind.REJECTED, "not in the shard"),
+    ("replica: wrong target", SetReplicaOf(D, SD, 0, A, SB, 0), VerdictKind.REJECTED, "not in the shard"),
+    ("promote", SetReplicaOf(C, SA, 1, None, FREE, 0), VerdictKind.VALID, ""),
+    ("promote: already", SetReplicaOf(D, SD, 0, None, SD, 0), VerdictKind.HOLDS, ""),
+    ("promote: a primary", SetReplicaOf(D, SD, 0, None, FREE, 0), VerdictKind.REJECTED, "a primary already"),
+    ("promote: taken shard", SetReplicaOf(C, SA, 1, None, SB, 0), VerdictKind.REJECTED, "has members"),
+    ("promote: own shard", SetReplicaOf(C, SA, 1, None, SA, 1), VerdictKind.REJECTED, "has members"),
+    ("promote: stale", SetReplicaOf(C, SA, 2, None, FREE, 0), VerdictKind.CONFLICT, "at epoch 1"),
+    ("failover", Failover(C, A, SA, 1), VerdictKind.VALID, ""),
+    ("failover: stale", Failover(C, A, SA, 2), VerdictKind.CONFLICT, "at epoch 1"),
+    ("failover: no epoch", Failover(C, A, SA, 0), VerdictKind.CONFLICT, "at epoch 1"),
+    ("failover: not its replica", Failover(C, B, SB, 0), VerdictKind.REJECTED, "not a replica of"),
+    ("failover: a primary", Failover(B, A, SA, 1), VerdictKind.REJECTED, "not a replica of"),
+    ("failover: other shard", Failover(C, A, SC, 0), VerdictKind.REJECTED, "not in the shard"),
+    ("failover: unknown replica", Failover(E, A, SA, 1), VerdictKind.REJECTED, f"{E} is not known"),
+    ("failover: unknown primary", Failover(C, E, SA, 1), VerdictKind.REJECTED, f"{E} is not known"),
+    ("info: new", NodeInfo(D, "h:1@2,"), VerdictKind.VALID, ""),
+    ("info: same", NodeInfo(D, "127.0.0.1:7003@17003"), VerdictKind.HOLDS, ""),
+    ("info: only the flag", NodeInfo(D, "127.0.0.1:7003@17003", True), VerdictKind.VALID, ""),
+    ("info: unknown", NodeInfo(E, "h:1@2,"), VerdictKind.REJECTED, "not known"),
+    ("info: bad address", NodeInfo(D, "h"), VerdictKind.REJECTED, "bad address"),
+    ("fail", NodeFail(D), VerdictKind.VALID, ""),
+    ("fail: unknown", NodeFail(E), VerdictKind.REJECTED, "not known"),
+    ("recover: not failed", NodeRecover(D), VerdictKind.HOLDS, ""),
+    ("recover: unknown", NodeRecover(E), VerdictKind.REJECTED, "not known"),
 ]
 
 
@@ -122,22 +132,22 @@ ONLY_AS_ADVICE = {
 
 
 @pytest.mark.parametrize(("name", "entry", "kind", "reason"), RULES, ids=[row[0] for row in RULES])
-def test_entry_gets_the_expected_verdict(name: str, entry: Entry, kind: Kind, reason: str) -> None:
+def test_entry_gets_the_expected_verdict(name: str, entry: Entry, kind: VerdictKind, reason: str) -> None:
     state, before = three(), three()
     verdict = state.check(entry)
-    assert (verdict.kind, verdict.success) == (kind, kind in (Kind.VALID, Kind.HOLDS))
+    assert (verdict.kind, verdict.success) == (kind, kind in (VerdictKind.VALID, VerdictKind.HOLDS))
     assert reason in verdict.reason
     assert bool(verdict.reason) == (not verdict.success)
     assert state == before  # a check changes nothing
     if name in ONLY_AS_ADVICE:
-        verdict, kind = VALID, Kind.VALID
+        verdict, kind = VALID, VerdictKind.VALID
     assert state.apply(100, entry) == verdict
     state.verify()
-    assert (state != before) == (kind is Kind.VALID and entry != Noop())
+    assert (state != before) == (kind is VerdictKind.VALID and entry != Noop())
     # A proposal sent twice enters the log twice: the second time it holds, or it is refused, but changes nothing.
     after = state.copy()
     again = state.apply(101, entry)
-    if kind is Kind.VALID and entry != Noop():
+    if kind is VerdictKind.VALID and entry != Noop():
         assert again == HOLDS
     assert state == after
 
@@ -146,10 +156,10 @@ def test_only_the_first_entries_of_the_log_can_add_voters_by_join() -> None:
     """PROTOCOL 8: a later NODE_JOIN with `voter` adds a learner, because the voter set does not change either."""
     state = applied(join(A, voter=True), join(B, voter=True))
     assert state.voters() == {A, B}
-    assert state.apply(4, join(C, voter=True)).kind is Kind.VALID  # a NOOP stands at 3
+    assert state.apply(4, join(C, voter=True)).kind is VerdictKind.VALID  # a NOOP stands at 3
     assert state.voters() == {A, B}
     state = applied(join(A, voter=True), join(B))
-    assert state.apply(3, join(B, voter=True)).kind is Kind.HOLDS
+    assert state.apply(3, join(B, voter=True)).kind is VerdictKind.HOLDS
     assert state.voters() == {A}
 
 
@@ -157,7 +167,7 @@ def test_founder_is_the_only_voter_until_another_is_added() -> None:
     state = applied(join(A, voter=True), join(B))
     assert state.voters() == {A}
     assert state.size == 1
-    assert state.check(DelVoter(A)).kind is Kind.REJECTED
+    assert state.check(DelVoter(A)).kind is VerdictKind.REJECTED
     assert "last voter" in state.check(DelVoter(A)).reason
     applied(AddVoter(B), DelVoter(A), state=state)
     assert state.voters() == {B}
@@ -442,10 +452,10 @@ def test_queries_work_for_unknown_nodes_and_shards() -> None:
     assert state.slots_of(E) == ()
     assert not state.is_primary(E)
     assert state.replicas_of(E) == []
-    assert state.stale(SA, 0)
-    assert not state.stale(SA, 1)
-    assert not state.stale(SB, 5)
-    assert not state.stale(FREE, 5)
+    assert state.is_stale_epoch(SA, 0)
+    assert not state.is_stale_epoch(SA, 1)
+    assert not state.is_stale_epoch(SB, 5)
+    assert not state.is_stale_epoch(FREE, 5)
     assert repr(state) == "<ClusterState of 4 members, 2 voters, 16384 slots>"
     assert state != 5
 

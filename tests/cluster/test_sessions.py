@@ -13,7 +13,7 @@ from cluster_cases import A, B, C, D
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftfast.cluster.sessions import Duplicate, Look, Sessions
+from raftfast.cluster.sessions import Duplicate, EntryStatus, Sessions
 from raftfast.errors import InvariantViolation, SnapshotError
 
 
@@ -26,18 +26,18 @@ def opened(*clients: str, window: int = 4, result_bytes: int = 10, max_sessions:
 
 def test_repeated_command_is_not_applied_again_but_gets_its_result() -> None:
     sessions = opened(A)
-    assert sessions.look(A, 1) is Look.FRESH
+    assert sessions.status_of(A, 1) is EntryStatus.FRESH
     sessions.record(A, 1, 2, b"one")
-    assert sessions.look(A, 1) == Duplicate(b"one", kept=True)
-    assert sessions.look(A, 2) is Look.FRESH
+    assert sessions.status_of(A, 1) == Duplicate(b"one", kept=True)
+    assert sessions.status_of(A, 2) is EntryStatus.FRESH
     with pytest.raises(ValueError, match="not fresh"):
         sessions.record(A, 1, 3, b"again")
-    assert sessions.look(A, 1) == Duplicate(b"one", kept=True)
+    assert sessions.status_of(A, 1) == Duplicate(b"one", kept=True)
 
 
 def test_command_without_an_open_session_is_not_applied() -> None:
     sessions = opened(A)
-    assert sessions.look(B, 1) is Look.NOT_OPEN
+    assert sessions.status_of(B, 1) is EntryStatus.NOT_OPEN
     with pytest.raises(ValueError, match="not fresh"):
         sessions.record(B, 1, 2, None)
     sessions.touch(B, 3)
@@ -48,10 +48,10 @@ def test_command_without_an_open_session_is_not_applied() -> None:
 def test_opening_a_session_again_keeps_its_results() -> None:
     sessions = opened(A)
     sessions.record(A, 3, 2, b"three")
-    assert sessions.look(A, 0) == Duplicate(None, kept=True)
-    assert sessions.look(B, 0) is Look.FRESH
+    assert sessions.status_of(A, 0) == Duplicate(None, kept=True)
+    assert sessions.status_of(B, 0) is EntryStatus.FRESH
     assert not sessions.open(A, 3)
-    assert sessions.look(A, 3) == Duplicate(b"three", kept=True)  # opening it again loses no result
+    assert sessions.status_of(A, 3) == Duplicate(b"three", kept=True)  # opening it again loses no result
     with pytest.raises(ValueError, match="not fresh"):
         sessions.record(A, 0, 4, None)
 
@@ -59,20 +59,24 @@ def test_opening_a_session_again_keeps_its_results() -> None:
 def test_commands_can_arrive_in_any_order_within_the_window() -> None:
     sessions = opened(A)
     for index, sequence in enumerate((4, 2, 1, 3), 2):
-        assert sessions.look(A, sequence) is Look.FRESH
+        assert sessions.status_of(A, sequence) is EntryStatus.FRESH
         sessions.record(A, sequence, index, None)
-    assert all(sessions.look(A, sequence) == Duplicate(None, kept=True) for sequence in (1, 2, 3, 4))
+    assert all(sessions.status_of(A, sequence) == Duplicate(None, kept=True) for sequence in (1, 2, 3, 4))
 
 
 def test_command_below_the_window_is_never_applied() -> None:
     sessions = opened(A)
     sessions.record(A, 1, 2, b"x")
     sessions.record(A, 6, 3, b"y")
-    assert [sessions.look(A, sequence) for sequence in (1, 2, 3)] == [Look.TOO_OLD, Look.TOO_OLD, Look.FRESH]
+    assert [sessions.status_of(A, sequence) for sequence in (1, 2, 3)] == [
+        EntryStatus.TOO_OLD,
+        EntryStatus.TOO_OLD,
+        EntryStatus.FRESH,
+    ]
     with pytest.raises(ValueError, match="not fresh"):
         sessions.record(A, 2, 4, None)
     sessions.record(A, 1 << 60, 5, b"z")
-    assert sessions.look(A, 6) is Look.TOO_OLD
+    assert sessions.status_of(A, 6) is EntryStatus.TOO_OLD
     sessions.verify()
 
 
@@ -81,14 +85,14 @@ def test_oldest_results_are_dropped_if_they_take_too_many_bytes() -> None:
     sessions.record(A, 2, 2, b"aaaa")
     sessions.record(A, 1, 3, b"bbbb")
     sessions.record(A, 3, 4, b"cccc")
-    assert sessions.look(A, 2) == Duplicate(None, kept=False)
-    assert sessions.look(A, 1) == Duplicate(b"bbbb", kept=True)
+    assert sessions.status_of(A, 2) == Duplicate(None, kept=False)
+    assert sessions.status_of(A, 1) == Duplicate(b"bbbb", kept=True)
     sessions.record(A, 4, 5, b"x" * 11)  # too large to be kept, so it displaces no other result
-    assert sessions.look(A, 4) == Duplicate(None, kept=False)
-    assert sessions.look(A, 1) == Duplicate(b"bbbb", kept=True)
+    assert sessions.status_of(A, 4) == Duplicate(None, kept=False)
+    assert sessions.status_of(A, 1) == Duplicate(b"bbbb", kept=True)
     sessions.record(A, 5, 6, b"x" * 10)
-    assert sessions.look(A, 3) == Duplicate(None, kept=False)
-    assert sessions.look(A, 5) == Duplicate(b"x" * 10, kept=True)
+    assert sessions.status_of(A, 3) == Duplicate(None, kept=False)
+    assert sessions.status_of(A, 5) == Duplicate(b"x" * 10, kept=True)
     sessions.verify()
 
 
@@ -102,7 +106,7 @@ def test_least_recently_used_session_is_closed_first() -> None:
     assert list(sessions) == [A, B, C]
     assert sessions.open(D, 7)
     assert list(sessions) == [B, C, D]
-    assert sessions.look(A, 2) is Look.NOT_OPEN
+    assert sessions.status_of(A, 2) is EntryStatus.NOT_OPEN
     sessions.verify()
 
 
@@ -114,7 +118,7 @@ def test_repeated_opening_does_not_reopen_a_closed_session() -> None:
     assert sessions.open(B, 3)
     for table in (sessions, sessions.copy(), Sessions.decode(sessions.encode(), 4, 100, 1)):
         assert not table.open(A, 4)
-        assert table.look(A, 1) is Look.NOT_OPEN
+        assert table.status_of(A, 1) is EntryStatus.NOT_OPEN
         table.verify()
 
 
@@ -152,16 +156,16 @@ class Naive:
             self.closed = [*self.closed, closed][-self.limits[2] :]
         return True
 
-    def look(self, client: str, sequence: int) -> Look | Duplicate:
+    def status_of(self, client: str, sequence: int) -> EntryStatus | Duplicate:
         if client not in self.used:
-            return Look.NOT_OPEN
+            return EntryStatus.NOT_OPEN
         greatest = max((done for done, _ in self.applied[client]), default=0)
         if sequence <= greatest - self.limits[0]:
-            return Look.TOO_OLD
+            return EntryStatus.TOO_OLD
         for done, result in self.applied[client]:
             if done == sequence:
                 return Duplicate(None, False) if done in self.gone[client] else Duplicate(result, True)
-        return Look.FRESH
+        return EntryStatus.FRESH
 
     def record(self, client: str, sequence: int, result: bytes | None) -> None:
         self.use(client)
@@ -195,13 +199,13 @@ class Both:
         """Sends a command that is `ahead` of the client's greatest sequence, or behind it if `ahead` is negative."""
         self.index += 1
         sequence = max(1, ahead + max((done for done, _ in self.naive.applied.get(client, [])), default=0))
-        expected = self.naive.look(client, sequence)
-        self.seen[expected.name if isinstance(expected, Look) else f"kept {expected.kept}"] += 1
-        assert self.table.look(client, sequence) == expected
-        if expected is Look.FRESH:
+        expected = self.naive.status_of(client, sequence)
+        self.seen[expected.name if isinstance(expected, EntryStatus) else f"kept {expected.kept}"] += 1
+        assert self.table.status_of(client, sequence) == expected
+        if expected is EntryStatus.FRESH:
             self.table.record(client, sequence, self.index, result)
             self.naive.record(client, sequence, result)
-        elif expected is not Look.NOT_OPEN:
+        elif expected is not EntryStatus.NOT_OPEN:
             self.table.touch(client, self.index)
             self.naive.use(client)
         self.compare()
@@ -219,7 +223,7 @@ class Both:
         for client in self.naive.used:
             greatest = max((done for done, _ in self.naive.applied[client]), default=0)
             for sequence in range(max(1, greatest - 8), greatest + 3):
-                assert self.table.look(client, sequence) == self.naive.look(client, sequence)
+                assert self.table.status_of(client, sequence) == self.naive.status_of(client, sequence)
         self.table.verify()
 
     def end(self) -> None:
@@ -313,7 +317,7 @@ def test_changes_to_a_copy_do_not_reach_the_original() -> None:
     twin.open(B, 4)
     assert sessions.encode() == before
     assert twin != sessions
-    assert sessions.look(A, 2) is Look.FRESH
+    assert sessions.status_of(A, 2) is EntryStatus.FRESH
 
 
 def test_table_has_the_expected_bytes() -> None:
@@ -337,9 +341,9 @@ def test_table_that_is_loaded_with_smaller_limits_shrinks() -> None:
     small = Sessions.decode(sessions.encode(), window=3, result_bytes=6, max_sessions=2)
     small.verify()
     assert list(small) == [B, C]
-    assert small.look(C, 1) is Look.TOO_OLD
-    assert small.look(C, 2) == small.look(C, 3) == Duplicate(None, kept=False)
-    assert small.look(C, 4) == Duplicate(b"xxxx", kept=True)
+    assert small.status_of(C, 1) is EntryStatus.TOO_OLD
+    assert small.status_of(C, 2) == small.status_of(C, 3) == Duplicate(None, kept=False)
+    assert small.status_of(C, 4) == Duplicate(b"xxxx", kept=True)
 
 
 A_ROW = A.encode() + b" 4 3 d 1\n"
@@ -347,7 +351,7 @@ GOOD = b"v3 7 1 0\n" + A_ROW + b"3 2\nab\n"
 
 
 def test_base_of_the_malformed_tables_is_valid() -> None:
-    assert Sessions.decode(GOOD).look(A, 3) == Duplicate(b"ab", kept=True)
+    assert Sessions.decode(GOOD).status_of(A, 3) == Duplicate(b"ab", kept=True)
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field, replace
 
-from raftfast.consensus import Installed
+from raftfast.consensus import InstalledSnapshot
 from raftfast.records import HardState
 
 
@@ -45,7 +45,7 @@ class Job:
 
     ticket: int
     hard_state: HardState | None
-    snapshot: Installed | None
+    snapshot: InstalledSnapshot | None
     state: State | None
     truncate_from: int | None
     first: int
@@ -67,7 +67,7 @@ class Disk:
         return self.state.index + len(self.lines)
 
     def carry_out(self, job: Job) -> None:
-        """Carries out a job in the order that `Update` prescribes. Raises Broken if it would leave a gap."""
+        """Carries out a job in the order that `RaftUpdate` prescribes. Raises Broken if it would leave a gap."""
         if job.snapshot is not None and job.state is not None:
             kept = job.snapshot.keep_above
             self.lines = [] if kept is None else self.lines[max(0, kept - self.state.index) :]

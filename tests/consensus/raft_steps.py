@@ -7,7 +7,7 @@ from typing import Any
 from raft_world import Same, World
 
 from raftfast.config import Config
-from raftfast.consensus import Raft, Standing, Update
+from raftfast.consensus import Raft, RaftUpdate, Standing
 from raftfast.messages import AppendEntries, AppendEntriesAck, Message, Role
 from raftfast.records import HardState
 
@@ -82,9 +82,9 @@ def pre_candidate(log_class: type) -> Raft:
     for tenth in range(2, 20):
         raft.tick(tenth / 10)
     assert raft.role is Role.PRE_CANDIDATE
-    raft.take()
+    raft.take_update()
     return raft
 
 
-def acks(update: Update) -> list[AppendEntriesAck]:
+def acks(update: RaftUpdate) -> list[AppendEntriesAck]:
     return [send.message for send in update.send if isinstance(send.message, AppendEntriesAck)]

@@ -159,7 +159,7 @@ class World:
         self.unlink(owner, peer)
         self._last_link += 1
         self.links[owner, peer] = self._last_link
-        self.nodes[owner].raft.link_up(peer, self.now)
+        self.nodes[owner].raft.on_link_up(peer, self.now)
         self.turn(self.nodes[owner])
 
     def unlink(self, owner: str, peer: str) -> None:
@@ -169,7 +169,7 @@ class World:
             return
         self.bag = [flight for flight in self.bag if flight.link != gone]
         if self.nodes[owner].up:
-            self.nodes[owner].raft.link_down(peer)
+            self.nodes[owner].raft.on_link_down(peer)
             self.turn(self.nodes[owner])
 
     def cut(self, one: str, other: str) -> None:
@@ -237,15 +237,15 @@ class World:
         index, term = node.state.index, node.state.term
         leadership = node.raft.leadership
         assert leadership is not None
-        leadership.snapshot_began(to, index)
-        leadership.peers[to].snapshot_sent(index)
+        leadership.on_snapshot_began(to, index)
+        leadership.peers[to].on_snapshot_sent(index)
         message = InstallSnapshot(leader, node.raft.current_term, index, term, data)
         self._show(leader, to, message)
         self.send(leader, to, message)
 
     def _install(self, node: Node, sender: str, message: InstallSnapshot, link: int) -> None:
         raft = node.raft
-        if not raft.hears_leader(sender, message.leader_id, message.term, self.now, link):
+        if not raft.accept_leader(sender, message.leader_id, message.term, self.now, link):
             return
         if raft.snapshot_is_stale(message.last_included_index):
             raft.answer_snapshot(sender, message.last_included_index, self.now, link)
@@ -309,7 +309,7 @@ class World:
 
     def _take(self, node: Node) -> bool:
         raft = node.raft
-        update = raft.take()
+        update = raft.take_update()
         self._note_transitions(node)
         for index in range(update.store_from, update.store_to):
             raft.log.line(index)  # raises an error if the entry is missing
@@ -375,7 +375,7 @@ class World:
                 raft.remove(self.now)
                 node.standing = Standing.REMOVED
         if last >= first:
-            raft.applied(last)
+            raft.on_applied(last)
             self._follow_own_join(node)
         return last >= first
 
@@ -532,7 +532,7 @@ class World:
     def campaign(self, node_id: str) -> None:
         """Ends the election timeout of a node now."""
         asking = self[node_id].role is Role.PRE_CANDIDATE
-        self[node_id]._deadline = self.now
+        self[node_id]._election_deadline = self.now
         self.tick(node_id)
         if asking:  # this ended its round, so another timeout begins the next one
             self.campaign(node_id)

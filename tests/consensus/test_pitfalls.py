@@ -417,7 +417,7 @@ def test_snapshot_lost_with_its_link_is_sent_again(log_class: type) -> None:
     assert progress.state is ProgressState.SNAPSHOT
     world.cut("1", "3")  # it is lost with the connection
     world.mend("1", "3")
-    assert world["1"].take().needs_snapshot == ["3"]
+    assert world["1"].take_update().needs_snapshot == ["3"]
     world.stabilize()
     world.snapshot("1", "3")
     world.stabilize()

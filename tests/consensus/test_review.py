@@ -6,7 +6,7 @@ import pytest
 from raft_steps import acks, follower, led, pre_candidate
 from raft_world import World
 
-from raftfast.consensus import Installed, Standing
+from raftfast.consensus import InstalledSnapshot, Standing
 from raftfast.errors import InvariantViolation
 from raftfast.messages import AppendEntries, AppendEntriesAck, PreVoteRequest, Role, TimeoutNow, VoteRequest
 from raftfast.records import HardState
@@ -35,14 +35,14 @@ def test_acknowledgement_of_an_earlier_term_is_not_sent_in_a_new_term(log_class:
     """PROTOCOL 5.3: an answer whose term has passed is dropped. The same leader, elected again, must not get it."""
     raft = follower(log_class)
     raft.receive("2", AppendEntries("2", 1, 0, 0, 0, (1,), (b"1 NOOP",), 1), 0.1, 7)
-    first = raft.take()
+    first = raft.take_update()
     raft.receive("2", AppendEntries("2", 2, 1, 1, 0, (), (), 2), 0.2, 7)
-    second = raft.take()
+    second = raft.take_update()
     assert second.hard_state == HardState(2, None)
     raft.stored(first.ticket, 0.3)
-    assert acks(raft.take()) == []  # term 2 is not durable, so no message may have it
+    assert acks(raft.take_update()) == []  # term 2 is not durable, so no message may have it
     raft.stored(second.ticket, 0.4)
-    assert acks(raft.take()) == [AppendEntriesAck(2, True, 1, 0, 2)]
+    assert acks(raft.take_update()) == [AppendEntriesAck(2, True, 1, 0, 2)]
 
 
 def lost_log_world(log_class: type) -> World:
@@ -98,13 +98,13 @@ def test_snapshot_after_a_truncation_in_the_same_turn_replaces_the_whole_file(lo
     lines = (b"2 APP - new",) * 4
     raft.receive("2", AppendEntries("2", 2, 2, 1, 0, (2,) * 4, lines, 1), 0.1, 7)
     raft.install(4, 2, "123", 0.1, "2", 7)
-    update = raft.take()
-    assert update.snapshot == Installed(4, 2, None)
+    update = raft.take_update()
+    assert update.snapshot == InstalledSnapshot(4, 2, None)
     assert update.truncate_from is None
     assert (update.store_from, update.store_to) == (5, 7)
     raft.stored(update.ticket, 0.2)
     assert raft.durable_index == 6
-    assert acks(raft.take()) == [AppendEntriesAck(2, True, 6, 0, 1)]
+    assert acks(raft.take_update()) == [AppendEntriesAck(2, True, 6, 0, 1)]
 
 
 @pytest.mark.parametrize("prev", [3, 5])
@@ -120,7 +120,7 @@ def test_different_term_at_the_boundary_stops_the_node(log_class: type, prev: in
 def test_entries_that_end_at_the_boundary_with_its_term_are_acknowledged(log_class: type) -> None:
     raft = follower(log_class, log=log_class(5, 2), hard_state=HardState(4, None))
     raft.receive("2", AppendEntries("2", 4, 3, 1, 0, (2, 2), (b"2 APP - x",) * 2, 1), 0.1, 7)
-    assert acks(raft.take()) == [AppendEntriesAck(4, True, 5, 0, 1)]
+    assert acks(raft.take_update()) == [AppendEntriesAck(4, True, 5, 0, 1)]
 
 
 def test_repeated_transfer_requests_do_not_block_proposals_forever(log_class: type) -> None:
@@ -214,40 +214,40 @@ def test_stale_snapshot_is_answered_with_the_committed_and_durable_index(log_cla
     raft = follower(log_class, log=log)
     raft.receive("2", AppendEntries("2", 1, 5, 1, 5, (), (), 1), 0.1, 7)
     raft.receive("3", AppendEntries("3", 2, 0, 0, 0, (), (), 1), 0.2, 8)
-    raft.stored(raft.take().ticket, 0.2)
-    raft.take()
+    raft.stored(raft.take_update().ticket, 0.2)
+    raft.take_update()
     assert raft.verified_index == 0
-    assert raft.hears_leader("3", "3", 2, 0.3, 8)
+    assert raft.accept_leader("3", "3", 2, 0.3, 8)
     assert raft.snapshot_is_stale(3)
     raft.answer_snapshot("3", 3, 0.3, 8)
-    assert acks(raft.take()) == [AppendEntriesAck(2, True, 5, 0, 1)]
+    assert acks(raft.take_update()) == [AppendEntriesAck(2, True, 5, 0, 1)]
 
 
 def test_follower_with_a_slow_write_acknowledges_what_is_already_durable(log_class: type) -> None:
     """PROTOCOL 5.2: it does so after T/4, so that the leader sees a slow disk and not a dead link."""
     raft = follower(log_class)
     raft.receive("2", AppendEntries("2", 1, 0, 0, 0, (1,), (b"1 NOOP",), 1), 0.1, 7)
-    raft.stored(raft.take().ticket, 0.1)
-    assert [ack.index for ack in acks(raft.take())] == [1]
+    raft.stored(raft.take_update().ticket, 0.1)
+    assert [ack.index for ack in acks(raft.take_update())] == [1]
     raft.receive("2", AppendEntries("2", 1, 1, 1, 0, (1,), (b"1 APP - a",), 1), 0.2, 7)
-    first = raft.take()
+    first = raft.take_update()
     assert acks(first) == []
     raft.receive("2", AppendEntries("2", 1, 2, 1, 0, (1,), (b"1 APP - b",), 1), 0.4, 7)
-    assert acks(raft.take()) == []  # not that long yet
+    assert acks(raft.take_update()) == []  # not that long yet
     raft.receive("2", AppendEntries("2", 1, 3, 1, 0, (1,), (b"1 APP - c",), 2), 0.5, 7)
-    third = raft.take()
+    third = raft.take_update()
     assert acks(third) == [AppendEntriesAck(1, True, 1, 0, 2)]
     raft.stored(third.ticket, 0.6)
-    assert acks(raft.take()) == [AppendEntriesAck(1, True, 4, 0, 2)]
+    assert acks(raft.take_update()) == [AppendEntriesAck(1, True, 4, 0, 2)]
 
 
 def test_follower_with_a_slow_disk_answers_nothing_before_its_term_is_durable(log_class: type) -> None:
     raft = follower(log_class)
     raft.receive("2", AppendEntries("2", 2, 0, 0, 0, (1,), (b"1 NOOP",), 1), 0.1, 7)
-    raft.take()
+    raft.take_update()
     raft.receive("2", AppendEntries("2", 2, 1, 1, 0, (1,), (b"1 APP - a",), 1), 0.5, 7)
     raft.receive("2", AppendEntries("2", 2, 2, 1, 0, (), (), 1), 0.5, 7)
-    assert raft.take().send == []
+    assert raft.take_update().send == []
 
 
 def test_leader_keeps_the_entries_after_a_snapshot_until_it_is_installed(log_class: type) -> None:
@@ -290,29 +290,29 @@ def test_pre_candidate_still_acknowledges_entries_of_its_terms_leader(log_class:
     """
     raft = follower(log_class)
     raft.receive("2", AppendEntries("2", 1, 0, 0, 0, (1,), (b"1 NOOP",), 1), 0.1, 7)
-    ticket = raft.take().ticket
+    ticket = raft.take_update().ticket
     for tenth in range(2, 20):
         raft.tick(tenth / 10)
     assert raft.role is Role.PRE_CANDIDATE
-    raft.take()
+    raft.take_update()
     raft.stored(ticket, 2.0)
-    assert acks(raft.take()) == [AppendEntriesAck(1, True, 1, 0, 1)]
+    assert acks(raft.take_update()) == [AppendEntriesAck(1, True, 1, 0, 1)]
 
 
 def test_snapshot_installed_after_the_election_timeout_is_acknowledged(log_class: type) -> None:
     """Otherwise the leader would wait forever, because it sends nothing more before this answer."""
     raft = pre_candidate(log_class)
     raft.install(9, 1, "123", 2.0, "2", 7)
-    update = raft.take()
+    update = raft.take_update()
     raft.stored(update.ticket, 2.0)
-    assert acks(raft.take()) == [AppendEntriesAck(1, True, 9, 0, 1)]
+    assert acks(raft.take_update()) == [AppendEntriesAck(1, True, 9, 0, 1)]
 
 
 def test_pre_candidate_reports_a_second_leader_in_its_term(log_class: type) -> None:
     """PROTOCOL 5.1: this is an invariant violation, which is logged as critical and refused."""
     raft = pre_candidate(log_class)
     raft.receive("3", AppendEntries("3", 1, 0, 0, 0, (), (), 1), 2.0, 8)
-    update = raft.take()
+    update = raft.take_update()
     assert update.critical == ["two leaders in term 1: 2 and 3"]
     assert acks(update) == []
     assert raft.leader_id is None
@@ -356,16 +356,16 @@ def test_learner_starts_an_election_if_no_voter_can_win_one(log_class: type) -> 
 def test_learner_may_start_elections_only_while_a_voter_needs_it(log_class: type) -> None:
     raft = follower(log_class, voters="23")
     raft.receive("2", PreVoteRequest("2", 2, 0, 0), 0.1, 7)
-    assert not raft.may_stand, "its log is as good as ours"
+    assert not raft.may_campaign, "its log is as good as ours"
     raft.receive("2", AppendEntries("2", 1, 0, 0, 0, (1,), (b"1 NOOP",), 1), 0.2, 7)
     raft.receive("3", PreVoteRequest("3", 2, 0, 0), 0.3, 8)
-    assert not raft.may_stand, "there is a leader"
+    assert not raft.may_campaign, "there is a leader"
     for now in (0.6, 1.0, 1.3):
         raft.tick(now)
     raft.receive("3", PreVoteRequest("3", 2, 0, 0), 1.3, 8)
-    assert raft.may_stand
+    assert raft.may_campaign
     raft.tick(1.4)
     assert raft.role is Role.FOLLOWER, "after an election timeout"
     for step in range(40):
         raft.tick(1.4 + 0.1 * step)
-    assert not raft.may_stand
+    assert not raft.may_campaign

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from raft_steps import acks, follower
 
-from raftfast.consensus import Installed, Raft, Standing
+from raftfast.consensus import InstalledSnapshot, Raft, Standing
 from raftfast.errors import InvariantViolation
 from raftfast.messages import AppendEntries, AppendEntriesAck
 from raftfast.records import HardState
@@ -28,7 +28,7 @@ def test_entries_at_an_invalid_index_close_the_link(log_class: type, prev: tuple
     """PROTOCOL 5.1: no entry has index 0, and an index has 64 bits."""
     raft = follower(log_class, log=log_class(5, 2), hard_state=HardState(4, None))
     raft.receive("2", AppendEntries("2", 4, *prev, 0, (4,), (b"4 NOOP",), 1), 0.1, 7)
-    update = raft.take()
+    update = raft.take_update()
     assert [link for link, _ in update.close] == [7]
     assert (update.ticket, update.send, raft.leader_id) == (0, [], None)
 
@@ -55,7 +55,7 @@ def test_two_truncations_in_one_turn_cut_the_file_at_the_lower_index(log_class: 
     raft = follower_with(log_class, 6)
     raft.receive("2", AppendEntries("2", 2, 4, 1, 0, (2,), (b"2 NOOP",), 1), 0.1, 7)
     raft.receive("3", AppendEntries("3", 3, 2, 1, 0, (3,), (b"3 NOOP",), 1), 0.1, 8)
-    update = raft.take()
+    update = raft.take_update()
     assert (update.truncate_from, update.store_from, update.store_to) == (3, 3, 4)
     raft.stored(update.ticket, 0.2)
     assert raft.durable_index == 3
@@ -72,8 +72,8 @@ def test_installed_snapshot_makes_a_truncation_of_the_same_turn_unnecessary(
     raft = follower_with(log_class, 6)
     raft.receive("2", AppendEntries("2", 2, 2, 1, 0, (2,) * 4, (b"2 APP - new",) * 4, 1), 0.1, 7)
     raft.install(index, term, "123", 0.1, "2", 7)
-    update = raft.take()
-    assert (update.snapshot, update.truncate_from) == (Installed(index, term, None), None)
+    update = raft.take_update()
+    assert (update.snapshot, update.truncate_from) == (InstalledSnapshot(index, term, None), None)
     assert (update.store_from, update.store_to) == (index + 1, 7 if kept else index + 1)
 
 
@@ -83,15 +83,15 @@ def test_snapshot_of_an_earlier_terms_leader_is_not_acknowledged(log_class: type
     raft = follower_with(log_class, 1)
     raft.receive("2", AppendEntries("2", 1, 1, 1, 1, (), (), 1), 0.1, 7)
     raft.receive("3", AppendEntries("3", 2, 0, 0, 0, (), (), 1), 0.2, 8)
-    raft.stored(raft.take().ticket, 0.2)
-    assert acks(raft.take()) == [AppendEntriesAck(2, True, 0, 0, 1)]
+    raft.stored(raft.take_update().ticket, 0.2)
+    assert acks(raft.take_update()) == [AppendEntriesAck(2, True, 0, 0, 1)]
     if stale:
         raft.answer_snapshot("2", 1, 0.3, 7)
     else:
         raft.install(9, 1, "123", 0.3, "2", 7)
-    update = raft.take()
+    update = raft.take_update()
     raft.stored(update.ticket, 0.3)
-    assert acks(update) + acks(raft.take()) == []
+    assert acks(update) + acks(raft.take_update()) == []
     assert raft.verified_index == 0
 
 
@@ -103,7 +103,7 @@ def test_follower_answers_with_the_highest_round_that_it_received(log_class: typ
     raft = follower(log_class)
     for number in (5, 3):
         raft.receive("2", AppendEntries("2", 1, 0, 0, 0, (), (), number), 0.1, 7)
-    assert acks(raft.take()) == [AppendEntriesAck(1, True, 0, 0, 5)]
+    assert acks(raft.take_update()) == [AppendEntriesAck(1, True, 0, 0, 5)]
 
 
 def test_every_answer_has_the_replication_offset(log_class: type) -> None:
@@ -111,11 +111,11 @@ def test_every_answer_has_the_replication_offset(log_class: type) -> None:
     raft = follower(log_class)
     raft.repl_offset = 77
     raft.receive("2", AppendEntries("2", 1, 0, 0, 0, (), (), 1), 0.1, 7)
-    assert acks(raft.take()) == [AppendEntriesAck(1, True, 0, 77, 1)]
+    assert acks(raft.take_update()) == [AppendEntriesAck(1, True, 0, 77, 1)]
     raft.receive("2", AppendEntries("2", 1, 5, 1, 0, (), (), 2), 0.1, 7)
-    assert acks(raft.take()) == [AppendEntriesAck(1, False, 0, 77, 2)]
+    assert acks(raft.take_update()) == [AppendEntriesAck(1, False, 0, 77, 2)]
     raft.receive("3", AppendEntries("3", 0, 0, 0, 0, (), (), 3), 0.1, 8)
-    assert acks(raft.take()) == [AppendEntriesAck(1, False, 0, 77)]
+    assert acks(raft.take_update()) == [AppendEntriesAck(1, False, 0, 77)]
 
 
 # ---------------------------------------------------------------------- reset
@@ -125,9 +125,9 @@ def test_node_sends_no_acknowledgement_from_before_its_reset(log_class: type) ->
     """PROTOCOL 8: what the node acknowledged in its earlier life is gone."""
     raft = follower(log_class)
     raft.receive("2", AppendEntries("2", 1, 0, 0, 0, (1,), (b"1 NOOP",), 1), 0.1, 7)
-    first = raft.take()
+    first = raft.take_update()
     raft.reset(Standing.JOINER, 0.2, "1")
-    second = raft.take()
+    second = raft.take_update()
     for update in (first, second):
         raft.stored(update.ticket, 0.3)
-        assert raft.take().send == []
+        assert raft.take_update().send == []

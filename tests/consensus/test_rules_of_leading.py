@@ -7,7 +7,7 @@ from raft_steps import ask, behind, led
 from raft_world import Same, World
 
 from raftfast.config import Config
-from raftfast.consensus import Raft, Standing, Update
+from raftfast.consensus import Raft, RaftUpdate, Standing
 from raftfast.consensus.leading import Leadership, Progress, ProgressState
 from raftfast.errors import Dropped
 from raftfast.messages import AppendEntries, AppendEntriesAck
@@ -175,7 +175,7 @@ def refusing(log_class: type) -> tuple[Leadership, Progress]:
     log = log_class(10, 1)
     log.extend([1] * 10, [b"1 NOOP"] * 10)
     leadership = Leadership("1", 2, log, Config(node_timeout=1.0), 0.0, None)
-    leadership.follow({"2"}, 0.0, {"2"})
+    leadership.set_peers({"2"}, 0.0, {"2"})
     leadership.begin_round(1, 0.0, 0)
     return leadership, leadership.peers["2"]
 
@@ -206,10 +206,10 @@ def test_steps_back_start_small_again_after_a_success(log_class: type) -> None:
 
 def sent(leadership: Leadership, *, beat: int = 0) -> list[AppendEntries]:
     """Returns what the leader sends in a turn. If `beat` is given, a heartbeat with this round is due."""
-    update = Update()
+    update = RaftUpdate()
     if beat:
         leadership.begin_round(beat, 0.0, 20)
-    leadership.pump(update, 20, 20, 0.0)
+    leadership.send_appends(update, 20, 20, 0.0)
     return [send.message for send in update.send if isinstance(send.message, AppendEntries)]
 
 
@@ -231,13 +231,13 @@ def test_the_answer_to_a_snapshot_confirms_no_later_round(log_class: type) -> No
     leadership, progress = refusing(log_class)
     assert sent(leadership)
     progress.next_index = 5
-    progress.link_up()
+    progress.on_link_up()
     assert not sent(leadership)
-    progress.snapshot_sent(20, is_whole=False)
+    progress.on_snapshot_sent(20, is_whole=False)
     assert sent(leadership, beat=2)
     leadership.on_ack("2", AppendEntriesAck(2, True, 20, 0), 0.0)
     assert progress.match_index == 20
-    assert not leadership.with_round(2)
+    assert not leadership.peers_that_acked(2)
 
 
 # ---------------------------------------------------------------------- links
@@ -246,11 +246,11 @@ def test_the_answer_to_a_snapshot_confirms_no_later_round(log_class: type) -> No
 def test_member_on_a_new_link_gets_one_message_at_a_time_until_it_echoes_a_round(log_class: type) -> None:
     """PROTOCOL 5.2: the new link may lead to another kind of server, which does not echo rounds."""
     progress = Progress(5, 0.0)
-    progress.link_up()
+    progress.on_link_up()
     progress.echoes_rounds, progress.refusals = True, 3
     assert progress.may_heartbeat()
-    progress.link_down()
-    progress.link_up()
+    progress.on_link_down()
+    progress.on_link_up()
     assert progress.echoes_rounds is None
     assert progress.refusals == 0
     progress.sent(4, 0, 0, 0)
@@ -261,13 +261,13 @@ def test_leader_does_not_keep_its_log_for_a_snapshot_to_a_dead_member(log_class:
     """PROTOCOL 7: otherwise the log would grow for as long as the member is away."""
     world = behind(log_class)
     leadership = leadership_of(world)
-    leadership.snapshot_began("3", 9)
+    leadership.on_snapshot_began("3", 9)
     world.crash("3")
     world.propose("1", "x")
     world.pass_time(500, ["1", "2"], deliver=True)
-    assert leadership.least_needed(world.now) == 9
+    assert leadership.min_needed_index(world.now) == 9
     world.pass_time(600, ["1", "2"], deliver=True)
-    assert leadership.least_needed(world.now) == leadership.peers["2"].match_index > 9
+    assert leadership.min_needed_index(world.now) == leadership.peers["2"].match_index > 9
 
 
 def test_founder_sends_nothing_before_its_term_is_durable(log_class: type) -> None:
@@ -283,11 +283,11 @@ def test_founder_sends_nothing_before_its_term_is_durable(log_class: type) -> No
     )
     raft.found([b"NODE_JOIN 1 10.0.0.1:7001@17001 voter", b"NODE_JOIN 2 10.0.0.2:7002@17002 learner"], 0.1)
     raft.set_members("12", 0.1)
-    raft.link_up("2", 0.1)
-    update = raft.take()
+    raft.on_link_up("2", 0.1)
+    update = raft.take_update()
     assert (update.hard_state, update.send) == (HardState(1, "1"), [])
     raft.stored(update.ticket, 0.2)
-    assert [type(send.message) for send in raft.take().send] == [AppendEntries]
+    assert [type(send.message) for send in raft.take_update().send] == [AppendEntries]
 
 
 # ---------------------------------------------------------------------- handing over
@@ -299,7 +299,7 @@ def test_removed_leader_refuses_proposals_and_reads_even_if_nobody_can_take_over
     raft = world["1"]
     for number in "23":
         world.deliver("1", number)
-        raft.link_down(number)
+        raft.on_link_down(number)
     for number in "23":  # their last answers, on links that have ended
         world.deliver(number, "1")
     assert raft.commit_index == 3
@@ -307,6 +307,6 @@ def test_removed_leader_refuses_proposals_and_reads_even_if_nobody_can_take_over
     with pytest.raises(Dropped):
         world.propose("1", "x")
     raft.barrier("token", world.now)
-    assert raft.take().reads_failed == ["token"]
+    assert raft.take_update().reads_failed == ["token"]
     world.pass_time(1200, ["1"])
     assert not raft.is_leader

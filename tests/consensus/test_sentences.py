@@ -68,7 +68,7 @@ def test_new_leader_starts_with_next_index_after_its_log_and_match_index_zero(lo
     world.crash("1")
     world.pass_time(1050, deliver=True)
     for voter in "23":
-        world[voter]._deadline = world.now + 9
+        world[voter]._election_deadline = world.now + 9
     world.campaign("2")
     world.deliver("2", "3")
     world.deliver("3", "2")

@@ -232,7 +232,7 @@ def test_10_each_step_down_because_of_the_disk_doubles_the_limit(log_class: type
     for node in "123":
         world.nodes[node].disk.slow = False
         world.store(node)
-    world["2"]._deadline = world["3"]._deadline = world.now + 60
+    world["2"]._election_deadline = world["3"]._election_deadline = world.now + 60
     world.bag = []
     world.pass_time(1150, ["1", "2", "3"])
     world.campaign("1")
@@ -257,7 +257,7 @@ def test_10_commit_resets_the_limit_for_a_stalled_disk(log_class: type) -> None:
     for node in "123":
         world.nodes[node].disk.slow = False
         world.store(node)
-    world["2"]._deadline = world["3"]._deadline = world.now + 60
+    world["2"]._election_deadline = world["3"]._election_deadline = world.now + 60
     world.bag = []
     world.pass_time(1150, ["1", "2", "3"])
     world.campaign("1")

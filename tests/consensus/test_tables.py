@@ -114,11 +114,11 @@ def test_voter_history_agrees_with_a_replay_of_the_log(base: frozenset[str], ste
         if kind in ("add", "del", "other"):
             log.append((kind, what))
             names = {"add": b"ADD_VOTER ", "del": b"DEL_VOTER ", "other": b"NOOP"}
-            history.appended(len(log), b"1 " + names[kind] + what.encode())
+            history.on_appended(len(log), b"1 " + names[kind] + what.encode())
         elif kind == "cut":
             index = max(forgotten + 1, len(log) + 1 - what)
             del log[index - 1 :]
-            history.truncated_from(index)
+            history.on_truncated(index)
         else:
             forgotten = max(forgotten, len(log) - what)
             history.forget_to(forgotten)
@@ -130,7 +130,7 @@ def test_voter_history_agrees_with_a_replay_of_the_log(base: frozenset[str], ste
             assert history.others(node) == history.current - {node}
             for commit in range(forgotten, len(log) + 1):
                 out = node not in replay(len(log)) and any(node in replay(i - 1) for i in changes if i > commit)
-                assert history.taken_out_since(commit, node) == out
+                assert history.removed_since(commit, node) == out
 
 
 # ---------------------------------------------------------------------- durability
@@ -238,12 +238,12 @@ def test_each_link_gets_one_acknowledgement_after_the_write_of_the_turn() -> Non
     durability = Durability(0, HardState(1, None))
     earlier = durability.issue(1, None)
     for has_new in (False, True, False):
-        durability.owe("a", 7, has_new)
-    durability.owe("a", 8, False)
+        durability.schedule_ack("a", 7, has_new)
+    durability.schedule_ack("a", 8, False)
     durability.issue(3, None)
     assert durability.end_turn(1) == ([], {8: "a"})  # nothing new came on link 8, so there is nothing to wait for
     assert durability.stored(earlier, 1) == ([], {})
-    durability.owe("a", 7, True)
+    durability.schedule_ack("a", 7, True)
     last = durability.issue(4, None)
     durability.end_turn(1)
     assert durability.stored(last, 1) == ([], {7: "a"})
@@ -286,7 +286,7 @@ def test_progress_keeps_its_invariants(steps: list[tuple[str, int]]) -> None:
             progress.probe_from(max(number, progress.match_index + 1))
             flying = []
         elif kind in ("up", "down", "snapshot"):
-            {"up": progress.link_up, "down": progress.link_down, "snapshot": progress.need_snapshot}[kind]()
+            {"up": progress.on_link_up, "down": progress.on_link_down, "snapshot": progress.need_snapshot}[kind]()
             flying = []
         assert last_match <= progress.match_index < progress.next_index
         assert progress.inflight_bytes == sum(size for _, size in flying)
@@ -297,7 +297,7 @@ def test_progress_keeps_its_invariants(steps: list[tuple[str, int]]) -> None:
 
 def test_acknowledged_entries_are_no_longer_in_flight() -> None:
     progress = Progress(1, 0.0)
-    progress.link_up()
+    progress.on_link_up()
     progress.state = ProgressState.REPLICATE
     for count, size in ((2, 20), (1, 7), (3, 9)):
         progress.sent(progress.next_index - 1, count, size, 0)
@@ -307,19 +307,19 @@ def test_acknowledged_entries_are_no_longer_in_flight() -> None:
         progress.acknowledged(index)
         assert (progress.match_index, progress.next_index, progress.inflight_bytes) == (index, 7, nbytes)
     progress.sent(6, 1, 5, 0)
-    progress.link_down()  # its answer is lost
+    progress.on_link_down()  # its answer is lost
     assert (progress.next_index, progress.inflight_bytes) == (7, 0)
 
 
 def test_new_link_resets_what_was_sent_on_the_old_one() -> None:
     progress = Progress(5, 0.0)
-    progress.link_up()
+    progress.on_link_up()
     progress.sent(4, 6, 60, 9)
     progress.acknowledged(7)
-    progress.snapshot_sent(20)
+    progress.on_snapshot_sent(20)
     assert (progress.sent_index, progress.sent_commit) == (20, 9)
-    progress.link_down()
-    progress.link_up()
+    progress.on_link_down()
+    progress.on_link_up()
     assert (progress.sent_index, progress.sent_commit, progress.match_index, progress.next_index) == (0, 0, 7, 8)
     assert (progress.echoes_rounds, progress.unanswered, progress.answered_link) == (None, False, False)
 
@@ -409,7 +409,7 @@ def test_log_is_trimmed_to_the_current_size_limit() -> None:
     log = RaftLog()
     log.extend([1] * 20, [b"1 APP - 23"] * 20)  # ten bytes each
     assert trimming.target(log, 20, lambda _: 0, 0.0) == 10
-    trimming.most_bytes = 200
+    trimming.max_bytes = 200
     assert trimming.target(log, 20, lambda _: 0, 0.0) == 0
     log.append(1, b"1 APP - 23")
     assert trimming.target(log, 21, lambda _: 0, 0.0) == 1
@@ -421,15 +421,15 @@ def test_log_is_trimmed_to_the_current_size_limit() -> None:
 def test_reads_share_the_round_that_begins_after_them() -> None:
     reads = ReadRounds()
     assert not reads.wants_round
-    reads.ask("a")
-    reads.ask("b")
-    assert (reads.wants_round, reads.is_out) == (True, False)
+    reads.add("a")
+    reads.add("b")
+    assert (reads.wants_round, reads.is_in_flight) == (True, False)
     reads.begin(4, 10)
-    reads.ask("c")
-    assert (reads.wants_round, reads.is_out) == (False, True)
+    reads.add("c")
+    assert (reads.wants_round, reads.is_in_flight) == (False, True)
     assert reads.confirm() == [("a", 10), ("b", 10)]
     assert reads.wants_round
     reads.begin(5, 12)
-    reads.ask("d")
+    reads.add("d")
     assert reads.fail_all() == ["c", "d"]
-    assert (reads.wants_round, reads.is_out, reads.confirm()) == (False, False, [])
+    assert (reads.wants_round, reads.is_in_flight, reads.confirm()) == (False, False, [])

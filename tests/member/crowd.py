@@ -18,7 +18,7 @@ from raftfast.node.observe import unjoined_at
 from raftfast.records import Address, NodeRecord
 from raftfast.server.command import Client, Port
 
-_STEPS = ("link_opened", "link_closed", "link_messages", "tick", "guard", "_appended", "_turn")
+_STEPS = ("link_opened", "link_closed", "link_messages", "tick", "guard", "_on_appended", "_turn")
 """The methods of a driver that its world calls."""
 
 

@@ -79,7 +79,7 @@ def test_refusal_of_an_entry_reaches_each_of_its_callers() -> None:
     world = formed()
     a, b = world["a"], world["b"]
     world.done(b.propose(b"opens the client"))
-    a.member.proposals.no_room = "the disk is full"
+    a.member.proposals.low_disk_reason = "the disk is full"
     tokens = [b.propose(b"%d" % number) for number in range(3)]
     world.settle()
     assert [type(token.error) for token in tokens] == [Rejected] * 3
@@ -90,7 +90,7 @@ def test_leader_always_accepts_the_opening_of_a_session() -> None:
     """If the next entry were accepted without it, up to 4,096 callers would get an unknown outcome."""
 
     def no_room(host: Host) -> None:
-        host.member.proposals.no_room = "the disk is full"
+        host.member.proposals.low_disk_reason = "the disk is full"
 
     def overfull(host: Host) -> None:
         host.member.raft.log.append(host.member.raft.current_term, b"1 APP - " + b"x" * 5000)
@@ -135,7 +135,7 @@ def test_waiting_caller_gets_room_even_if_no_entry_is_applied() -> None:
         a, b = world["a"], world["b"]
         world.done(b.propose(b"opens the client"))
         if ends == "refused":
-            a.member.proposals.no_room = "the disk is full"
+            a.member.proposals.low_disk_reason = "the disk is full"
         else:
             world.isolate("b")
         first, second = b.propose(b"1"), Token()
@@ -292,7 +292,7 @@ def _reset(host: Host) -> None:
 
 
 def _removed(host: Host) -> None:
-    host.member.lifecycle.was_removed(host.wiring.now)
+    host.member.lifecycle.on_forgotten(host.wiring.now)
 
 
 @pytest.mark.parametrize(

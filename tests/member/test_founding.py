@@ -11,7 +11,7 @@ from wiring import Host, Wiring
 from raftfast.cluster.entries import SlotChange
 from raftfast.consensus import Standing
 from raftfast.errors import Rejected
-from raftfast.member import Names
+from raftfast.member import PeerNames
 from raftfast.messages import AppendEntries, AppendEntriesAck, Hello, Message, PreVoteRequest
 from raftfast.runtime.ready import is_ready, waits_for
 
@@ -495,7 +495,7 @@ def test_single_node_with_peers_accepts_a_node_that_meets_it() -> None:
     """PROTOCOL 8.1: it must not step down, because it would found its cluster again under the same ids."""
     world = Wiring("ab", peers="a")
     a, b = world["a"], world["b"]
-    b.names = Names()
+    b.names = PeerNames()
     world.start("ab")
     world.until(lambda: is_one(world, "a"))
     cluster_id = a.member.cluster_id

@@ -482,7 +482,7 @@ def test_a_node_announces_the_first_address_that_is_not_loopback() -> None:
     a.start()
     found = []
     for link, ip in enumerate(["127.0.1.1", "10.0.0.9", "10.1.0.9", "127.0.0.1"]):
-        a.member.link_opened(link, None, ip, ip, world.now)
+        a.member.on_link_opened(link, None, ip, ip, world.now)
         found.append(a.member.identity.address.ip)
     assert found == ["127.0.1.1", "10.0.0.9", "10.0.0.9", "10.0.0.9"]
 

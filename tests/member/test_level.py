@@ -121,7 +121,7 @@ def due_with(world: Wiring, entry: Entry) -> Host:
     assert leader.member.state.level == 1
     link = next(iter(leader.member.links.inbound.values())).link
     world.now = leadership.heartbeat_at
-    leader.member.link_messages(link, [Propose(entry.encode())], world.now)
+    leader.member.on_messages(link, [Propose(entry.encode())], world.now)
     leader.member.tick(world.now)
     world.settle()
     return leader

@@ -8,7 +8,7 @@ import pytest
 from wiring import Host, Token, Wiring
 
 from raftfast.cluster.entries import NodeForget, NodeJoin
-from raftfast.cluster.state import Kind
+from raftfast.cluster.state import VerdictKind
 from raftfast.hot import nodesconf
 from raftfast.member import Phase
 from raftfast.membership.steps import Trigger
@@ -35,7 +35,7 @@ def node_in(phase: Phase) -> Host:
     if phase in (Phase.MEMBER, Phase.FORGOTTEN):
         world.done(host.propose(b"x"))
     if phase is Phase.FORGOTTEN:
-        host.member.lifecycle.was_removed(world.now)
+        host.member.lifecycle.on_forgotten(world.now)
     if phase is Phase.JOINING:
         host.member.lifecycle.become_joiner(None, world.now)
     assert host.member.phase is phase
@@ -53,8 +53,8 @@ def comes(message: Message) -> Callable[[Host], None]:
             (target,) = member.meetings.asked
             member.meetings.asked[target].sent = True
         greeting = (Hello if target is None else Hi)(OTHER, ADDRESS, "-", 9)
-        member.link_opened(link, target, "10.0.0.9", host.address.ip, now)
-        member.link_messages(link, [greeting, message], now)
+        member.on_link_opened(link, target, "10.0.0.9", host.address.ip, now)
+        member.on_messages(link, [greeting, message], now)
 
     return happens
 
@@ -64,18 +64,18 @@ def is_named(host: Host) -> None:
     member = host.member
     for node_id, address in ((host.id, member.identity.text), (OTHER, ADDRESS)):
         member.state.apply(0, NodeJoin(node_id, address, False))
-    member.lifecycle.look_for_itself(host.wiring.now)
-    member.peers.follow()
+    member.lifecycle.join_if_listed(host.wiring.now)
+    member.peers.publish_members()
 
 
 def forgets_itself(host: Host) -> None:
-    host.member.lifecycle.follow(99, NodeForget(host.id, 0), Kind.VALID, host.wiring.now)
+    host.member.lifecycle.on_entry_applied(99, NodeForget(host.id, 0), VerdictKind.VALID, host.wiring.now)
 
 
 def is_told_that_it_was_forgotten(host: Host) -> None:
     member, now = host.member, host.wiring.now
-    member.link_opened(1_000_000, OTHER, "10.0.0.9", host.address.ip, now)
-    member.link_messages(1_000_000, [Hi(OTHER, ADDRESS, "-", 9), Removed(99, 99)], now)
+    member.on_link_opened(1_000_000, OTHER, "10.0.0.9", host.address.ip, now)
+    member.on_messages(1_000_000, [Hi(OTHER, ADDRESS, "-", 9), Removed(99, 99)], now)
 
 
 def hears_no_leader(host: Host) -> None:

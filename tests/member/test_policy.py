@@ -8,13 +8,13 @@ import pytest
 
 from raftfast.cluster.entries import AddVoter, DelVoter
 from raftfast.cluster.members import ClusterMember
-from raftfast.membership.policy import View, failovers, nodes_to_forget, voter_entry
+from raftfast.membership.policy import LeaderView, failovers, nodes_to_forget, voter_entry
 from raftfast.records import Address
 
 LONG = 10.0
 
 
-def view(text: str) -> View:
+def view(text: str) -> LeaderView:
     """Returns a leader's view from words like `a1*`. This one is a process with the name `a`, and `-1` has no name.
 
     The marks are `*` for a voter, `~` for failed and silent for more than `LONG`, `!` for only silent, `+` for caught
@@ -30,7 +30,7 @@ def view(text: str) -> View:
     silent = failed | marked("!")
     nodes = {node_id: member(node_id, node_id in voters, node_id in failed) for node_id in ids.values()}
     silent_for = {node_id: LONG + 0.1 if node_id in silent else LONG for node_id in list(nodes)[1:]}
-    return View(ids[words[0]], nodes, voters, silent_for, marked("+"), marked("?"))
+    return LeaderView(ids[words[0]], nodes, voters, silent_for, marked("+"), marked("?"))
 
 
 def member(node_id: str, votes: bool, failed: bool) -> ClusterMember:

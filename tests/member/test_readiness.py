@@ -92,7 +92,7 @@ def test_nobody_is_ready_after_a_restart_of_all_before_it_has_applied_the_old_lo
     for _ in range(round(5 * T / 0.02)):
         world.run(0.02)
         assert not any(member.raft.keeps_up for member in members)
-    assert all(member.raft.is_led for member in members)
+    assert all(member.raft.has_established_leader for member in members)
 
 
 def test_refused_append_entries_tell_the_commit_index_too() -> None:
@@ -119,5 +119,5 @@ def test_new_leader_is_ready_only_with_all_that_earlier_leaders_committed() -> N
     write(world, 1)
     assert world["a"].member.raft.transfer_to(b.node_id, world.now)
     world["a"].driver.schedule()
-    world.until(lambda: b.raft.is_leader and b.raft.is_led, T / 2)
+    world.until(lambda: b.raft.is_leader and b.raft.has_established_leader, T / 2)
     assert not is_ready(b)

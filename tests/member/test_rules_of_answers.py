@@ -51,7 +51,7 @@ class Script:
         self.waited: list[bool] = []
         self.sizes: list[int] = []
 
-    def enter(self, future: Any, count: int, nbytes: int, add: Callable[[float], Any], now: float, wait: bool) -> None:
+    def admit(self, future: Any, count: int, nbytes: int, add: Callable[[float], Any], now: float, wait: bool) -> None:
         self.waited.append(wait)
         self.sizes.append(nbytes)
         if self.outcomes[0][0] == "at once":

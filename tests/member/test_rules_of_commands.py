@@ -84,7 +84,7 @@ def test_entry_that_is_sent_again_has_the_same_bytes() -> None:
     assert bodies(first) == [[], [b"a", b"b\n", b"c"]]
     tokens[1].given_up = True
     table.submit(b"d")
-    table.proposals.heard_from(2, "x")
+    table.proposals.on_leader(2, "x")
     again = table.leaving(2)
     assert again[:2] == first
     assert bodies(again[2:]) == [[b"d"]]
@@ -98,7 +98,7 @@ def test_entry_that_is_applied_before_it_is_sent_again_is_not_sent_again() -> No
     table = Table()
     (token,) = table.submit(b"x")
     sent = table.leaving()
-    table.proposals.heard_from(2, "x")
+    table.proposals.on_leader(2, "x")
     table.decide(*sent)
     assert token.result == b"x"
     assert table.leaving(2) == []
@@ -253,7 +253,8 @@ def test_answers_from_a_snapshot_distinguish_success_and_failure() -> None:
                     sessions.open(str(client_id), index)
                     continue
                 sessions.record(str(client_id), sequence, index, batch.pack_results(batch.run(apply, 1, found)))
-                table.proposals.complete_duplicate(key, sessions.look(str(client_id), sequence))  # type: ignore[arg-type]
+                status = sessions.status_of(str(client_id), sequence)
+                table.proposals.complete_duplicate(key, status)  # type: ignore[arg-type]
             for token, command in zip(tokens, commands, strict=True):
                 expected = UnknownOutcome if not kept else CommandFailed if command == b"fail" else type(None)
                 assert type(token.error) is expected
@@ -287,12 +288,12 @@ class Life:
         elif kind in (5, 6):
             sequence = self.client.take_sequence()
             add = lambda now: proposals.add_session(self.client, sequence, b"own", self.token(), now)  # noqa: E731
-            self.call(lambda: proposals.enter(Token(), 1, 11, add, table.now, wait=False))
+            self.call(lambda: proposals.admit(Token(), 1, 11, add, table.now, wait=False))
         elif kind == 7:
             self.leave()
         elif kind == 8:
             self.term += 1
-            proposals.heard_from(self.term, "x")
+            proposals.on_leader(self.term, "x")
         elif kind == 9 and self.on_way:
             table.decide(self.on_way.pop(self.source.randrange(len(self.on_way))))
         elif kind == 10:

@@ -53,7 +53,7 @@ def test_single_node_finishes_its_pending_changes_before_it_joins_a_cluster() ->
     world.done(b.entry(SlotChange(None, 0, b.id, 0, ((0, 9),))))
     late = b.entry(SlotChange(None, 0, b.id, 0, ((10, 19),)))
     (link, meet), *_ = world.kept
-    b.member.link_messages(world.ends[link].other, [meet], world.now)
+    b.member.on_messages(world.ends[link].other, [meet], world.now)
     assert b.member.raft.standing is Standing.MEMBER
     world.done(late)
     world.until(lambda: a.member.state.slots_of(b.id) == ((0, 19),))
@@ -68,7 +68,7 @@ def test_node_that_accepted_a_command_before_a_meet_keeps_its_own_cluster() -> N
     world.settle()
     command = b.propose(b"x")
     (link, meet), *_ = world.kept
-    b.member.link_messages(world.ends[link].other, [meet], world.now)
+    b.member.on_messages(world.ends[link].other, [meet], world.now)
     world.done(command)
     world.done(met)
     assert b.member.raft.is_leader
@@ -147,7 +147,7 @@ def test_crash_between_reset_and_founding_leaves_a_new_node(how: str) -> None:
             world.settle()
             world.now += 0.02
             c.member.tick(world.now)
-    job = c.member.take(world.now).store
+    job = c.member.take_orders(world.now).store
     assert job is not None
     assert job.lines
     c.driver._store(job._replace(lines=[]))
@@ -166,7 +166,7 @@ def test_members_agree_on_the_slots_of_a_node_that_crashed_while_founding(stored
     a, b = world["a"], world["b"]
     slots = ((0, 99),)
     a.member.lifecycle.begin(slots, world.now)
-    job = a.member.take(world.now).store
+    job = a.member.take_orders(world.now).store
     assert job is not None
     assert len(job.lines) == 2
     a.driver._store(job._replace(lines=job.lines[:stored]))
@@ -468,7 +468,7 @@ def test_refusal_of_a_command_that_was_sent_twice_is_an_unknown_outcome() -> Non
     for _ in range(2):
         b.member.proposals.send_all_again()
         world.settle()
-    b.member.proposals.refused(message.entry, Rejected("no"))
+    b.member.proposals.on_refused(message.entry, Rejected("no"))
     world.settle()
     assert isinstance(token.error, UnknownOutcome)
     assert token.error.may_take_effect
@@ -523,7 +523,7 @@ def test_no_read_is_answered_while_the_state_machine_is_being_replaced() -> None
             world.cut(number)
     a.member.raft.log.trim_to(a.member.raft.last_applied)
     world.until(lambda: b.member.installing)
-    b.member.link_messages(world.ends[link].other, [confirmation], world.now)
+    b.member.on_messages(world.ends[link].other, [confirmation], world.now)
     b.turn()
     assert not read.answered
     b.install_held = False
@@ -540,7 +540,7 @@ def test_read_that_is_confirmed_in_the_turn_of_a_reset_fails() -> None:
     read = b.barrier()
     world.until(lambda: bool(world.kept))
     (link, confirmation), *_ = world.kept
-    b.member.link_messages(world.ends[link].other, [confirmation], world.now)
+    b.member.on_messages(world.ends[link].other, [confirmation], world.now)
     b.member.reset(Token(), world.now)
     b.turn()
     assert isinstance(read.error, ClusterReset)
@@ -580,7 +580,7 @@ def test_joiner_keeps_only_one_meet_for_each_link() -> None:
     world.settle()
     joiner = next(host for host in (a, b) if host.member.raft.standing is Standing.JOINER)
     link = next(iter(joiner.member.links.inbound.values()))
-    joiner.member.link_messages(link.link, [Meet("singleton")] * 1000, world.now)
+    joiner.member.on_messages(link.link, [Meet("singleton")] * 1000, world.now)
     assert len(joiner.member.meetings.kept) == 1
 
 
@@ -612,8 +612,8 @@ def test_snapshot_that_began_before_a_reset_is_not_sent_in_the_new_cluster() -> 
     assert token.ok
     assert a.member.raft.is_leader
     assert a.member.cluster_id not in (None, old)
-    assert a.member.snapshot_sender.built(capture, 100, "old") == ["old"]
-    assert a.member.snapshot_sender.built(a.member.capture(), 100, "new") == []
+    assert a.member.snapshot_sender.on_built(capture, 100, "old") == ["old"]
+    assert a.member.snapshot_sender.on_built(a.member.capture(), 100, "new") == []
 
 
 def test_new_leader_gives_voters_time_to_answer_before_it_refuses_a_change() -> None:
@@ -831,8 +831,8 @@ def test_node_of_another_cluster_is_not_linked_even_if_it_has_the_id_of_a_member
     assert {type(message) for _, _, message in world.passed} <= {Hello, Hi}
     assert (b.member.raft.current_term, b.machine.applied) == (1, [b"its own"])
     # The same, if the other node does not close the link.
-    a.member.link_opened(999, b.id, b.address.ip, a.address.ip, world.now)
-    a.member.link_messages(999, [Hi(b.id, b.member.identity.text, b.member.cluster_id)], world.now)
+    a.member.on_link_opened(999, b.id, b.address.ip, a.address.ip, world.now)
+    a.member.on_messages(999, [Hi(b.id, b.member.identity.text, b.member.cluster_id)], world.now)
     assert 999 in dict(a.member.orders.closes)
     assert b.id not in a.member.links.outbound
     assert any("belongs to another cluster" in text for text in a.said)  # once
@@ -853,8 +853,8 @@ def test_stranger_with_the_right_cluster_id_is_not_followed_while_a_leader_is_he
         InstallSnapshot(stranger, 99, 999, 99, line),
         TimeoutNow(99),
     ):
-        b.member.link_opened(link, None, "127.0.0.1", "127.0.0.1", world.now)
-        b.member.link_messages(link, [hello, message], world.now)
+        b.member.on_link_opened(link, None, "127.0.0.1", "127.0.0.1", world.now)
+        b.member.on_messages(link, [hello, message], world.now)
         world.run(2.0)
         link += 1
     assert b.member.raft.current_term < 99

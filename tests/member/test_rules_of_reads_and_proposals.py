@@ -28,16 +28,16 @@ def test_read_waits_for_its_own_number_and_index() -> None:
     barriers = Barriers(Config(), lambda answer: answer[0].set_result(answer[1]), lambda count, nbytes: None)
     barriers.intake.submit(b"", first)
     barriers.gather(0.0)
-    old = barriers.ask()
-    barriers.ask_again()
+    old = barriers.begin_request()
+    barriers.resend_all()
     barriers.intake.submit(b"", second)
     barriers.gather(0.0)
-    new = barriers.ask()
+    new = barriers.begin_request()
     assert new > old
-    barriers.confirmed(old, 1)  # late
+    barriers.on_confirmed(old, 1)  # late
     barriers.serve(5)
     assert [first.answered, second.answered] == [False, False]
-    barriers.confirmed(new, 7)
+    barriers.on_confirmed(new, 7)
     barriers.serve(6)
     assert [first.answered, second.answered] == [False, False]
     barriers.serve(7)
@@ -54,7 +54,7 @@ def test_read_is_confirmed_only_by_the_current_leader() -> None:
     world.settle()
     ((_, asked),) = world.kept
     assert isinstance(asked, ReadIndex)
-    b.member.link_messages(b.member.links.outbound[c.id].link, [ReadIndexOk(asked.number, 0)], world.now)
+    b.member.on_messages(b.member.links.outbound[c.id].link, [ReadIndexOk(asked.number, 0)], world.now)
     b.turn()
     assert not read.answered
     world.release()

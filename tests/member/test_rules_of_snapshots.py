@@ -42,11 +42,11 @@ def test_snapshot_of_an_earlier_term_is_refused_with_the_current_term() -> None:
     a, b = world["a"], world["b"]
     raft, link = b.member.raft, b.member.links.inbound[a.id].link
     term = raft.current_term
-    raft.see_term(term + 1, world.now, None)
+    raft.observe_term(term + 1, world.now, None)
     b.turn()
     b.do_jobs()
-    b.member.link_messages(link, [snapshot_for_b(world, "a", term, 5)], world.now)
-    orders = b.member.take(world.now)
+    b.member.on_messages(link, [snapshot_for_b(world, "a", term, 5)], world.now)
+    orders = b.member.take_orders(world.now)
     assert (orders.install, orders.closes) == (None, [])
     assert [message for _, message in orders.sends if isinstance(message, AppendEntriesAck)] == [
         AppendEntriesAck(term + 1, False, 0, 0)
@@ -57,8 +57,8 @@ def test_snapshot_in_the_name_of_another_node_closes_the_link() -> None:
     world = formed()
     a, b = world["a"], world["b"]
     link = b.member.links.inbound[a.id].link
-    b.member.link_messages(link, [snapshot_for_b(world, "c", b.member.raft.current_term, 5)], world.now)
-    orders = b.member.take(world.now)
+    b.member.on_messages(link, [snapshot_for_b(world, "c", b.member.raft.current_term, 5)], world.now)
+    orders = b.member.take_orders(world.now)
     assert orders.install is None
     assert [closed for closed, _ in orders.closes] == [link]
     assert not any(isinstance(message, AppendEntriesAck) for _, message in orders.sends)
@@ -87,10 +87,10 @@ def test_nothing_is_applied_while_a_snapshot_is_being_installed() -> None:
     raft, link = b.member.raft, b.member.links.inbound[a.id].link
     applied, append = raft.last_applied, append_for_b(world, 2)
     b.install_held = True
-    b.member.link_messages(link, [snapshot_for_b(world, "a", raft.current_term, 2)], world.now)
+    b.member.on_messages(link, [snapshot_for_b(world, "a", raft.current_term, 2)], world.now)
     b.turn()
     assert b.member.installing
-    b.member.link_messages(link, [append], world.now)
+    b.member.on_messages(link, [append], world.now)
     b.turn()
     assert (raft.commit_index, raft.last_applied) == (applied + 2, applied)
     b.install_held = False
@@ -105,12 +105,12 @@ def test_snapshot_that_became_stale_during_its_transfer_is_not_installed() -> No
     raft, link = b.member.raft, b.member.links.inbound[a.id].link
     head = node_lines(a.member.state)
     piece = SnapshotPiece(a.id, raft.current_term, raft.last_applied + 1, raft.current_term, 0, len(head), head)
-    b.member.link_messages(link, [piece], world.now)
-    (write,) = b.member.take(world.now).piece_writes
-    b.member.link_messages(link, [append_for_b(world, 1)], world.now)
-    assert not b.member.snapshot_receiver.whole(write.name, head, None)
+    b.member.on_messages(link, [piece], world.now)
+    (write,) = b.member.take_orders(world.now).piece_writes
+    b.member.on_messages(link, [append_for_b(world, 1)], world.now)
+    assert not b.member.snapshot_receiver.on_complete(write.name, head, None)
     assert not b.member.installing
-    assert b.member.take(world.now).install is None
+    assert b.member.take_orders(world.now).install is None
 
 
 def test_pieces_of_a_resumed_snapshot_are_acknowledged_on_the_new_link() -> None:
@@ -123,10 +123,10 @@ def test_pieces_of_a_resumed_snapshot_are_acknowledged_on_the_new_link() -> None
     for offset in (0, 50):
         link = b.member.links.inbound[a.id].link
         data = head[offset : offset + 50]
-        b.member.link_messages(link, [SnapshotPiece(a.id, term, index, term, offset, len(head), data)], world.now)
-        (write,) = b.member.take(world.now).piece_writes
-        snapshots.piece_written(write.name, offset + 50, world.now)
-        sends = b.member.take(world.now).sends
+        b.member.on_messages(link, [SnapshotPiece(a.id, term, index, term, offset, len(head), data)], world.now)
+        (write,) = b.member.take_orders(world.now).piece_writes
+        snapshots.on_piece_written(write.name, offset + 50, world.now)
+        sends = b.member.take_orders(world.now).sends
         links.append((link, [to for to, message in sends if isinstance(message, SnapshotAck)]))
         world.cut(link)
         world.settle()

@@ -57,7 +57,7 @@ def test_follower_starts_no_election_if_its_thread_has_unreported_messages() -> 
     world.now += 0.01
     world["a"].propose(b"x")
     world.flow()
-    host.member.raft._deadline = cast(FollowerPath, host.driver._path).wake_at = world.now
+    host.member.raft._election_deadline = cast(FollowerPath, host.driver._path).wake_at = world.now
     host.driver.tick()
     assert host.member.raft.role is Role.FOLLOWER
 

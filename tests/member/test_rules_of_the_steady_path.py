@@ -58,10 +58,10 @@ def test_room_for_commands_becomes_free_without_a_whole_turn() -> None:
 def test_command_is_accepted_as_soon_as_the_disk_has_space_again() -> None:
     """The disk can have space again without a whole turn."""
     leader = steady()["a"]
-    leader.member.proposals.no_room = "the disk is full"
+    leader.member.proposals.low_disk_reason = "the disk is full"
     with pytest.raises(StorageError):
         leader.propose(b"x")
-    leader.member.proposals.no_room = ""
+    leader.member.proposals.low_disk_reason = ""
     leader.propose(b"x")
 
 
@@ -360,15 +360,15 @@ def test_answer_to_append_entries_also_ends_the_wait_for_a_snapshots_answer() ->
 def test_follower_wakes_up_when_its_election_timeout_ends() -> None:
     """Also if that is before the next heartbeat is due. The leader hangs, and no link breaks."""
     world = steady()
-    host = min((world["b"], world["c"]), key=lambda each: each.member.raft._deadline)
+    host = min((world["b"], world["c"]), key=lambda each: each.member.raft._election_deadline)
     world["a"].up = False
     world.held = lambda sender, to, message: world["a"] in (sender, to)
-    deadline = host.member.raft._deadline
+    deadline = host.member.raft._election_deadline
     world.run(deadline - world.now - 0.03)
     host.driver.schedule()
     world.flow()
     assert host.driver._path is not None
-    assert host.member.raft._deadline == deadline
+    assert host.member.raft._election_deadline == deadline
     world.now = deadline
     assert host.wakes_at <= deadline
     host.driver.tick()

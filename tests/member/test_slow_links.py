@@ -9,7 +9,7 @@ from wiring import Host, Wiring
 
 from raftfast.config import Config
 from raftfast.messages import AppendEntries, ReadIndexNo
-from raftfast.replica.snapshot_sender import Source, Transfer
+from raftfast.replica.snapshot_sender import OutgoingSnapshot, SnapshotTransfer
 
 T = 1.0
 LONG = b"x" * 100_000
@@ -117,7 +117,7 @@ def test_pieces_follow_the_speed_of_the_link(megabits: int, round_trip: float) -
     if rate * round_trip > config.snapshot_inflight * config.snapshot_piece_bytes:
         rate = config.snapshot_inflight * config.snapshot_piece_bytes / round_trip  # all that the settings allow
     total = int(20 * rate)
-    transfer = Transfer(Source(5, 1, frozenset(), total, None), 0.0)
+    transfer = SnapshotTransfer(OutgoingSnapshot(5, 1, frozenset(), total, None), 0.0)
     answers = deque([(round_trip, 0)])
     free_at = now = 0.0
     sent = 0

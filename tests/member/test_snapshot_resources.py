@@ -81,7 +81,7 @@ def test_piece_that_is_larger_than_both_windows_is_accepted_if_nothing_waits() -
     world = Wiring("abc", **LIMITS)
     c = left_behind(world)
     before = c.member.counters["snapshots_installed"]
-    c.member.snapshot_receiver._most_waiting = PIECE // 2
+    c.member.snapshot_receiver._max_waiting = PIECE // 2
     world.heal()
     world.until(lambda: c.member.counters["snapshots_installed"] > before)
 
@@ -182,7 +182,7 @@ def test_snapshot_that_cannot_be_read_is_deleted_and_replaced() -> None:
     world.heal()
     world.until(lambda: bool(orders))
     (broken,) = handles.kept
-    a.member.snapshot_sender.piece_failed(PieceRead(c.id, broken, 0, PIECE))
+    a.member.snapshot_sender.on_piece_failed(PieceRead(c.id, broken, 0, PIECE))
     world.settle()
     assert handles.kept == []
     world.until(lambda: len(handles.written) == 2)
@@ -249,7 +249,7 @@ def test_partial_snapshot_is_dropped_when_its_entries_have_arrived() -> None:
     commit, prev = world["b"].member.raft.commit_index, raft.log.last_index
     message = AppendEntries(name[0], name[1], prev, raft.log.term_at(prev), commit, terms, lines)
     info = c.member.links.inbound[name[0]]
-    c.member.link_messages(info.link, [message], world.now)
+    c.member.on_messages(info.link, [message], world.now)
     c.member.tick(world.now)
     world.settle()
     assert raft.commit_index >= name[2]
@@ -301,7 +301,7 @@ def test_piece_is_not_written_if_its_snapshot_is_dropped_in_the_same_turn() -> N
     assert isinstance(asked, SnapshotPiece)
     info = c.member.links.inbound[asked.leader_id]
     raft = c.member.raft
-    c.member.link_messages(info.link, [replace(asked, data=b"x" * PIECE)], world.now)
+    c.member.on_messages(info.link, [replace(asked, data=b"x" * PIECE)], world.now)
     assert len(c.member.orders.piece_writes) == 1
     raft.current_term += 1
     c.member.tick(world.now)

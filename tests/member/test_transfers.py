@@ -9,14 +9,14 @@ from wiring import Wiring
 
 from raftfast.config import Config
 from raftfast.messages import Message, SnapshotAck, SnapshotPiece
-from raftfast.replica.snapshot_sender import Source, Transfer
+from raftfast.replica.snapshot_sender import OutgoingSnapshot, SnapshotTransfer
 
 
 @pytest.mark.parametrize("inflight", [1, 3])
 def test_repeated_answers_do_not_cause_repeated_pieces(inflight: int) -> None:
     """Each piece was sent ten times, since each answer caused a piece, and the reverse (seed 2000161, seven nodes)."""
     config = Config(snapshot_piece_bytes=10, snapshot_inflight=inflight)
-    transfer = Transfer(Source(5, 1, frozenset(), 400, None), 0.0)
+    transfer = SnapshotTransfer(OutgoingSnapshot(5, 1, frozenset(), 400, None), 0.0)
     ordered, pieces = 0, 0
     answers = deque([0] * 8)  # the first question was doubled three times on its way
     while answers:
@@ -31,7 +31,7 @@ def test_repeated_answers_do_not_cause_repeated_pieces(inflight: int) -> None:
 
 def test_transfer_with_lost_pieces_asks_and_continues_from_the_answer() -> None:
     config = Config(snapshot_piece_bytes=10, snapshot_inflight=3)
-    transfer = Transfer(Source(5, 1, frozenset(), 100, None), 0.0)
+    transfer = SnapshotTransfer(OutgoingSnapshot(5, 1, frozenset(), 100, None), 0.0)
     transfer.answered(0, 0.0)
     assert [read.offset for read in transfer.next_reads("b", config, 0.0)] == [0, 10, 20]
     transfer.answered(10, 1.0)  # the pieces at 10 and 20 are lost
@@ -81,7 +81,7 @@ def test_refused_snapshot_is_not_sent_again_immediately() -> None:
     world.isolate("c")
     tokens = [world["a"].propose(b"x" * 20) for _ in range(40)]
     world.until(lambda: all(token.ok for token in tokens))
-    refused = c.member.snapshot_receiver.refused
+    refused = c.member.snapshot_receiver.on_refused
     c.driver.transfers._install = lambda name, app: refused(name, "its disk is full")  # type: ignore[method-assign]
     before = c.member.counters.get("snapshots_refused", 0)
     world.heal()

@@ -94,8 +94,8 @@ def test_messages_before_hello_share_one_memory_limit() -> None:
     world = Mixed("a", max_frame=9 << 20)
     member = world["a"].member
     for link in (901, 902, 903):
-        member.link_opened(link, None, f"10.9.9.{link - 900}", "10.0.0.1", world.now)
-        member.link_messages(link, [InstallSnapshot("f" * 40, 1, 5, 1, bytes(4 << 20))], world.now)
+        member.on_link_opened(link, None, f"10.9.9.{link - 900}", "10.0.0.1", world.now)
+        member.on_messages(link, [InstallSnapshot("f" * 40, 1, 5, 1, bytes(4 << 20))], world.now)
     assert member.links.infos.keys() == {902, 903}
 
 

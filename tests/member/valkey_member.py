@@ -516,9 +516,9 @@ class Valkey:
             self.role = "joiner" if self.role == "joiner" else "follower"
 
     def may_vote(self, index: str, term: str) -> bool:
-        is_led = bool(self.leader) and self.wiring.now - self.beat < self.wiring.config.node_timeout
+        has_established_leader = bool(self.leader) and self.wiring.now - self.beat < self.wiring.config.node_timeout
         is_new = (int(term), int(index)) >= (self.term_at(self.last), self.last)
-        return self.id in self.whole().voters() and is_new and not is_led and self.role != "leader"
+        return self.id in self.whole().voters() and is_new and not has_established_leader and self.role != "leader"
 
     def ask(self, verb: str, term: int) -> None:
         self.yes = {self.id}

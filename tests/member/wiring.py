@@ -19,7 +19,7 @@ from raftfast.config import Config
 from raftfast.consensus import RandomSource
 from raftfast.errors import Replaced
 from raftfast.hot import Lane
-from raftfast.member import Event, Identity, Member, Names, Origin
+from raftfast.member import Event, Identity, Member, Origin, PeerNames
 from raftfast.messages import AppendEntries, Message, TimeoutNow
 from raftfast.records import Address
 from raftfast.runtime.driver import Driver
@@ -97,13 +97,13 @@ class Host:
         self.warnings: list[str] = []
         self.config = wiring.config
         """The settings for the next start. Another `known_level` stands for another release."""
-        self.names = Names()
+        self.names = PeerNames()
         self.replaced: Replaced | None = None
 
     def given(self, peers: str, *, told: str = "") -> None:
         """Gives the node its `peers`, and with `told` also its own name among them."""
         listed = tuple(f"{name}:17000" for name in peers)
-        self.names = Names(listed)
+        self.names = PeerNames(listed)
         own = {"nodename": f"{told}:17000"} if told else {}
         self.address = replace(self.address, aux={"tls-port": "0", **own})
         self.identity = replace(self.identity, address=self.address)

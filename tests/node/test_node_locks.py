@@ -259,12 +259,12 @@ def test_singleton_waits_while_the_disk_is_full(run, tmp_path: Path) -> None:
             async def work(lease: Lease) -> None:
                 done.append(lease.token)
 
-            proposals.no_room = "the disk is full"
+            proposals.low_disk_reason = "the disk is full"
             working = asyncio.create_task(node.singleton("x", work))
             for _ in range(10):
                 await asyncio.sleep(0)
             assert not working.done()
-            proposals.no_room = ""
+            proposals.low_disk_reason = ""
             await working
             assert done
 

@@ -22,7 +22,7 @@ from raftfast import ConfigError, Node, NodeClosed, Rejected, StorageError, Time
 from raftfast.cli.node_process import unused_ports
 from raftfast.errors import Replaced
 from raftfast.hot import nodesconf, wire
-from raftfast.member import Names
+from raftfast.member import PeerNames
 from raftfast.messages import Hello
 from raftfast.net import dialer, names
 from raftfast.node.arguments import NodeOptions, check_length, checked_peers
@@ -176,7 +176,7 @@ def test_node_on_loopback_logs_that_peers_on_other_machines_cannot_reach_it(
     run, tmp_path: Path, caplog, monkeypatch
 ) -> None:
     (port,) = unused_ports(1)
-    monkeypatch.setattr(Names, "targets", lambda names: dict.fromkeys(names.listed, ("192.0.2.1", port)))
+    monkeypatch.setattr(PeerNames, "targets", lambda names: dict.fromkeys(names.listed, ("192.0.2.1", port)))
 
     async def main() -> None:
         node = Node(tmp_path / "n", peers=[f"app-1:{port}", f"app-2:{port}"], ready_timeout=0.1)
@@ -240,7 +240,7 @@ def test_an_address_that_the_machine_has_lost_is_not_announced(run, tmp_path: Pa
     run(main())
     monkeypatch.setattr(opening, "is_ours", lambda ip: is_ours)
     anywhere = Address("", 7000, 17000, "", {"tls-port": "0"})
-    opened = opening.open_member(str(tmp_path / "n"), anywhere, Journal(), CONFIG, random.Random(1), Names(), 0.0)
+    opened = opening.open_member(str(tmp_path / "n"), anywhere, Journal(), CONFIG, random.Random(1), PeerNames(), 0.0)
     opened.storage.close()
     assert opened.member.identity.address.ip == (HOST if is_ours else "")
 
@@ -263,7 +263,7 @@ def test_cluster_works_again_after_all_nodes_restarted(run, tmp_path: Path) -> N
 def test_cluster_works_again_after_all_nodes_restarted_with_new_addresses(run, tmp_path: Path, monkeypatch) -> None:
     """Containers keep their names, but get new addresses. Each node finds out by itself which name is its own."""
     names, leads_to = [f"app-{number}:7000" for number in range(3)], {}
-    monkeypatch.setattr(Names, "targets", lambda self: {name: (HOST, leads_to[name]) for name in self.listed})
+    monkeypatch.setattr(PeerNames, "targets", lambda self: {name: (HOST, leads_to[name]) for name in self.listed})
 
     async def main() -> None:
         async with Peers(tmp_path, node_timeout=ELECTIONS) as peers:

@@ -43,7 +43,7 @@ def room(monkeypatch: pytest.MonkeyPatch) -> Room:
 
 
 def short(node: Node) -> bool:
-    return bool(node._engine.member.proposals.no_room)
+    return bool(node._engine.member.proposals.low_disk_reason)
 
 
 def stored(node: Node) -> int:
@@ -165,7 +165,7 @@ def test_node_without_disk_space_accepts_commands_that_free_space(run, tmp_path:
             await node.propose(b"delete")
             await cluster.until(lambda: storage.rewrite_bytes < 10_000, "the state is stored anew")
             room.set(node, RESERVE // 4 - 1)
-            await cluster.until(lambda: engine.member.proposals.is_full, "the rest of the reserve is noticed")
+            await cluster.until(lambda: engine.member.proposals.is_disk_full, "the rest of the reserve is noticed")
             assert isinstance(await error_of(node.propose(b"delete")), StorageError)
             assert running(node)
 
@@ -259,9 +259,9 @@ def test_leader_without_disk_space_sends_its_snapshot_later(run, tmp_path: Path,
             room.set(leader, 10)
             await cluster.until(lambda: short(leader), "the shortage is noticed")
             asked = []
-            failed = leader._engine.member.snapshot_sender.build_failed
+            failed = leader._engine.member.snapshot_sender.on_build_failed
             monkeypatch.setattr(
-                leader._engine.member.snapshot_sender, "build_failed", lambda: (asked.append(1), failed())
+                leader._engine.member.snapshot_sender, "on_build_failed", lambda: (asked.append(1), failed())
             )
             (newcomer,) = await cluster.start(1)
             await meet(leader, newcomer)

@@ -10,7 +10,7 @@ from raftfast.config import Config
 from raftfast.consensus.core import Core
 from raftfast.member import Member
 from raftfast.replica import snapshot_sender
-from raftfast.replica.pause import Pause
+from raftfast.replica.pause import ApplyPause
 from raftfast.runtime.ready import is_ready
 from raftfast.testing import CALM, SimulatedNode, Simulation, SimulationFailure
 
@@ -72,7 +72,9 @@ def slow_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def ready_by_own_commit_index(monkeypatch: pytest.MonkeyPatch) -> None:
     """A member is ready while it has applied all that it knows to be committed."""
-    monkeypatch.setattr(Core, "keeps_up", property(lambda raft: raft.is_led and raft.last_applied == raft.commit_index))
+    monkeypatch.setattr(
+        Core, "keeps_up", property(lambda raft: raft.has_established_leader and raft.last_applied == raft.commit_index)
+    )
 
 
 @pytest.mark.parametrize("delay", [0.002, 0.05])
@@ -119,7 +121,7 @@ def test_member_that_stores_a_large_state_stays_ready_and_keeps_its_calls() -> N
 
 
 def test_simulator_detects_a_call_that_expires_during_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Pause, "excuses", lambda pause, now: False)
+    monkeypatch.setattr(ApplyPause, "excuses", lambda pause, now: False)
     with pytest.raises(SimulationFailure, match="expired while the node paused"):
         write_during_pause()
 

@@ -35,7 +35,7 @@ def test_run_with_clients_passes(raft_seed: int, options: dict[str, Any]) -> Non
     ("owner", "method", "broken"),
     [
         (Proposals, "take_over", lambda proposals, former, now: None),
-        (Sessions, "is_over", lambda sessions, client_id, index: False),
+        (Sessions, "is_closed_for_good", lambda sessions, client_id, index: False),
     ],
     ids=["a take-over drops open calls", "closed sessions open again"],
 )

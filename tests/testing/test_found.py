@@ -54,7 +54,7 @@ def joiner(*entries: Any) -> Member:
     conf = nodesconf.parse(nodesconf.dump(NodesConf((record,), pairs, lines)))
     origin = Origin.of_file(conf, Address("10.0.0.1", 7000, 17000, "", {"tls-port": "0"}))
     member = Member(origin, SETTINGS, random.Random(1), new_id, Registers(), now=0.0)
-    member.take(0.0)
+    member.take_orders(0.0)
     return member
 
 
@@ -68,7 +68,7 @@ def pass_time(member: Member, until: float) -> None:
     while now < until:
         now += 0.1
         member.tick(now)
-        member.take(now)
+        member.take_orders(now)
 
 
 def test_joiner_without_its_own_join_entry_gives_up() -> None:
@@ -111,10 +111,10 @@ def test_a_joiner_grants_votes_once_it_has_a_log(entries: tuple[Any, ...], grant
     member = joiner(*entries)
     last = len(entries)
     member.raft.receive(FOUNDER, VoteRequest(FOUNDER, 2, last, 1), 3 * T, 5)
-    update = member.raft.take()
+    update = member.raft.take_update()
     if update.ticket:
         member.raft.stored(update.ticket, 3 * T)
-        update = member.raft.take()
+        update = member.raft.take_update()
     answers = [send.message for send in update.send if isinstance(send.message, Vote)]
     assert [answer.granted for answer in answers] == [granted]
     assert member.raft.hard_state == (HardState(2, FOUNDER) if granted else HardState(1, None))
@@ -157,10 +157,10 @@ def test_forgotten_node_reports_that_sent_commands_may_take_effect() -> None:
     member = alone()
     sent, not_sent = Change(), Change()
     member.proposals.intake.submit(b"sent", sent)
-    member.take(0.0)
+    member.take_orders(0.0)
     member.proposals.complete(f"{new_id()}:0".encode(), None, None)
     member.proposals.intake.submit(b"not sent", not_sent)
-    member.lifecycle.was_removed(0.0)
+    member.lifecycle.on_forgotten(0.0)
     for token, _, error in member.answers:
         token.set_exception(error)
     assert isinstance(sent.error, NodeClosed)
@@ -174,7 +174,7 @@ def test_a_learner_that_lacks_its_own_join_has_not_caught_up() -> None:
     log = RaftLog()
     leadership = Leadership(ME, 1, log, SETTINGS, 0.0, None)
     log.extend([1] * 5, [b"1 NOOP"] * 5)
-    leadership.follow({FOUNDER}, 0.0, {FOUNDER})
+    leadership.set_peers({FOUNDER}, 0.0, {FOUNDER})
     progress = leadership.peers[FOUNDER]
     progress.heard_at = 0.0
     progress.match_index = 4

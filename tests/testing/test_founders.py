@@ -12,8 +12,8 @@ from raftfast.cluster.members import ClusterMember
 from raftfast.config import Config
 from raftfast.consensus import Raft, Standing
 from raftfast.hot import RaftLog
-from raftfast.member import Names
-from raftfast.membership.policy import View, failure_entries, nodes_to_forget, voter_entry
+from raftfast.member import PeerNames
+from raftfast.membership.policy import LeaderView, failure_entries, nodes_to_forget, voter_entry
 from raftfast.messages import AppendEntries
 from raftfast.records import Address, HardState
 from raftfast.testing import CALM, Simulation
@@ -27,9 +27,9 @@ def named(node_id: str, name: str, *, voter: bool = False, failed: bool = False)
     return ClusterMember(node_id, address, node_id, voter=voter, failed=failed)
 
 
-def view(*members: ClusterMember, silent: tuple[str, ...] = ()) -> View:
+def view(*members: ClusterMember, silent: tuple[str, ...] = ()) -> LeaderView:
     voters = {member.id for member in members if member.voter}
-    return View(A, {member.id: member for member in members}, voters, dict.fromkeys(silent, 99.0), set())
+    return LeaderView(A, {member.id: member for member in members}, voters, dict.fromkeys(silent, 99.0), set())
 
 
 def simulated(**arguments: int) -> Simulation:
@@ -71,7 +71,7 @@ def test_founding_is_given_up_if_its_founder_is_no_longer_listed() -> None:
     simulation.retire(first)
     for node in others:
         node.crash()
-    simulation.names = Names(simulation.names.listed[1:])
+    simulation.names = PeerNames(simulation.names.listed[1:])
     for node in others:
         node.start()
     assert simulation.run_until(lambda: is_formed(simulation), 20.0)
@@ -86,10 +86,10 @@ def test_founder_sends_nothing_after_a_reset_until_its_new_id_is_stored() -> Non
     def found(node_id: str) -> None:
         joins = [NodeJoin(each, f"10.0.0.1:7000@17000,,shard-id={each}", True).encode() for each in (node_id, C)]
         raft.found(joins, 0.0)
-        raft.link_up(C, 0.0)
+        raft.on_link_up(C, 0.0)
 
     def sent() -> list[AppendEntries]:
-        return [send.message for send in raft.take().send if isinstance(send.message, AppendEntries)]
+        return [send.message for send in raft.take_update().send if isinstance(send.message, AppendEntries)]
 
     found(A)
     assert not sent()

@@ -152,7 +152,7 @@ def test_leader_without_disk_space_refuses_commands_and_stays_leader() -> None:
 
 def test_leader_that_ignores_the_reserve_fails_when_its_disk_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     simulation, leader, _ = formed()
-    monkeypatch.setattr(Proposals, "no_room", property(lambda proposals: "", lambda proposals, text: None))
+    monkeypatch.setattr(Proposals, "low_disk_reason", property(lambda proposals: "", lambda proposals, text: None))
     fill(simulation, leader)
     assert not leader.is_up
 

@@ -23,7 +23,7 @@ from worlds import (
     SMALL_STEPS,
 )
 
-from raftfast.cluster.sessions import Look, Sessions
+from raftfast.cluster.sessions import EntryStatus, Sessions
 from raftfast.config import Config
 from raftfast.consensus.leading import Leadership
 from raftfast.consensus.voters import VoterHistory
@@ -58,9 +58,9 @@ def test_many_faults_break_no_invariant(name: str, raft_seed: int) -> None:
     ("owner", "method", "broken", "world", "first"),
     [
         (Leadership, "committed", lambda leadership, voters, own, index, now: max(own, index), "rough", 0),
-        (Leadership, "with_round", lambda leadership, number: frozenset(leadership.peers), "pauses", 33),
-        (VoterHistory, "truncated_from", lambda voters, index: None, "disorder", 8),
-        (Sessions, "look", lambda sessions, client_id, sequence: Look.FRESH, "rough", 0),
+        (Leadership, "peers_that_acked", lambda leadership, number: frozenset(leadership.peers), "pauses", 33),
+        (VoterHistory, "on_truncated", lambda voters, index: None, "disorder", 8),
+        (Sessions, "status_of", lambda sessions, client_id, sequence: EntryStatus.FRESH, "rough", 0),
     ],
     ids=["own copy is enough", "reads are not confirmed", "voters do not roll back", "commands are applied again"],
 )

@@ -18,7 +18,7 @@ from ..config import Config
 from ..errors import InvariantViolation, SnapshotError
 from ..hot import batch as hot_batch
 
-__all__ = ["CLOSING", "CLOSING_LEVEL", "Duplicate", "Look", "Sessions", "stamped"]
+__all__ = ["CLOSING", "CLOSING_LEVEL", "Duplicate", "EntryStatus", "Sessions", "stamped_id"]
 
 Session = hot_batch.Session
 
@@ -41,7 +41,7 @@ _CLOSED = re.compile(rb"[0-9a-f]{40}")
 _MAX_ROW_BYTES: Final = 1 << 19
 
 
-def stamped(random_id: str, commit_index: int) -> str:
+def stamped_id(random_id: str, commit_index: int) -> str:
     """Returns the id for a new session. It begins with the last index that its process knows to be committed."""
     return f"{commit_index:0{_STAMP_DIGITS}x}{random_id[_STAMP_DIGITS:]}"
 
@@ -52,7 +52,7 @@ def _stamp_of(client_id: str, index: int) -> int:
     return stamp if stamp < index else 0
 
 
-class Look(enum.Enum):
+class EntryStatus(enum.Enum):
     """What the table says about an entry that it has not recorded as applied."""
 
     FRESH = "fresh"
@@ -111,7 +111,7 @@ class Sessions(hot_batch.SessionTable):
         return cls(config.session_window, config.session_result_bytes, config.max_sessions)
 
     @property
-    def took_commands(self) -> bool:
+    def has_applied_commands(self) -> bool:
         """Whether a command was ever applied, or a session opened for one."""
         return self.revision > 0 or len(self._sessions) > 0 or self.floor > 0
 
@@ -135,32 +135,32 @@ class Sessions(hot_batch.SessionTable):
         numbers."""
         return max(self.revision, index)
 
-    def look(self, client_id: str, sequence: int) -> Look | Duplicate:
+    def status_of(self, client_id: str, sequence: int) -> EntryStatus | Duplicate:
         """Returns what is known of an entry, without changing anything. Sequence 0 is the opening of the session."""
         session = self._sessions.get(client_id)
         if sequence == 0:
-            return Look.FRESH if session is None else _ALREADY_OPEN
+            return EntryStatus.FRESH if session is None else _ALREADY_OPEN
         if session is None:
-            return Look.NOT_OPEN
+            return EntryStatus.NOT_OPEN
         age = session.greatest - sequence
         if age < 0:
-            return Look.FRESH
+            return EntryStatus.FRESH
         if age >= self._window:
-            return Look.TOO_OLD
+            return EntryStatus.TOO_OLD
         if not session.applied >> age & 1:
-            return Look.FRESH
+            return EntryStatus.FRESH
         return Duplicate(session.results[sequence], kept=True) if sequence in session.results else _RESULT_DROPPED
 
-    def known_of(self, client_id: str, sequence: int) -> Look | Duplicate | None:
-        known = self.look(client_id, sequence)
-        return None if known is Look.FRESH else known
+    def known_of(self, client_id: str, sequence: int) -> EntryStatus | Duplicate | None:
+        known = self.status_of(client_id, sequence)
+        return None if known is EntryStatus.FRESH else known
 
     def last_index(self, client_id: str) -> int | None:
         """Returns the index of a session's last entry, or None if the session is not open."""
         session = self._sessions.get(client_id)
         return None if session is None else session.last_index
 
-    def is_over(self, client_id: str, index: int) -> bool:
+    def is_closed_for_good(self, client_id: str, index: int) -> bool:
         """Returns whether a session is not open, and can't be opened by an entry at `index` or later."""
         if client_id in self._sessions:
             return False
@@ -180,7 +180,7 @@ class Sessions(hot_batch.SessionTable):
         if level >= CLOSING_LEVEL and self._closed:
             self._closed.clear()
             self.floor = index
-        if self.is_over(client_id, index):
+        if self.is_closed_for_good(client_id, index):
             return False
         self._sessions[client_id] = Session(index)
         if len(self._sessions) > self._max_sessions and level >= CLOSING_LEVEL:
@@ -238,7 +238,7 @@ class Sessions(hot_batch.SessionTable):
             oldest = next(iter(results))
             session.result_bytes -= len(results.pop(oldest) or b"")
 
-    def outline(self) -> Sessions:
+    def copy_without_results(self) -> Sessions:
         """Returns a table that opens and closes the same sessions as this one, but knows nothing of their commands."""
         other = Sessions(self._window, self._max_result_bytes, self._max_sessions)
         for client_id, session in self._sessions.items():
@@ -252,7 +252,7 @@ class Sessions(hot_batch.SessionTable):
 
         The copy is cheap, because both tables share the results until one of them changes.
         """
-        other = self.outline()
+        other = self.copy_without_results()
         for client_id, session in self._sessions.items():
             twin = other._sessions[client_id]
             twin.greatest = session.greatest
@@ -372,7 +372,7 @@ class _Cursor:
         self._at = end + 1
         return match
 
-    def take(self, length: int) -> bytes:
+    def read_bytes(self, length: int) -> bytes:
         """Returns the next `length` bytes, and skips the LF after them."""
         if length > len(self._data) - self._at - 1 or self._data[self._at + length] != 0x0A:
             raise SnapshotError(f"the session table has no result of {length} bytes at byte {self._at}")
@@ -402,7 +402,7 @@ def _read_session(cursor: _Cursor) -> tuple[str, Session]:
         age = session.greatest - sequence
         if not 1 <= sequence <= session.greatest or sequence in session.results or not session.applied >> age & 1:
             raise SnapshotError(f"session {client_id} has a result for sequence {sequence}, which is not possible")
-        result = cursor.take(0 if match[2] == b"-" else int(match[2]))
+        result = cursor.read_bytes(0 if match[2] == b"-" else int(match[2]))
         session.results[sequence] = None if match[2] == b"-" else result
         session.result_bytes += len(result)
     return client_id, session

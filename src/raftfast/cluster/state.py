@@ -34,13 +34,13 @@ from .entries import (
 from .members import ClusterMember, bits_of, canonical_address, frozen, member_of, ranges_of
 from .view import ALL_SLOTS, ClusterView, Metadata
 
-__all__ = ["HOLDS", "VALID", "ClusterState", "Kind", "Verdict"]
+__all__ = ["HOLDS", "VALID", "ClusterState", "Verdict", "VerdictKind"]
 
 _MAX_U64: Final = (1 << 64) - 1
 _ID_LENGTH: Final = 40
 
 
-class Kind(enum.Enum):
+class VerdictKind(enum.Enum):
     """The outcome of checking an entry (PROTOCOL 6.4, 6.5)."""
 
     VALID = "valid"
@@ -59,28 +59,28 @@ class Verdict:
     - REJECTED: the entry is refused for good.
     """
 
-    kind: Kind
+    kind: VerdictKind
     reason: str = ""
 
     @property
     def success(self) -> bool:
         """Whether the proposer is told that the entry succeeded."""
-        return self.kind is Kind.VALID or self.kind is Kind.HOLDS
+        return self.kind is VerdictKind.VALID or self.kind is VerdictKind.HOLDS
 
     @property
     def error(self) -> Rejected | None:
         """The error for the proposer; None after a success."""
         if self.success:
             return None
-        return Conflict(self.reason) if self.kind is Kind.CONFLICT else Rejected(self.reason)
+        return Conflict(self.reason) if self.kind is VerdictKind.CONFLICT else Rejected(self.reason)
 
 
-VALID: Final = Verdict(Kind.VALID)
-HOLDS: Final = Verdict(Kind.HOLDS)
+VALID: Final = Verdict(VerdictKind.VALID)
+HOLDS: Final = Verdict(VerdictKind.HOLDS)
 
 
 @dataclass(frozen=True, slots=True)
-class _Change:
+class _Effect:
     """The effect of a valid entry: new or replaced members, one forgotten member, shards whose epoch grows, and a
     new level."""
 
@@ -122,7 +122,7 @@ class ClusterState(Metadata):
             self._view = ClusterView(self._nodes.copy(), self._epochs, self._voters, self._level)
         return self._view
 
-    def stale(self, shard_id: str, epoch: int) -> bool:
+    def is_stale_epoch(self, shard_id: str, epoch: int) -> bool:
         """Returns whether an entry made for this epoch of the shard is too late (NODESCONF 1.7)."""
         return self._epochs.get(shard_id, 0) not in (0, epoch)
 
@@ -156,9 +156,13 @@ class ClusterState(Metadata):
                 return _conflict(self, shard_id, epoch)
         return _rejected(f"node {entry.replica_id} is a primary already") if self.check(entry) is HOLDS else VALID
 
-    def old_refusal(self, entry: Entry) -> str:
+    def legacy_refusal(self, entry: Entry) -> str:
         """Returns why members with raftfast 0.1 refuse an entry that `check` allows; empty if they accept it."""
-        if not isinstance(entry, SetReplicaOf) or entry.primary_id is None or self.check(entry).kind is not Kind.VALID:
+        if (
+            not isinstance(entry, SetReplicaOf)
+            or entry.primary_id is None
+            or self.check(entry).kind is not VerdictKind.VALID
+        ):
             return ""
         if self.primary_of(entry.replica_id) == entry.primary_id:
             return f"node {entry.replica_id} is a replica of {entry.primary_id} already"
@@ -183,13 +187,13 @@ class ClusterState(Metadata):
         other._level = self._level
         return other
 
-    def _rule(self, index: int, entry: Entry) -> _Change | Verdict:
+    def _rule(self, index: int, entry: Entry) -> _Effect | Verdict:
         if isinstance(entry, NodeJoin) and entry.voter and index != len(self._voters) + 1:
             # not a founder's join, so it adds a learner; `consensus.voters` has the same rule
             entry = replace(entry, voter=False)
         return _RULES[type(entry)](self, entry)
 
-    def _apply_change(self, change: _Change) -> None:
+    def _apply_change(self, change: _Effect) -> None:
         """Applies a change. This is the only place where the state changes."""
         self._view = None
         self._level = change.level or self._level
@@ -272,11 +276,11 @@ class ClusterState(Metadata):
 # a refusal caused by a changed shard is a conflict, which may be retried.
 
 
-def _noop(state: ClusterState, entry: Noop) -> _Change | Verdict:
-    return _Change()
+def _noop(state: ClusterState, entry: Noop) -> _Effect | Verdict:
+    return _Effect()
 
 
-def _node_join(state: ClusterState, entry: NodeJoin) -> _Change | Verdict:
+def _node_join(state: ClusterState, entry: NodeJoin) -> _Effect | Verdict:
     # PROTOCOL 10: a NODE_JOIN of a known node changes its address, but never takes its vote away. Only founders join as
     # voters.
     parsed = _parse_stored_address(entry.address)
@@ -286,17 +290,17 @@ def _node_join(state: ClusterState, entry: NodeJoin) -> _Change | Verdict:
     known = state._nodes.get(entry.node_id)
     if known is not None:
         joined = replace(known, address=address, voter=known.voter or entry.voter)
-        return HOLDS if joined == known else _Change((joined,))
+        return HOLDS if joined == known else _Effect((joined,))
     if shard_id is None:
         return _rejected(f"the address of node {entry.node_id} lacks its shard-id")
-    return _Change((ClusterMember(entry.node_id, address, shard_id, voter=entry.voter),))
+    return _Effect((ClusterMember(entry.node_id, address, shard_id, voter=entry.voter),))
 
 
-def _node_forget(state: ClusterState, entry: NodeForget) -> _Change | Verdict:
+def _node_forget(state: ClusterState, entry: NodeForget) -> _Effect | Verdict:
     member = state._nodes.get(entry.node_id)
     if member is None:
         return HOLDS
-    if state.stale(member.shard_id, entry.shard_epoch):
+    if state.is_stale_epoch(member.shard_id, entry.shard_epoch):
         return _conflict(state, member.shard_id, entry.shard_epoch)
     if member.slot_bits:
         return _rejected(f"node {member.id} has slots")
@@ -304,26 +308,26 @@ def _node_forget(state: ClusterState, entry: NodeForget) -> _Change | Verdict:
         return _rejected(f"node {member.id} has replicas")
     if state._voters == {member.id}:
         return _rejected(f"node {member.id} is the last voter")
-    return _Change(forgotten=member.id, bumped=(member.shard_id,))
+    return _Effect(forgotten=member.id, bumped=(member.shard_id,))
 
 
-def _add_voter(state: ClusterState, entry: AddVoter) -> _Change | Verdict:
+def _add_voter(state: ClusterState, entry: AddVoter) -> _Effect | Verdict:
     member = state._nodes.get(entry.node_id)
     if member is None:
         return _unknown(entry.node_id)
-    return HOLDS if member.voter else _Change((replace(member, voter=True),))
+    return HOLDS if member.voter else _Effect((replace(member, voter=True),))
 
 
-def _del_voter(state: ClusterState, entry: DelVoter) -> _Change | Verdict:
+def _del_voter(state: ClusterState, entry: DelVoter) -> _Effect | Verdict:
     member = state._nodes.get(entry.node_id)
     if member is None or not member.voter:
         return HOLDS
     if len(state._voters) == 1:
         return _rejected(f"node {member.id} is the last voter")
-    return _Change((replace(member, voter=False),))
+    return _Effect((replace(member, voter=False),))
 
 
-def _slot_change(state: ClusterState, entry: SlotChange) -> _Change | Verdict:
+def _slot_change(state: ClusterState, entry: SlotChange) -> _Effect | Verdict:
     wanted = bits_of(entry.ranges)
     source = target = None
     if entry.target_id is not None:
@@ -338,7 +342,7 @@ def _slot_change(state: ClusterState, entry: SlotChange) -> _Change | Verdict:
         if source is None:
             return _unknown(entry.source_id)
     for side, epoch in ((source, entry.source_epoch), (target, entry.target_epoch)):
-        if side is not None and state.stale(side.shard_id, epoch):
+        if side is not None and state.is_stale_epoch(side.shard_id, epoch):
             return _conflict(state, side.shard_id, epoch)
     # Like Valkey, take each slot from its owner, whoever that is.
     changed = [
@@ -348,10 +352,10 @@ def _slot_change(state: ClusterState, entry: SlotChange) -> _Change | Verdict:
     ]
     if target is not None:
         changed.append(replace(target, slot_bits=target.slot_bits | wanted))
-    return _Change(tuple(changed))
+    return _Effect(tuple(changed))
 
 
-def _set_replica_of(state: ClusterState, entry: SetReplicaOf) -> _Change | Verdict:
+def _set_replica_of(state: ClusterState, entry: SetReplicaOf) -> _Effect | Verdict:
     replica = state._nodes.get(entry.replica_id)
     if replica is None:
         return _unknown(entry.replica_id)
@@ -364,7 +368,7 @@ def _set_replica_of(state: ClusterState, entry: SetReplicaOf) -> _Change | Verdi
     primary_id = None if primary is None else primary.id
     holds = replica.primary_id == primary_id and replica.shard_id == entry.target_shard
     for shard_id, epoch in ((entry.source_shard, entry.source_epoch), (entry.target_shard, entry.target_epoch)):
-        if state.stale(shard_id, epoch):
+        if state.is_stale_epoch(shard_id, epoch):
             return HOLDS if holds else _conflict(state, shard_id, epoch)
     if holds and primary is None:
         return HOLDS
@@ -385,17 +389,17 @@ def _set_replica_of(state: ClusterState, entry: SetReplicaOf) -> _Change | Verdi
             return _rejected(f"node {replica.id} cannot replicate itself")
         moved += [member for member in state._nodes.values() if member.primary_id == replica.id]
     changed = tuple(replace(member, primary_id=primary_id, shard_id=entry.target_shard) for member in moved)
-    return _Change(changed, bumped=(entry.source_shard, entry.target_shard))
+    return _Effect(changed, bumped=(entry.source_shard, entry.target_shard))
 
 
-def _failover(state: ClusterState, entry: Failover) -> _Change | Verdict:
+def _failover(state: ClusterState, entry: Failover) -> _Effect | Verdict:
     replica = state._nodes.get(entry.replica_id)
     old = state._nodes.get(entry.primary_id)
     if replica is None or old is None:
         return _unknown(entry.primary_id if old is None else entry.replica_id)
     if replica.is_primary and replica.shard_id == entry.shard_id and old.primary_id == replica.id:
         return HOLDS
-    if state.stale(entry.shard_id, entry.shard_epoch):
+    if state.is_stale_epoch(entry.shard_id, entry.shard_epoch):
         return _conflict(state, entry.shard_id, entry.shard_epoch)
     if replica.primary_id != old.id:
         return _rejected(f"node {replica.id} is not a replica of {old.id}")
@@ -407,10 +411,10 @@ def _failover(state: ClusterState, entry: Failover) -> _Change | Verdict:
         replace(old, primary_id=replica.id, slot_bits=0),
         *(replace(sibling, primary_id=replica.id) for sibling in siblings),
     )
-    return _Change(changed, bumped=(entry.shard_id,))
+    return _Effect(changed, bumped=(entry.shard_id,))
 
 
-def _node_info(state: ClusterState, entry: NodeInfo) -> _Change | Verdict:
+def _node_info(state: ClusterState, entry: NodeInfo) -> _Effect | Verdict:
     member = state._nodes.get(entry.node_id)
     if member is None:
         return _unknown(entry.node_id)
@@ -420,29 +424,29 @@ def _node_info(state: ClusterState, entry: NodeInfo) -> _Change | Verdict:
     # The whole address is replaced, so fields that the entry does not name are dropped (NODESCONF 1.2). The shard
     # stays.
     changed = replace(member, address=parsed[0], nofailover=entry.nofailover)
-    return HOLDS if changed == member else _Change((changed,))
+    return HOLDS if changed == member else _Effect((changed,))
 
 
-def _node_fail(state: ClusterState, entry: NodeFail) -> _Change | Verdict:
+def _node_fail(state: ClusterState, entry: NodeFail) -> _Effect | Verdict:
     return _mark(state, entry.node_id, failed=True)
 
 
-def _node_recover(state: ClusterState, entry: NodeRecover) -> _Change | Verdict:
+def _node_recover(state: ClusterState, entry: NodeRecover) -> _Effect | Verdict:
     return _mark(state, entry.node_id, failed=False)
 
 
-def _mark(state: ClusterState, node_id: str, *, failed: bool) -> _Change | Verdict:
+def _mark(state: ClusterState, node_id: str, *, failed: bool) -> _Effect | Verdict:
     member = state._nodes.get(node_id)
     if member is None:
         return _unknown(node_id)
-    return HOLDS if member.failed == failed else _Change((replace(member, failed=failed),))
+    return HOLDS if member.failed == failed else _Effect((replace(member, failed=failed),))
 
 
-def _level(state: ClusterState, entry: Level) -> _Change | Verdict:
-    return _Change(level=entry.level) if entry.level > state.level else HOLDS
+def _level(state: ClusterState, entry: Level) -> _Effect | Verdict:
+    return _Effect(level=entry.level) if entry.level > state.level else HOLDS
 
 
-_RULES: dict[type[Entry], Callable[[ClusterState, Any], _Change | Verdict]] = {
+_RULES: dict[type[Entry], Callable[[ClusterState, Any], _Effect | Verdict]] = {
     Noop: _noop,
     NodeJoin: _node_join,
     NodeForget: _node_forget,
@@ -476,16 +480,16 @@ def _objection(state: ClusterState, entry: Entry) -> str:
 
 
 def _rejected(reason: str) -> Verdict:
-    return Verdict(Kind.REJECTED, reason)
+    return Verdict(VerdictKind.REJECTED, reason)
 
 
 def _unknown(node_id: str) -> Verdict:
-    return Verdict(Kind.REJECTED, f"node {node_id} is not known")
+    return Verdict(VerdictKind.REJECTED, f"node {node_id} is not known")
 
 
 def _conflict(state: ClusterState, shard_id: str, epoch: int) -> Verdict:
     reason = f"the shard {shard_id} is at epoch {state.shard_epoch(shard_id)}, not {epoch}"
-    return Verdict(Kind.CONFLICT, reason)
+    return Verdict(VerdictKind.CONFLICT, reason)
 
 
 def _has_replicas(state: ClusterState, member: ClusterMember) -> bool:

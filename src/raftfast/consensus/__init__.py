@@ -6,15 +6,15 @@ Nothing in this folder has a clock, sockets, files, threads, logging or randomne
 from .core import RandomSource, Standing
 from .leading import Progress, ProgressState
 from .raft import Raft
-from .update import Installed, Send, Update
+from .update import InstalledSnapshot, RaftUpdate, Send
 
 __all__ = [
-    "Installed",
+    "InstalledSnapshot",
     "Progress",
     "ProgressState",
     "Raft",
+    "RaftUpdate",
     "RandomSource",
     "Send",
     "Standing",
-    "Update",
 ]

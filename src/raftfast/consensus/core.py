@@ -18,7 +18,7 @@ from .durability import Durability
 from .lag import Lag
 from .leading import Leadership
 from .trimming import Trimming
-from .update import Send, Update
+from .update import RaftUpdate, Send
 from .voters import VoterHistory
 
 if TYPE_CHECKING:
@@ -89,12 +89,12 @@ class Core:
         self._issued_hard_state = hard_state
         self.now = now
         """The time of the newest input."""
-        self._contact = now
+        self._leader_contact_at = now
         self._old_leader: tuple[str, float] | None = None
         self._may_campaign_until = 0.0
-        """Until when this learner may campaign; see `_stand_for_a_while`."""
+        """Until when this learner may campaign; see `_allow_campaign`."""
         self._term_leader: str | None = None  # the leader seen in this term; kept while we campaign ourselves
-        self._deadline = 0.0
+        self._election_deadline = 0.0
         self._request_votes_at = 0.0
         self._granted: set[str] = set()
         self._transfer_election = False
@@ -102,13 +102,13 @@ class Core:
         self._leader_round: int | None = None
         self._round = 0
         self._linked: set[str] = set()
-        self.beginnings = 0
+        self.reset_count = 0
         """How often this node has started over with an empty log since the process started."""
         self._trimming = Trimming(config)
         self._stall_doublings = 0
-        self._update = Update()
+        self._update = RaftUpdate()
         for index, line in log.cluster_lines(log.first_index, log.last_index + 1):
-            self._voters.appended(index, line)
+            self._voters.on_appended(index, line)
         self._enter_standing(now)
 
     # ------------------------------------------------------------------ queries
@@ -142,7 +142,7 @@ class Core:
         return self.leadership is not None
 
     @property
-    def is_led(self) -> bool:
+    def has_established_leader(self) -> bool:
         """Whether this node knows a leader, and that an entry of its term is committed.
 
         Until then nobody knows which earlier entries are committed.
@@ -155,8 +155,8 @@ class Core:
     def keeps_up(self) -> bool:
         """Whether this node has applied what its leader had committed at most T ago (PROTOCOL 5.7)."""
         if self.leadership is not None and self.last_applied == self.commit_index:
-            return self.is_led
-        return self.is_led and self.lag.keeps_up(self.last_applied, self.now)
+            return self.has_established_leader
+        return self.has_established_leader and self.lag.keeps_up(self.last_applied, self.now)
 
     @property
     def leader_counts_rounds(self) -> bool:
@@ -176,7 +176,7 @@ class Core:
         founding. The node that wrote them leads (PROTOCOL 8.1). This is never true for a cluster founded by a single
         node, which is a member at once.
         """
-        return self.standing is Standing.JOINER and 0 < self._voters.founded == self.log.last_index
+        return self.standing is Standing.JOINER and 0 < self._voters.last_founding_index == self.log.last_index
 
     @property
     def uncommitted(self) -> int:
@@ -187,7 +187,7 @@ class Core:
 
         Trimming removes applied entries first, so the excess consists of entries that are not applied yet.
         """
-        return self.log.nbytes > self._trimming.most_bytes + nbytes
+        return self.log.nbytes > self._trimming.max_bytes + nbytes
 
     @property
     def alone(self) -> bool:
@@ -196,16 +196,16 @@ class Core:
         return few and self.standing is Standing.MEMBER and self.members | self.voters <= {self.node_id}
 
     @property
-    def may_stand(self) -> bool:
+    def may_campaign(self) -> bool:
         """Whether this node may campaign in an election (PROTOCOL 4, dissertation 4.2.2)."""
         if self.standing is Standing.REMOVED or self.disk_stalled or self.holds_only_founding:
             return False
-        if self.node_id in self._voters or self._voters.taken_out_since(self.commit_index, self.node_id):
+        if self.node_id in self._voters or self._voters.removed_since(self.commit_index, self.node_id):
             return True
         return self.now < self._may_campaign_until
 
     @property
-    def may_grant(self) -> bool:
+    def may_grant_vote(self) -> bool:
         """Whether this node may grant votes. Members may, and so may joiners that have a log (PROTOCOL 4)."""
         return self.standing is Standing.MEMBER or (self.standing is Standing.JOINER and self.log.last_index > 0)
 
@@ -228,14 +228,14 @@ class Core:
         """
         if self.leadership is not None:
             return True
-        return self.leader_id is not None and now - self._contact < self.config.node_timeout
+        return self.leader_id is not None and now - self._leader_contact_at < self.config.node_timeout
 
     def silent_for(self, now: float) -> float:
-        return now - self._contact
+        return now - self._leader_contact_at
 
     # ------------------------------------------------------------------ time
 
-    def enter(self, now: float) -> None:
+    def set_time(self, now: float) -> None:
         """Sets the current time. Every input method calls this first.
 
         If the process was paused for more than T/2, the election timer and the lease start again (PROTOCOL 3).
@@ -243,8 +243,8 @@ class Core:
         if now <= self.now:
             return
         if now - self.now > self.config.node_timeout / 2:
-            self._contact = now
-            self._deadline = now + self._election_timeout()
+            self._leader_contact_at = now
+            self._election_deadline = now + self._election_timeout()
         self.now = now
 
     def _election_timeout(self) -> float:
@@ -252,11 +252,11 @@ class Core:
         return self.config.node_timeout * (1.0 + self._rng.random())
 
     def _enter_standing(self, now: float) -> None:
-        self._contact = now
-        self._deadline = now + self._election_timeout()
+        self._leader_contact_at = now
+        self._election_deadline = now + self._election_timeout()
         self.role = Role.FOLLOWER
         if self.voters == {self.node_id}:
-            self._deadline = now  # the only voter does not have to wait for a leader
+            self._election_deadline = now  # the only voter does not have to wait for a leader
 
     # ------------------------------------------------------------------ steps that all parts use
 
@@ -266,24 +266,24 @@ class Core:
         self._update.reads_failed.extend(self.leadership.reads.fail_all())
         self.leadership = None
         self.lag.clear()
-        self._contact = self.now
-        self._deadline = self.now + self._election_timeout()
+        self._leader_contact_at = self.now
+        self._election_deadline = self.now + self._election_timeout()
 
     def _close(self, link: int | None, reason: str) -> None:
         if link is not None:
             self._update.close.append((link, reason))
 
-    def _promise(self, to: str, message: Message, link: int | None) -> None:
+    def _send_when_durable(self, to: str, message: Message, link: int | None) -> None:
         """Sends `message` once the current term and vote are durable (PROTOCOL 5.5)."""
         self._durability.hold(self.current_term, Send(to, message, link))
 
-    def _owe(self, sender: str, link: int | None, has_new: bool) -> None:
+    def _schedule_ack(self, sender: str, link: int | None, has_new: bool) -> None:
         """Schedules one acknowledgement for everything that `link` brought in this turn (PROTOCOL 5.3).
 
         If `has_new` is true, it is sent after this turn's entries are durable.
         """
         if link is not None:
-            self._durability.owe(sender, link, has_new)
+            self._durability.schedule_ack(sender, link, has_new)
 
     def _append(self, entries: Sequence[bytes]) -> int:
         first = self.log.last_index + 1
@@ -292,19 +292,19 @@ class Core:
             self.leadership.newest_change = self.log.last_index
         voters = self.voters
         for index, line in self.log.cluster_lines(first, self.log.last_index + 1):
-            self._voters.appended(index, line)
+            self._voters.on_appended(index, line)
         if self.voters != voters:
-            self._follow_membership()
+            self._update_peers()
         return first
 
     def reread_voters(self, index: int, voters: Iterable[str]) -> None:
         """Takes `voters` from the state as of `index`, and the changes after that from the log."""
         self._voters = VoterHistory(voters)
         for each, line in self.log.cluster_lines(index + 1, self.log.last_index + 1):
-            self._voters.appended(each, line)
-        self._follow_membership()
+            self._voters.on_appended(each, line)
+        self._update_peers()
 
-    def _follow_membership(self) -> None:
+    def _update_peers(self) -> None:
         if self.leadership is not None:
             others = (self.members | self.voters) - {self.node_id}
-            self.leadership.follow(others, self.now, self._linked)
+            self.leadership.set_peers(others, self.now, self._linked)

@@ -86,7 +86,7 @@ class Durability(lead.Writes):
         self._held.append((term, send))
         self.promised = True
 
-    def owe(self, sender: str, link: int, has_new: bool) -> None:
+    def schedule_ack(self, sender: str, link: int, has_new: bool) -> None:
         """Schedules one acknowledgement for everything that `link` brought in this turn.
 
         If that included new entries, the acknowledgement waits for this turn's write.
@@ -120,7 +120,7 @@ class Durability(lead.Writes):
         self._owed.clear()
         return [send for promised_in, send in held if promised_in == term], acks
 
-    def drop_owed(self) -> None:
+    def drop_scheduled_acks(self) -> None:
         """Drops all owed acknowledgements, because their term has passed (PROTOCOL 5.3)."""
         self._owed.clear()
         for promised in self.awaited.values():
@@ -128,7 +128,7 @@ class Durability(lead.Writes):
 
     def drop_promises(self) -> None:
         """Drops all promises, because the node starts over."""
-        self.drop_owed()
+        self.drop_scheduled_acks()
         self._held.clear()
         for promised in self.awaited.values():
             promised.held.clear()

@@ -32,7 +32,7 @@ class Elections(Core):
         self.leader_id = self._term_leader = None
         self.verified_index = 0
         self._leader_round = None
-        self._durability.drop_owed()
+        self._durability.drop_scheduled_acks()
         self.role = Role.PRE_CANDIDATE if keeps_asking else Role.FOLLOWER
         self._granted.clear()
 
@@ -56,7 +56,7 @@ class Elections(Core):
             # No majority answered in time: become a follower and wait for another timeout. **(PROTOCOL 4)**
             self.role = Role.FOLLOWER
             self._granted.clear()
-            self._deadline = self.now + self._election_timeout()
+            self._election_deadline = self.now + self._election_timeout()
             return
         self._begin_pre_vote()
 
@@ -67,12 +67,12 @@ class Elections(Core):
         """
         self.role = Role.PRE_CANDIDATE
         self.leader_id = None
-        self._deadline = self.now + self._election_timeout()
+        self._election_deadline = self.now + self._election_timeout()
         self._granted = {self.node_id}
         if is_majority(self.voters, self._granted):
             self._begin_election(transfer=False)
         else:
-            self._ask_for_votes()
+            self._request_votes()
 
     def _begin_election(self, transfer: bool) -> None:
         """Starts a new term and votes for itself; both are durable before any voter is asked (figure 3.1,
@@ -81,21 +81,21 @@ class Elections(Core):
         self.role = Role.CANDIDATE
         self.voted_for = self.node_id
         self._transfer_election = transfer
-        self._deadline = self.now + self._election_timeout()
+        self._election_deadline = self.now + self._election_timeout()
         for voter in sorted(self._voters.others(self.node_id)):
-            self._promise(voter, self._vote_request(), None)
+            self._send_when_durable(voter, self._vote_request(), None)
         self._request_votes_at = self.now + self.config.heartbeat_interval
 
-    def _ask_for_votes(self) -> None:
+    def _request_votes(self) -> None:
         """Asks every voter that has not granted its vote yet, again if necessary (PROTOCOL 4)."""
         self._request_votes_at = self.now + self.config.heartbeat_interval
-        if not self._may_ask:
+        if not self._may_request_votes:
             return
         for voter in sorted(self._voters.others(self.node_id) - self._granted):
             self._update.send.append(Send(voter, self._vote_request()))
 
     @property
-    def _may_ask(self) -> bool:
+    def _may_request_votes(self) -> bool:
         """Whether vote requests may leave. A candidate's own vote must be durable first (PROTOCOL 4)."""
         if self.role is Role.CANDIDATE:
             return self._durability.hard_state == self.hard_state
@@ -119,21 +119,21 @@ class Elections(Core):
         if sender != message.candidate_id or self.alone:
             self._close(link, "a pre-vote request for another candidate, or to a single-node cluster")
             return
-        is_free = self.may_grant and message.term > self.current_term and not self.lease_is_live(self.now)
+        is_free = self.may_grant_vote and message.term > self.current_term and not self.lease_is_live(self.now)
         is_behind = self._log_is_behind(message.last_log_index, message.last_log_term)
         granted = is_free and not is_behind
         if is_free and is_behind:
-            self._stand_for_a_while()
-        self._promise(sender, PreVote(message.term if granted else self.current_term, granted), link)
+            self._allow_campaign()
+        self._send_when_durable(sender, PreVote(message.term if granted else self.current_term, granted), link)
 
-    def _stand_for_a_while(self) -> None:
+    def _allow_campaign(self) -> None:
         """Lets this node campaign for a while, even as a learner, because a candidate with an older log needs its vote.
 
         A missing entry may have made this node a voter. If the candidate cannot win without our vote, and we do not
         grant it, then no other node might ever win. **(stricter, dissertation 4.2.2)**
         """
-        if not self.may_stand:
-            self._deadline = self.now + self._election_timeout()
+        if not self.may_campaign:
+            self._election_deadline = self.now + self._election_timeout()
         self._may_campaign_until = self.now + 3 * self.config.node_timeout
 
     def _on_vote_request(self, sender: str, message: VoteRequest, link: int | None) -> None:
@@ -143,7 +143,7 @@ class Elections(Core):
         # §4.2.3: a live lease refuses before the term is compared, so that an isolated or removed node deposes no
         # leader.
         refused = self.lease_is_live(self.now) and not message.transfer
-        if not self.may_grant:
+        if not self.may_grant_vote:
             refused = True
         if not refused and message.term > self.current_term:
             if not self._term_is_sane(message.term, link):
@@ -161,18 +161,18 @@ class Elections(Core):
             self.voted_for = sender
             self.role = Role.FOLLOWER
             self.leader_id = None
-            self._deadline = self.now + self._election_timeout()
-        self._promise(sender, Vote(self.current_term, granted), link)
+            self._election_deadline = self.now + self._election_timeout()
+        self._send_when_durable(sender, Vote(self.current_term, granted), link)
 
     def _repeat_pre_vote(self) -> None:
         """Repeats the pre-vote in a higher term that was just learned (PROTOCOL 4)."""
         self._granted = {self.node_id}
-        self._ask_for_votes()
+        self._request_votes()
 
     def _on_pre_vote(self, sender: str, message: PreVote, link: int | None) -> None:
         if not message.granted:
             self._learn_term(message.term, link)
-        elif self.role is Role.PRE_CANDIDATE and message.term == self.current_term + 1 and self.may_stand:
+        elif self.role is Role.PRE_CANDIDATE and message.term == self.current_term + 1 and self.may_campaign:
             self._granted.add(sender)  # a set of ids, so each voter counts once **(stricter)**
             if is_majority(self.voters, self._granted):
                 self._begin_election(transfer=False)
@@ -184,12 +184,12 @@ class Elections(Core):
             self._granted.add(sender)  # a set of ids, so each voter counts once **(stricter)**
             self._count_votes()
 
-    def see_term(self, term: int, now: float, link: int | None) -> None:
+    def observe_term(self, term: int, now: float, link: int | None) -> None:
         """Takes the term of a member's message that the core does not handle itself.
 
         A higher term makes this node a follower in it (PROTOCOL 4).
         """
-        self.enter(now)
+        self.set_time(now)
         self._learn_term(term, link)
 
     def _learn_term(self, term: int, link: int | None) -> None:
@@ -210,10 +210,10 @@ class Elections(Core):
     def _count_votes(self) -> None:
         # Our own vote is durable by now, because no voter is asked before that.
         if is_majority(self.voters, self._granted):
-            self._lead()
+            self._become_leader()
             self._append([b"NOOP"])
 
-    def _lead(self) -> None:
+    def _become_leader(self) -> None:
         """Becomes the leader, with next index last + 1 and match index 0 for every member (figure 3.1, "Leaders")."""
         self.role = Role.LEADER
         self.leader_id = self._term_leader = self.node_id
@@ -223,7 +223,7 @@ class Elections(Core):
         self.lag.clear()
         self._round += 1
         self.leadership.begin_round(self._round, self.now, self.commit_index)
-        self._follow_membership()
+        self._update_peers()
 
     def _on_timeout_now(self, sender: str, message: TimeoutNow, link: int | None) -> None:
         """Starts an election at once when the leader hands over (dissertation 3.10).
@@ -236,7 +236,7 @@ class Elections(Core):
             self._learn_term(message.term, link)
         elif (
             self.role is Role.FOLLOWER
-            and self.may_stand
+            and self.may_campaign
             and message.term == self.current_term
             and sender == self.leader_id
             and self._timeout_now_term != message.term

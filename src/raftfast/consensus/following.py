@@ -11,14 +11,14 @@ from ..errors import InvariantViolation
 from ..messages import AppendEntries, AppendEntriesAck, Role
 from .core import Standing
 from .elections import Elections
-from .update import Installed, Send
+from .update import InstalledSnapshot, Send
 
-__all__ = ["Following"]
+__all__ = ["FollowerRules"]
 
 _MAX_INDEX = (1 << 64) - 1
 
 
-class Following(Elections):
+class FollowerRules(Elections):
     """The part of Raft that takes entries and snapshots from the leader of the term, and answers them."""
 
     # ------------------------------------------------------------------ snapshots
@@ -30,10 +30,10 @@ class Following(Elections):
     def answer_snapshot(self, sender: str, last_included_index: int, now: float, link: int) -> None:
         """Acknowledges a snapshot from the current leader that was dropped as stale, with what is committed and
         durable."""
-        self.enter(now)
+        self.set_time(now)
         if sender == self._term_leader:
             self.verified_index = max(self.verified_index, self.commit_index)  # every later leader has these entries
-            self._owe(sender, link, False)
+            self._schedule_ack(sender, link, False)
 
     def install(self, index: int, term: int, voters: Iterable[str], now: float, sender: str, link: int | None) -> None:
         """Adjusts the log after the caller has loaded a snapshot into the state machine (figure 5.3, rules 6 to 8).
@@ -42,13 +42,13 @@ class Following(Elections):
         than the applied state. The caller must therefore ask `snapshot_is_stale` before it replaces the state, and
         apply nothing after that.
         """
-        self.enter(now)
+        self.set_time(now)
         if index <= self.last_applied:
             raise InvariantViolation(f"snapshot {index} was installed although {self.last_applied} is already applied")
         if self.log.matches(index, term):
             self.log.trim_to(index)
             self._durability.handed_index = max(self._durability.handed_index, index)
-            self._update.snapshot = Installed(index, term, self._file_kept_above(index))
+            self._update.snapshot = InstalledSnapshot(index, term, self._file_kept_above(index))
         else:
             self._drop_log(index, term)
         self.reread_voters(index, voters)
@@ -57,7 +57,7 @@ class Following(Elections):
         self._trimming.clear()
         if sender == self._term_leader and link is not None:
             self.verified_index = max(self.verified_index, index)
-            self._owe(sender, link, True)
+            self._schedule_ack(sender, link, True)
 
     def _file_kept_above(self, index: int) -> int | None:
         """Returns above which index the file keeps its log lines; None if it keeps none.
@@ -80,11 +80,11 @@ class Following(Elections):
         self.log.reset(index, term)
         self._durability.handed_index = index
         self._update.truncate_from = None
-        self._update.snapshot = Installed(index, term, None)
+        self._update.snapshot = InstalledSnapshot(index, term, None)
 
     # ------------------------------------------------------------------ AppendEntries
 
-    def hears_leader(
+    def accept_leader(
         self,
         sender: str,
         leader_id: str,
@@ -97,7 +97,7 @@ class Following(Elections):
 
         Returns whether the caller may go on with the message.
         """
-        self.enter(now)
+        self.set_time(now)
         if sender != leader_id:
             self._close(link, "the message names a leader other than its sender")  # **(stricter)**
             return False
@@ -107,7 +107,7 @@ class Following(Elections):
         if self.standing is Standing.REMOVED:
             return False
         if term < self.current_term:
-            self._promise(sender, AppendEntriesAck(self.current_term, False, 0, self.repl_offset), link)
+            self._send_when_durable(sender, AppendEntriesAck(self.current_term, False, 0, self.repl_offset), link)
             return False
         if not self._term_is_sane(term, link):
             return False
@@ -122,14 +122,14 @@ class Following(Elections):
         self.role = Role.FOLLOWER
         self.leader_id = self._term_leader = sender
         self._granted.clear()
-        self._heard(sender, confirmation_round)
+        self._on_leader_contact(sender, confirmation_round)
         return True
 
-    def _heard(self, leader: str, confirmation_round: int | None) -> None:
+    def _on_leader_contact(self, leader: str, confirmation_round: int | None) -> None:
         """Notes a message of the leader of this term, which starts the election timer again."""
         self._old_leader = (leader, self.now)
-        self._contact = self.now
-        self._deadline = self.now + self._election_timeout()
+        self._leader_contact_at = self.now
+        self._election_deadline = self.now + self._election_timeout()
         if confirmation_round is not None:
             self._leader_round = max(confirmation_round, self._leader_round or 0)
 
@@ -142,10 +142,10 @@ class Following(Elections):
         if sender != self.leader_id or self._old_leader is None:
             return
         if frame_began_at - self._old_leader[1] < self.config.node_timeout:
-            self._contact = self.now
-            self._deadline = self.now + self._election_timeout()
+            self._leader_contact_at = self.now
+            self._election_deadline = self.now + self._election_timeout()
 
-    def _agreed(self, end: int, leader_commit: int) -> None:
+    def _on_log_match(self, end: int, leader_commit: int) -> None:
         """Notes that the log agrees with the leader's up to `end`, the last entry of its message.
 
         Figure 3.1 takes the commit index up to the last new entry. This takes it up to `end`. **(stricter)**
@@ -159,7 +159,7 @@ class Following(Elections):
         if leader_commit > self.leader_commit:
             self.leader_commit = leader_commit
         # A member that needs a snapshot is told 0, which says nothing about how far behind it is.
-        if self.now >= self.lag.next_sample_at and leader_commit and self.is_led:
+        if self.now >= self.lag.next_sample_at and leader_commit and self.has_established_leader:
             self.lag.add(self.leader_commit, self.now)
 
     def _on_append_entries(self, sender: str, message: AppendEntries, link: int | None) -> None:
@@ -168,7 +168,7 @@ class Following(Elections):
         if count > _MAX_INDEX - prev or (prev == 0 and message.prev_log_term != 0):
             self._close(link, "an AppendEntries with an impossible index")
             return
-        if not self.hears_leader(sender, message.leader_id, message.term, self.now, link, message.round):
+        if not self.accept_leader(sender, message.leader_id, message.term, self.now, link, message.round):
             return
         if prev and not message.prev_log_term:
             # The leader no longer knows the term, so nothing can be compared: it must go back, or send a snapshot.
@@ -186,8 +186,8 @@ class Following(Elections):
             has_new = count > 0 and self._merge(prev, message)
         elif end == self.log.boundary_index and end:
             self._check_boundary(message, message.terms[-1] if count else message.prev_log_term)
-        self._agreed(end, message.leader_commit)
-        self._owe(sender, link, has_new)
+        self._on_log_match(end, message.leader_commit)
+        self._schedule_ack(sender, link, has_new)
 
     def _check_boundary(self, message: AppendEntries, sent_term: int) -> None:
         if sent_term != self.log.boundary_term:
@@ -208,7 +208,7 @@ class Following(Elections):
     def _refuse_append(self, message: AppendEntries, hint: int, link: int | None) -> None:
         """Answers that the entry before the message's first one does not match, and where the leader may go on."""
         answer = AppendEntriesAck(self.current_term, False, hint, self.repl_offset, self._leader_round)
-        self._promise(message.leader_id, answer, link)
+        self._send_when_durable(message.leader_id, answer, link)
         self._note_leader_commit(message.leader_commit)
 
     def _merge(self, prev: int, message: AppendEntries) -> bool:
@@ -218,16 +218,16 @@ class Following(Elections):
         """
         first, dropped = self.log.merge(prev, message.terms, message.lines, self.commit_index)
         if dropped:
-            self._truncated_from(first)
+            self._on_truncated(first)
         if first <= self.log.last_index:
             for index, line in self.log.cluster_lines(first, self.log.last_index + 1):
-                self._voters.appended(index, line)
+                self._voters.on_appended(index, line)
             return True
         return False
 
-    def _truncated_from(self, index: int) -> None:
+    def _on_truncated(self, index: int) -> None:
         self._durability.fall_to(index - 1)
-        self._voters.truncated_from(index)
+        self._voters.on_truncated(index)
         self.verified_index = min(self.verified_index, index - 1)
         if index <= self._durability.handed_index:
             self._durability.handed_index = index - 1

@@ -14,7 +14,7 @@ from ..config import Config
 from ..hot import lead
 from ..messages import AppendEntries, AppendEntriesAck, TimeoutNow
 from .reads import ReadRounds
-from .update import Send, Update
+from .update import RaftUpdate, Send
 
 if TYPE_CHECKING:
     from ..hot import RaftLog
@@ -50,7 +50,7 @@ class Progress(lead.Follower):
         A broken link does not reset it, so that the transfer can resume on the next link.
         """
 
-    def link_up(self) -> None:
+    def on_link_up(self) -> None:
         """Starts probing on a new outbound link."""
         self.linked = True
         self.sent_index = self.sent_commit = self.refusals = 0
@@ -59,7 +59,7 @@ class Progress(lead.Follower):
         self.echoes_rounds = None
         self.probe_from(self.match_index + 1 if self.match_index else self.next_index)
 
-    def link_down(self) -> None:
+    def on_link_down(self) -> None:
         """Forgets what was in flight, because the outbound link and the answers due on it are gone."""
         self.linked = self.is_streamed = self.unanswered = False
         if self.state is ProgressState.REPLICATE and self.match_index:
@@ -81,7 +81,7 @@ class Progress(lead.Follower):
         self.snapshot_index = 0
         self.drop_inflight()
 
-    def snapshot_sent(self, last_included_index: int, *, is_whole: bool = True) -> None:
+    def on_snapshot_sent(self, last_included_index: int, *, is_whole: bool = True) -> None:
         """Records that a snapshot was sent, so that the peer may acknowledge its index.
 
         If it `is_whole`, and not in pieces, it counts as unanswered until then.
@@ -180,11 +180,11 @@ class Leadership(lead.Leading):
                 f"{sender} lost entries that it had acknowledged (up to {progress.match_index}); "
                 "it gets no more entries"
             )
-        if not self._step_back(progress, ack.index):
+        if not self._lower_next_index(progress, ack.index):
             progress.unanswered = was_unanswered  # a refusal of an older message must not cause a second probe
         return None
 
-    def _step_back(self, progress: Progress, hint: int) -> bool:
+    def _lower_next_index(self, progress: Progress, hint: int) -> bool:
         """Moves `next_index` back after a refusal. Returns False if the refusal is outdated.
 
         The hint may be only one below the refused index, even over a long tail of older terms. The step therefore
@@ -204,7 +204,7 @@ class Leadership(lead.Leading):
         progress.probe_from(next_index)
         return True
 
-    def awaits(self, peer: str, index: int) -> None:
+    def notify_on_commit(self, peer: str, index: int) -> None:
         """Has `peer` notified as soon as `index` is committed, because it forwarded the entry."""
         progress = self.peers.get(peer)
         if progress is not None:
@@ -226,7 +226,7 @@ class Leadership(lead.Leading):
         if (
             self.transferring
             or self._round_is_due
-            or reads.is_out
+            or reads.is_in_flight
             or reads.wants_round
             or self.newest_change > commit_index
         ):
@@ -244,7 +244,7 @@ class Leadership(lead.Leading):
 
     # ------------------------------------------------------------------ messages of a whole turn
 
-    def pump(self, update: Update, commit_index: int, last_applied: int, now: float) -> None:
+    def send_appends(self, update: RaftUpdate, commit_index: int, last_applied: int, now: float) -> None:
         """Adds this turn's AppendEntries to `update`.
 
         Each member gets the entries that fit its window. If there are none, it gets an empty AppendEntries when a
@@ -336,7 +336,7 @@ class Leadership(lead.Leading):
         self.enter_round(number, now, commit_index, now - 2 * self._config.node_timeout)
         self._round_is_due = True
 
-    def with_round(self, number: int) -> frozenset[str]:
+    def peers_that_acked(self, number: int) -> frozenset[str]:
         """Returns the members that have answered this round or a later one."""
         return frozenset(
             peer for peer, progress in self.peers.items() if progress.acked_round >= number and not progress.lost_log
@@ -359,7 +359,7 @@ class Leadership(lead.Leading):
 
     # ------------------------------------------------------------------ members and links
 
-    def follow(self, others: Set[str], now: float, linked: Set[str]) -> None:
+    def set_peers(self, others: Set[str], now: float, linked: Set[str]) -> None:
         """Starts progress for new members and ends it for those that are gone. `others` is everyone except this
         node."""
         for peer in self.peers.keys() - others:
@@ -369,17 +369,17 @@ class Leadership(lead.Leading):
             if self._old_leader is not None and self._old_leader[0] == peer:
                 progress.silent_since = self._old_leader[1]
             if peer in linked:
-                progress.link_up()
+                progress.on_link_up()
         self._old_leader = None  # only applies to members known at the election
 
-    def link_up(self, peer: str) -> None:
+    def on_link_up(self, peer: str) -> None:
         if peer in self.peers:
-            self.peers[peer].link_up()
+            self.peers[peer].on_link_up()
 
-    def link_down(self, peer: str) -> None:
+    def on_link_down(self, peer: str) -> None:
         """Records that the outbound link to `peer` is gone, and ends a transfer to it."""
         if peer in self.peers:
-            self.peers[peer].link_down()
+            self.peers[peer].on_link_down()
         if peer == self.transfer_target:
             self._transfer = None
 
@@ -445,13 +445,13 @@ class Leadership(lead.Leading):
             return False
         return progress.linked and progress.match_index >= max(self._commit_mark, progress.begun_after)
 
-    def snapshot_began(self, peer: str, last_included_index: int) -> None:
+    def on_snapshot_began(self, peer: str, last_included_index: int) -> None:
         """Records that a snapshot transfer to `peer` runs, so that the entries after the snapshot stay in the log."""
         progress = self.peers.get(peer)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
             progress.snapshot_index = progress.hold_index = last_included_index
 
-    def least_needed(self, now: float) -> int:
+    def min_needed_index(self, now: float) -> int:
         """Returns the index up to which no member needs the log.
 
         A silent member counts while the log can still bring it up to date, and is smaller than a snapshot.

@@ -26,9 +26,9 @@ from ..messages import (
     VoteRequest,
 )
 from .core import Standing
-from .following import Following
+from .following import FollowerRules
 from .leading import Leadership
-from .update import Send, Update
+from .update import RaftUpdate, Send
 from .voters import VOTER_CHANGES, VoterHistory, is_majority, voter_change
 
 __all__ = ["Raft"]
@@ -39,10 +39,10 @@ _MAX_UNAPPLIED = 64
 """The most unapplied entries that a follower may have and still count as steady."""
 
 
-class Raft(Following):
+class Raft(FollowerRules):
     """The Raft state of one node.
 
-    Inputs are methods. Their effects are collected, and `take()` returns them once per turn.
+    Inputs are methods. Their effects are collected, and `take_update()` returns them once per turn.
 
     Invariants; `check()` verifies those that show at a single moment:
     1. boundary <= last_applied <= commit_index <= last_index;
@@ -74,7 +74,7 @@ class Raft(Following):
     def stored(self, ticket: int, now: float) -> None:
         """Records that the storage job of `ticket` and all earlier ones are durable."""
         if now > self.now:
-            self.enter(now)
+            self.set_time(now)
         sends, owed = self._durability.stored(ticket, self.current_term, self.now)
         self.disk_stalled = False
         self._update.send += sends
@@ -105,17 +105,17 @@ class Raft(Following):
         if self.node_id not in self._voters.current and self._voters.newest_change() <= index:
             self._hand_over_as_removed()
 
-    def applied(self, index: int) -> None:
+    def on_applied(self, index: int) -> None:
         """Records that entries up to `index` are applied. Raises InvariantViolation if that is above the commit
         index."""
         if index > self.commit_index:
             raise InvariantViolation(f"applied {index} above the commit index {self.commit_index}")
         if index > self.last_applied:
             self.last_applied = index
-            if self.now >= self._trimming.look_at or self.log.nbytes > self._trimming.most_bytes:
+            if self.now >= self._trimming.next_sample_at or self.log.nbytes > self._trimming.max_bytes:
                 self._trim()
 
-    def follow_on(self, message: AppendEntries, now: float, link: int) -> int | AppendEntriesAck | None:
+    def try_append_commands(self, message: AppendEntries, now: float, link: int) -> int | AppendEntriesAck | None:
         """Appends the next commands from the leader that this node follows.
 
         Returns a storage ticket: the leader is acknowledged when that job is durable. A message without entries returns
@@ -143,13 +143,13 @@ class Raft(Following):
             log.extend(message.terms, lines)
         end = log.last_index
         self.now = now
-        self._heard(message.leader_id, message.round)
-        self._agreed(end, message.leader_commit)
+        self._on_leader_contact(message.leader_id, message.round)
+        self._on_log_match(end, message.leader_commit)
         if not lines:
             return self._acknowledgement()
         return durability.issue(end, None, now, {link: message.leader_id})
 
-    def take_answers(self) -> list[tuple[int, Message]]:
+    def take_replies(self) -> list[tuple[int, Message]]:
         """Returns the replies that may leave now, as (link, message). Use it after inputs that caused nothing else."""
         sends = self._update.send
         self._update.send = []
@@ -166,20 +166,20 @@ class Raft(Following):
 
         Raises InvariantViolation if the message shows that a guarantee of Raft is broken. The node must stop then.
         """
-        self.enter(now)
+        self.set_time(now)
         handler = _HANDLERS.get(type(message))
         if handler is not None:
             getattr(self, handler)(sender, message, link)
 
     def tick(self, now: float) -> None:
         """Runs everything that is due at `now`. Pass all input that arrived before `now` first (PROTOCOL 3)."""
-        self.enter(now)
+        self.set_time(now)
         if self.leadership is not None:
             self._tick_leader(self.leadership)
-        elif now >= self._deadline and self.may_stand:
+        elif now >= self._election_deadline and self.may_campaign:
             self._on_election_timeout()
         elif self.role in (Role.PRE_CANDIDATE, Role.CANDIDATE) and now >= self._request_votes_at:
-            self._ask_for_votes()
+            self._request_votes()
         if self.standing is Standing.MEMBER:
             self._trim()
 
@@ -189,7 +189,7 @@ class Raft(Following):
         Raises Dropped if this node does not lead or is handing leadership over, and Rejected if a voter change is not
         allowed now.
         """
-        self.enter(now)
+        self.set_time(now)
         if not self.accepts_proposals:
             raise Dropped("not the leader, or handing leadership over")
         for entry in entries:
@@ -208,38 +208,38 @@ class Raft(Following):
 
     def barrier(self, token: Any, now: float) -> None:
         """Starts a linearizable read on the leader. `token` comes back in `reads` or `reads_failed`."""
-        self.enter(now)
+        self.set_time(now)
         if self.leadership is None or self.leadership.transferring:
             self._update.reads_failed.append(token)
         else:
-            self.leadership.reads.ask(token)
+            self.leadership.reads.add(token)
 
-    def link_up(self, peer: str, now: float) -> None:
-        self.enter(now)
+    def on_link_up(self, peer: str, now: float) -> None:
+        self.set_time(now)
         self._linked.add(peer)
         if self.leadership is not None:
-            self.leadership.link_up(peer)
-        elif self._may_ask and peer in self._voters and peer not in self._granted:
+            self.leadership.on_link_up(peer)
+        elif self._may_request_votes and peer in self._voters and peer not in self._granted:
             self._update.send.append(Send(peer, self._vote_request()))
 
-    def link_down(self, peer: str) -> None:
+    def on_link_down(self, peer: str) -> None:
         self._linked.discard(peer)
         if peer == self.leader_id:
             self.lag.clear()
         if self.leadership is not None:
-            self.leadership.link_down(peer)
+            self.leadership.on_link_down(peer)
 
     def set_members(self, members: Iterable[str], now: float) -> None:
         """Sets the members that get AppendEntries: those of the applied state, and the NODE_JOINs in the log after
         it."""
-        self.enter(now)
+        self.set_time(now)
         self.members = frozenset(members)
         if self.leadership is not None:
-            self._follow_membership()
+            self._update_peers()
 
     def scale_log_limit(self, factor: int) -> None:
         """Lets the log grow to `factor` times `max_log_bytes` before it is trimmed regardless of need (PROTOCOL 7)."""
-        self._trimming.most_bytes = factor * self.config.max_log_bytes
+        self._trimming.max_bytes = factor * self.config.max_log_bytes
 
     def keep_log_above(self, stored_index: int, max_bytes: int) -> None:
         """Keeps the entries after the stored state in memory, while the log has at most `max_bytes` (PROTOCOL 7)."""
@@ -252,7 +252,7 @@ class Raft(Following):
         Returns the chosen node, or None if there is none. Raises Dropped if this node does not lead, and Rejected if
         `peer` cannot take over.
         """
-        self.enter(now)
+        self.set_time(now)
         leadership = self.leadership
         if leadership is None:
             raise Dropped("not the leader")
@@ -280,7 +280,7 @@ class Raft(Following):
         has no log until it is called again. Returns the index of the first entry. Raises Rejected if this node has a
         log or was removed.
         """
-        self.enter(now)
+        self.set_time(now)
         if self.standing is Standing.REMOVED or self.log.last_index:
             raise Rejected("only a node without a log can found a cluster")
         if self.leadership is None:
@@ -289,7 +289,7 @@ class Raft(Following):
         self._leave_leadership()
         self.members = frozenset({self.node_id})
         self.reread_voters(0, () if entries else self.members)
-        self._lead()
+        self._become_leader()
         if self.leadership is not None and not entries:
             self.leadership.first_index = 0  # reads have nothing to wait for
         return self._append(entries)
@@ -304,18 +304,18 @@ class Raft(Following):
         This is safe because only the founding entries can have left this node: later entries are durable here before
         they are sent.
         """
-        self.enter(now)
+        self.set_time(now)
         if self.holds_only_founding and self.leadership is None:
-            self._lead()
+            self._become_leader()
 
     def reset(self, standing: Standing, now: float, node_id: str) -> None:
         """Drops the term, vote, log and voters, so that this node can join a cluster or start over under a new id.
 
-        The caller stores this as one rewrite (`Update.snapshot` with index 0).
+        The caller stores this as one rewrite (`RaftUpdate.snapshot` with index 0).
         """
-        self.enter(now)
+        self.set_time(now)
         self._leave_leadership()
-        self.beginnings += 1
+        self.reset_count += 1
         self.standing = standing
         self.node_id = node_id
         self.current_term = 0
@@ -337,12 +337,12 @@ class Raft(Following):
 
     def join(self, now: float) -> None:
         """Makes this joiner a member, because it found itself in the state that it applied or installed."""
-        self.enter(now)
+        self.set_time(now)
         self.standing = Standing.MEMBER
 
     def remove(self, now: float) -> None:
         """Stops this node from campaigning, voting and proposing, because it applied its own NODE_FORGET."""
-        self.enter(now)
+        self.set_time(now)
         self._leave_leadership()
         self.standing = Standing.REMOVED
         self.role = Role.FOLLOWER
@@ -350,9 +350,9 @@ class Raft(Following):
 
     # ------------------------------------------------------------------ output
 
-    def take(self) -> Update:
-        """Returns everything that the inputs since the last call have caused. `Update` says in which order to carry it
-        out."""
+    def take_update(self) -> RaftUpdate:
+        """Returns everything that the inputs since the last call have caused. `RaftUpdate` says in which order to carry
+        it out."""
         leadership = self.leadership
         if leadership is not None:
             if leadership.reads.wants_round and self.commit_index >= leadership.first_index:
@@ -360,18 +360,18 @@ class Raft(Following):
                 leadership.begin_round(self._round, self.now, self.commit_index)
                 leadership.reads.begin(self._round, self.commit_index)
                 self._confirm_reads(leadership)
-            if self.now >= self.lag.next_sample_at and self.is_led:
+            if self.now >= self.lag.next_sample_at and self.has_established_leader:
                 self.lag.add(self.commit_index, self.now)
-            founded = self._voters.founded
+            founded = self._voters.last_founding_index
             durable = self._durability
             is_founder = self.standing is Standing.JOINER
             begins = is_founder and founded == durable.index < self.log.last_index  # **(stricter)** see `lead_founding`
             # the vote counts too: this node may have led this term under a former id
             if durable.hard_state == self.hard_state and not begins:
-                leadership.pump(self._update, self.commit_index, self.last_applied, self.now)
+                leadership.send_appends(self._update, self.commit_index, self.last_applied, self.now)
         self._issue_ticket()
         update = self._update
-        self._update = Update()
+        self._update = RaftUpdate()
         update.commit_index = self.commit_index
         update.wake_at = self.wake_at()
         return update
@@ -400,8 +400,8 @@ class Raft(Following):
         soon = self.now + self.config.heartbeat_interval
         if self.leadership is not None:
             return min(soon, self.leadership.heartbeat_at, self.leadership.notice_at)
-        if self._deadline < soon and self.may_stand:
-            return max(self._deadline, self.now)
+        if self._election_deadline < soon and self.may_campaign:
+            return max(self._election_deadline, self.now)
         return soon
 
     # ------------------------------------------------------------------ leading
@@ -411,7 +411,7 @@ class Raft(Following):
 
         Also returns None if the change is already in force.
         """
-        self.enter(now)
+        self.set_time(now)
         leadership = self.leadership
         if leadership is None:
             return "not the leader"
@@ -439,12 +439,12 @@ class Raft(Following):
             report = self.leadership.on_ack(sender, message, self.now)
             if report is not None:
                 self._update.critical.append(report)
-            if self.leadership.reads.is_out:
+            if self.leadership.reads.is_in_flight:
                 self._confirm_reads(self.leadership)
             self._advance_commit()
 
     def _confirm_reads(self, leadership: Leadership) -> None:
-        confirmed = leadership.with_round(leadership.reads.round) | {self.node_id}
+        confirmed = leadership.peers_that_acked(leadership.reads.round) | {self.node_id}
         if is_majority(self.voters, confirmed):
             self._update.reads.extend(leadership.reads.confirm())
 
@@ -486,7 +486,7 @@ class Raft(Following):
 
     def _trim(self) -> None:
         """Drops applied entries from the front of the log in memory (PROTOCOL 7)."""
-        needed = self.leadership.least_needed if self.leadership is not None else lambda now: _MAX_INDEX
+        needed = self.leadership.min_needed_index if self.leadership is not None else lambda now: _MAX_INDEX
         target = self._trimming.target(self.log, self.last_applied, needed, self.now)
         if target > self.log.boundary_index:
             self.log.trim_to(target)

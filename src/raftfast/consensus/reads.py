@@ -14,45 +14,45 @@ __all__ = ["ReadRounds"]
 class ReadRounds:
     """The reads that wait for the next round, and those that the running round will confirm."""
 
-    __slots__ = ("_out", "_waiting", "index", "is_out", "round")
+    __slots__ = ("_in_flight", "_waiting", "index", "is_in_flight", "round")
 
     def __init__(self) -> None:
         self._waiting: list[Any] = []
-        self._out: list[Any] = []
-        self.is_out = False
+        self._in_flight: list[Any] = []
+        self.is_in_flight = False
         """Whether a round is waiting for its confirmation."""
         self.round = 0
-        """The number of the running round; only meaningful while `is_out` is true."""
+        """The number of the running round; only meaningful while `is_in_flight` is true."""
         self.index = 0
         """The commit index at the moment the round began."""
 
-    def ask(self, token: Any) -> None:
+    def add(self, token: Any) -> None:
         self._waiting.append(token)
 
     @property
     def wants_round(self) -> bool:
         """Whether reads are waiting and the next round may begin."""
-        return bool(self._waiting) and not self._out
+        return bool(self._waiting) and not self._in_flight
 
     def begin(self, number: int, commit_index: int) -> None:
         """Starts round `number` for all reads that are waiting."""
-        self._out = self._waiting
+        self._in_flight = self._waiting
         self._waiting = []
-        self.is_out = bool(self._out)
+        self.is_in_flight = bool(self._in_flight)
         self.round = number
         self.index = commit_index
 
     def confirm(self) -> list[tuple[Any, int]]:
         """Returns the reads of the confirmed round, each with the index that must be applied first."""
-        confirmed = [(token, self.index) for token in self._out]
-        self._out = []
-        self.is_out = False
+        confirmed = [(token, self.index) for token in self._in_flight]
+        self._in_flight = []
+        self.is_in_flight = False
         return confirmed
 
     def fail_all(self) -> list[Any]:
         """Drops all reads and returns their tokens, because leadership is ending."""
-        failed = self._out + self._waiting
-        self._out = []
-        self.is_out = False
+        failed = self._in_flight + self._waiting
+        self._in_flight = []
+        self.is_in_flight = False
         self._waiting = []
         return failed

@@ -23,13 +23,13 @@ class Trimming:
     Invariant: the samples are in ascending order of time and index.
     """
 
-    __slots__ = ("_applied_at", "_config", "look_at", "most_bytes", "stored_index", "stored_tail_bytes")
+    __slots__ = ("_applied_at", "_config", "max_bytes", "next_sample_at", "stored_index", "stored_tail_bytes")
 
     def __init__(self, config: Config) -> None:
         self._config = config
-        self.look_at = 0.0
+        self.next_sample_at = 0.0
         """When to sample next: often enough for `trim_keep_time`, but not after every entry."""
-        self.most_bytes = config.max_log_bytes
+        self.max_bytes = config.max_log_bytes
         """Above this size applied entries are trimmed even if a member needs them.
 
         It exceeds `max_log_bytes` while a snapshot transfer takes longer than the log's tail covers.
@@ -43,23 +43,23 @@ class Trimming:
         """Forgets the samples, because the log was dropped or replaced."""
         self._applied_at.clear()
 
-    def target(self, log: RaftLog, last_applied: int, least_needed: Callable[[float], int], now: float) -> int:
+    def target(self, log: RaftLog, last_applied: int, min_needed_index: Callable[[float], int], now: float) -> int:
         """Returns the index to trim to, or the boundary if nothing can be dropped.
 
-        Entries above `least_needed(now)` are kept, unless the log has outgrown its size limit.
+        Entries above `min_needed_index(now)` are kept, unless the log has outgrown its size limit.
         """
         config = self._config
         boundary = log.boundary_index
         target = boundary
-        if now >= self.look_at:
-            self.look_at = now + config.trim_keep_time / 8
+        if now >= self.next_sample_at:
+            self.next_sample_at = now + config.trim_keep_time / 8
             if not self._applied_at or self._applied_at[-1][1] != last_applied:
                 self._applied_at.append((now, last_applied))
         if last_applied - boundary > 2 * config.trim_keep:
-            target = min(last_applied - config.trim_keep, least_needed(now), self._applied_long_ago(boundary, now))
+            target = min(last_applied - config.trim_keep, min_needed_index(now), self._applied_long_ago(boundary, now))
             if self.stored_index >= boundary and log.nbytes <= self.stored_tail_bytes:
                 target = min(target, self.stored_index)
-        if log.nbytes > self.most_bytes:
+        if log.nbytes > self.max_bytes:
             target = max(target, self._oversize(log, last_applied))
         return target if target > boundary else boundary
 
@@ -74,7 +74,7 @@ class Trimming:
     def _oversize(self, log: RaftLog, last_applied: int) -> int:
         """Returns how far to trim so that the log fits its size limit again."""
         index = log.boundary_index
-        excess = log.nbytes - self.most_bytes
+        excess = log.nbytes - self.max_bytes
         while excess > 0 and index < last_applied:
             index += 1
             excess -= len(log.line(index))

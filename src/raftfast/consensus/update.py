@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from ..messages import Message
 from ..records import HardState
 
-__all__ = ["Installed", "Send", "Update"]
+__all__ = ["InstalledSnapshot", "RaftUpdate", "Send"]
 
 
 class Send(NamedTuple):
@@ -24,7 +24,7 @@ class Send(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Installed:
+class InstalledSnapshot:
     """An installed snapshot, which must be stored in one atomic rewrite of the file.
 
     The rewrite keeps the file's log lines above `keep_above`, or none if it is None.
@@ -36,7 +36,7 @@ class Installed:
 
 
 @dataclass(slots=True)
-class Update:
+class RaftUpdate:
     """The orders of one turn, listed in the order in which the caller must carry them out.
 
     1. If `ticket` is not 0, hand one job to storage. It holds the snapshot if there is one, then `hard_state` if it
@@ -55,7 +55,7 @@ class Update:
 
     ticket: int = 0
     hard_state: HardState | None = None
-    snapshot: Installed | None = None
+    snapshot: InstalledSnapshot | None = None
     truncate_from: int | None = None
     store_from: int = 0
     store_to: int = 0

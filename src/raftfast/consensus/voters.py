@@ -60,21 +60,21 @@ class VoterHistory:
     Invariants:
     1. changes are in ascending order of index, all above the base;
     2. `current` is the set after the newest change;
-    3. the lines from the log's first up to `founded` are all joins; `founded` is 0 if the base is after them.
+    3. the lines from the log's first up to `last_founding_index` are all joins; it is 0 if the base is after them.
     """
 
-    __slots__ = ("_base", "_changes", "current", "founded")
+    __slots__ = ("_base", "_changes", "current", "last_founding_index")
 
     def __init__(self, base: Iterable[str]) -> None:
         self._base = frozenset(base)
         self._changes: list[tuple[int, frozenset[str], frozenset[str]]] = []
         self.current = self._base
-        self.founded = 0
+        self.last_founding_index = 0
 
-    def appended(self, index: int, line: bytes) -> None:
+    def on_appended(self, index: int, line: bytes) -> None:
         """Records the line that was appended to the log at `index`."""
-        if index == self.founded + 1 and line.split(b" ", 2)[1] == b"NODE_JOIN":
-            self.founded = index
+        if index == self.last_founding_index + 1 and line.split(b" ", 2)[1] == b"NODE_JOIN":
+            self.last_founding_index = index
         before = self.current
         change = voter_change(line, founds_at(index, before))
         if change is None:
@@ -84,11 +84,11 @@ class VoterHistory:
             self.current = before | {node_id} if added else before - {node_id}
             self._changes.append((index, before, self.current))
 
-    def truncated_from(self, index: int) -> None:
+    def on_truncated(self, index: int) -> None:
         """Rolls the voter set back, because entries from `index` on were truncated."""
         while self._changes and self._changes[-1][0] >= index:
             self.current = self._changes.pop()[1]
-        self.founded = min(self.founded, index - 1)
+        self.last_founding_index = min(self.last_founding_index, index - 1)
 
     def forget_to(self, index: int) -> None:
         """Forgets how to undo the changes up to `index`, which are committed."""
@@ -102,7 +102,7 @@ class VoterHistory:
         """Returns the index of the newest recorded change; 0 if there is none."""
         return self._changes[-1][0] if self._changes else 0
 
-    def taken_out_since(self, commit_index: int, node_id: str) -> bool:
+    def removed_since(self, commit_index: int, node_id: str) -> bool:
         """Returns whether an uncommitted entry has removed `node_id` from the current voters (dissertation 4.2.2)."""
         if node_id in self.current:
             return False

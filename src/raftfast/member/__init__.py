@@ -6,11 +6,11 @@ three folders do not use asyncio, os, time, logging or random, so a simulator ca
 
 from ..membership.roles import DataPlane
 from ..replica.orders import Capture, Event, Orders, PieceRead, PieceWrite, StoreJob
-from ..replica.origin import Identity, Names, Origin
+from ..replica.origin import Identity, Origin, PeerNames
 from ..replica.phase import Phase
 from .client import Client
 from .member import Member
-from .steady import FollowerPath, LeaderPath, Step, steady_path
+from .steady import FollowerPath, LeaderPath, PathOrders, steady_path
 
 __all__ = [
     "Capture",
@@ -21,13 +21,13 @@ __all__ = [
     "Identity",
     "LeaderPath",
     "Member",
-    "Names",
     "Orders",
     "Origin",
+    "PathOrders",
+    "PeerNames",
     "Phase",
     "PieceRead",
     "PieceWrite",
-    "Step",
     "StoreJob",
     "steady_path",
 ]

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from ..cluster.entries import Level, parse_entry
-from ..cluster.sessions import CLOSING, CLOSING_LEVEL, Duplicate, Look
+from ..cluster.sessions import CLOSING, CLOSING_LEVEL, Duplicate, EntryStatus
 from ..consensus import Standing
 from ..consensus.voters import founds_at, voter_change
 from ..errors import EntryError, InvariantViolation, UnknownOutcome
@@ -41,26 +41,26 @@ class Applier:
     _lifecycle: Lifecycle
     deferred: list[Callable[[], None]] = field(default_factory=list)
     """Long work that the last entry has left. The driver runs it in a pause. See `LeveledMachine.defer`."""
-    _look_at: int = sys.maxsize
-    """The index after which to call `_look`."""
-    _look: Callable[[], object] = int
+    _callback_index: int = sys.maxsize
+    """The index after which to call `_callback`."""
+    _callback: Callable[[], object] = int
 
-    def at(self, index: int, look: Callable[[], object]) -> None:
-        """Calls `look` when the entry at `index` is the last applied one. Does nothing if later ones are applied.
+    def call_at_index(self, index: int, callback: Callable[[], object]) -> None:
+        """Calls `callback` when the entry at `index` is the last applied one. Does nothing if later ones are applied.
 
         Replaces an earlier call that is still due.
         """
-        self._look_at = index
-        self._look = look
-        self._look_if_due()
+        self._callback_index = index
+        self._callback = callback
+        self._call_if_due()
 
-    def _look_if_due(self) -> None:
+    def _call_if_due(self) -> None:
         applied = self._context.raft.last_applied
-        if applied >= self._look_at:
-            is_there = applied == self._look_at
-            self._look_at = sys.maxsize
+        if applied >= self._callback_index:
+            is_there = applied == self._callback_index
+            self._callback_index = sys.maxsize
             if is_there:
-                self._look()
+                self._callback()
 
     def run(self, now: float, is_over: Callable[[float], bool]) -> bool:
         """Applies committed entries until `is_over(now)`. Returns whether another turn is due.
@@ -83,8 +83,8 @@ class Applier:
         boundary = raft.log.boundary_index
         more_may_follow = False
         last = raft.last_applied
-        end = min(raft.commit_index, last + _MAX_ENTRIES_PER_RUN, self._look_at) + 1
-        for line in raft.log.lines(first, max(first, end)):  # an installed snapshot may be newer than `_look_at`
+        end = min(raft.commit_index, last + _MAX_ENTRIES_PER_RUN, self._callback_index) + 1
+        for line in raft.log.lines(first, max(first, end)):  # an installed snapshot may be newer than `_callback_index`
             if last >= first and (self.deferred or is_over(now)):
                 break
             last = index = last + 1
@@ -118,16 +118,16 @@ class Applier:
             outcome = sessions.apply(apply, client_id, sequence, index, commands)  # once for each identity, as a whole
             if type(outcome) is not list:
                 sessions.touch(client_id or "", index)
-                self._not_applied(key, outcome, sessions.is_over(client_id or "", index))
+                self._not_applied(key, outcome, sessions.is_closed_for_good(client_id or "", index))
             elif client_id is not None:
                 proposals.pending.succeed(key, outcome, now)
-        raft.applied(last)
-        if last >= self._look_at:
-            self._look_if_due()
+        raft.on_applied(last)
+        if last >= self._callback_index:
+            self._call_if_due()
         if self._peers.tail:
-            self._peers.applied()
+            self._peers.on_applied()
         if raft.standing is Standing.JOINER:  # this is asked for nearly every command, and the phase costs more
-            self._lifecycle.look_for_itself(now)
+            self._lifecycle.join_if_listed(now)
             more_may_follow = True
         if self._barriers.confirmed_reads:
             self._barriers.serve(last)
@@ -136,7 +136,7 @@ class Applier:
         # A member whose next entry was trimmed may need a snapshot now.
         return more_may_follow or raft.commit_index > last or raft.log.boundary_index != boundary
 
-    def _not_applied(self, key: bytes, known: Duplicate | Look, is_session_over: bool) -> None:
+    def _not_applied(self, key: bytes, known: Duplicate | EntryStatus, is_session_over: bool) -> None:
         """Answers the caller of a batch that was applied before, or that no open session covers (PROTOCOL 6.3)."""
         if isinstance(known, Duplicate):
             self._proposals.complete_duplicate(key, known)
@@ -160,7 +160,7 @@ class Applier:
             )
         verdict = context.state.apply(index, entry)
         if verdict.success:
-            self._lifecycle.follow(index, entry, verdict.kind, now)
+            self._lifecycle.on_entry_applied(index, entry, verdict.kind, now)
         else:
             self._correct_voters(index, raw)
         self._changes.complete(raw, verdict.error)

@@ -18,10 +18,10 @@ from ..config import Config
 from ..consensus import RandomSource, Standing
 from ..errors import InvariantViolation, Rejected, StorageError
 from ..records import Address, HardState
-from ..replica.feed_messages import BEGIN, BYE, OFFER, PIECE, REFUSAL, WINDOW_BYTES, Offer, Poll, module
+from ..replica.feed_messages import BEGIN, BYE, OFFER, PIECE, REFUSAL, WINDOW_BYTES, FeedOffer, FeedPoll, module
 from ..replica.links import LinkInfo
 from ..replica.orders import Orders
-from ..replica.origin import Identity, Names, Origin
+from ..replica.origin import Identity, Origin, PeerNames
 from ..replica.phase import Phase
 from ..statemachine import StateMachine
 from .member import Member
@@ -39,13 +39,13 @@ _MAX_BACKLOG_BYTES = 8 << 20
 
 
 @dataclass(slots=True, eq=False)
-class _Source:
+class _Upstream:
     """A link to a member. `received` and `acknowledged` count the bytes of entries and pieces."""
 
     info: LinkInfo
     heard_at: float
     poll_at: float = 0.0
-    offer: Offer | None = None
+    offer: FeedOffer | None = None
     received: int = 0
     acknowledged: int = 0
 
@@ -66,7 +66,7 @@ class Client(Member):
         rng: RandomSource,
         new_id: Callable[[], str],
         state_machine: StateMachine | None,
-        names: Names,
+        names: PeerNames,
         *,
         now: float,
         least_index: int = 0,
@@ -84,8 +84,8 @@ class Client(Member):
         self._home: tuple[str, int] | None = None
         self._home_id = ""
         self._dialled: dict[str, tuple[str, int]] = {}
-        self._sources: dict[int, _Source] = {}
-        self._source: _Source | None = None
+        self._sources: dict[int, _Upstream] = {}
+        self._source: _Upstream | None = None
         """The member that feeds this client."""
         self._troubles: dict[str, str] = {}
         """Why each target does not serve."""
@@ -142,12 +142,12 @@ class Client(Member):
         keys = {source.info.target} if source.info.node_id == self._home_id else {source.info.target, HOME}
         return {key: address for key, address in targets.items() if key in keys}
 
-    def link_opened(self, link: int, target: str | None, peer_ip: str, local_ip: str, now: float) -> None:
-        self.enter(now)
-        self._sources[link] = _Source(LinkInfo(link, target, True, peer_ip, now), now)
+    def on_link_opened(self, link: int, target: str | None, peer_ip: str, local_ip: str, now: float) -> None:
+        self.set_time(now)
+        self._sources[link] = _Upstream(LinkInfo(link, target, True, peer_ip, now), now)
 
-    def link_closed(self, link: int, reason: str, now: float) -> None:
-        self.enter(now)
+    def on_link_closed(self, link: int, reason: str, now: float) -> None:
+        self.set_time(now)
         source = self._sources.pop(link, None)
         if source is None:
             return
@@ -161,11 +161,11 @@ class Client(Member):
         """Notes why a dial or a link has failed."""
         self._troubles[key] = self._refusals.get(key, reason)
 
-    def _close(self, source: _Source, reason: str) -> None:
+    def _close(self, source: _Upstream, reason: str) -> None:
         self.orders.closes.append((source.info.link, reason))
-        self.link_closed(source.info.link, reason, self.now)
+        self.on_link_closed(source.info.link, reason, self.now)
 
-    def _on_offer(self, source: _Source, offer: Offer) -> None:
+    def _on_offer(self, source: _Upstream, offer: FeedOffer) -> None:
         key = source.info.target or ""
         if key == HOME and offer.node_id != self._home_id:
             self._close(source, "another node has its port")
@@ -189,7 +189,7 @@ class Client(Member):
             self.raft.current_term = offer.term
             self.raft.leader_id = offer.leader_id
 
-    def _follow(self, source: _Source, offer: Offer) -> None:
+    def _follow(self, source: _Upstream, offer: FeedOffer) -> None:
         """Changes to another member, and sends all open requests again. Sessions drop the second copies."""
         if self._source is not None:
             self._close(self._source, "another member serves this client")
@@ -201,10 +201,10 @@ class Client(Member):
         self._current_at = offer.applied
         self._poll(source)
         self.proposals.send_all_again()
-        self.barriers.ask_again()
+        self.barriers.resend_all()
         self.log(f"this client follows {source.info.target}")
 
-    def _on_refusal(self, source: _Source, reason: str) -> None:
+    def _on_refusal(self, source: _Upstream, reason: str) -> None:
         if not self._refusals:
             self._refused_at = self.now
         self._refusals[source.info.target or ""] = reason
@@ -219,8 +219,8 @@ class Client(Member):
 
     # ------------------------------------------------------------------ messages of a member
 
-    def link_messages(self, link: int, messages: Sequence[m.Message], now: float) -> None:
-        self.enter(now)
+    def on_messages(self, link: int, messages: Sequence[m.Message], now: float) -> None:
+        self.set_time(now)
         for message in messages:
             source = self._sources.get(link)
             if source is None:
@@ -228,7 +228,7 @@ class Client(Member):
             source.heard_at = now
             if type(message) is m.Module and message.type == OFFER:
                 try:
-                    offer = Offer.decode(message.data)
+                    offer = FeedOffer.decode(message.data)
                 except ValueError:
                     self._close(source, "its offer is malformed")
                 else:
@@ -238,7 +238,7 @@ class Client(Member):
             elif source is self._source:
                 self._on_feed(source, message)
 
-    def _on_feed(self, source: _Source, message: m.Message) -> None:
+    def _on_feed(self, source: _Upstream, message: m.Message) -> None:
         match message:
             case m.AppendEntries():
                 self._on_entries(source, message)
@@ -247,15 +247,15 @@ class Client(Member):
             case m.Module(type=kind) if kind == PIECE:
                 self._on_piece(source, message.data)
             case m.ReadIndexOk():
-                self.barriers.confirmed(message.number, message.index)
+                self.barriers.on_confirmed(message.number, message.index)
             case m.ReadIndexNo():
-                self.barriers.refused(message.number, self.now + self.config.heartbeat_interval)
+                self.barriers.on_refused(message.number, self.now + self.config.heartbeat_interval)
             case m.Reject():
                 self.proposals.on_reject(message)
             case m.Publish():
-                self.publish_came(message)
+                self.on_publish(message)
 
-    def _on_entries(self, source: _Source, message: m.AppendEntries) -> None:
+    def _on_entries(self, source: _Upstream, message: m.AppendEntries) -> None:
         log = self.raft.log
         if (message.prev_log_index, message.prev_log_term) != (log.last_index, log.last_term):
             raise InvariantViolation(f"{source.info.target} has another log than this client has applied")
@@ -272,7 +272,7 @@ class Client(Member):
         self.raft.log.reset(index, term)
         self.raft.commit_index = index
 
-    def _on_piece(self, source: _Source, data: bytes) -> None:
+    def _on_piece(self, source: _Upstream, data: bytes) -> None:
         if data:
             self._pieces.append(data)
             source.received += len(data)
@@ -293,11 +293,11 @@ class Client(Member):
 
     # ------------------------------------------------------------------ time
 
-    def enter(self, now: float) -> None:
+    def set_time(self, now: float) -> None:
         if now - self.now > self.config.node_timeout / 2:  # this process was paused: answers may wait unread
             for source in self._sources.values():
                 source.heard_at = now
-        super().enter(now)
+        super().set_time(now)
 
     def on_partial_frames(self, partial_bytes: Mapping[int, int], now: float) -> None:
         for link, source in self._sources.items():
@@ -307,7 +307,7 @@ class Client(Member):
                 source.heard_at = now
 
     def tick(self, now: float) -> None:
-        self.enter(now)
+        self.set_time(now)
         for source in list(self._sources.values()):
             if now - source.heard_at > self.config.node_timeout:
                 self._close(source, "no answer within the node timeout")
@@ -316,8 +316,8 @@ class Client(Member):
 
     # ------------------------------------------------------------------ output
 
-    def take(self, now: float) -> Orders:
-        self.enter(now)
+    def take_orders(self, now: float) -> Orders:
+        self.set_time(now)
         raft = self.raft
         if self.gives_up:
             self._give_up_if_refused(now)
@@ -350,26 +350,26 @@ class Client(Member):
             self._installs += 1
         self.installing = self._needs_state or self._installs > 0 or self._is_stopped
 
-    def _send_requests(self, source: _Source, now: float) -> None:
+    def _send_requests(self, source: _Upstream, now: float) -> None:
         sends = self.orders.sends
         link = source.info.link
-        if self.proposals.anything_to_send and self.raft.last_applied:  # a session's id needs a recent index
+        if self.proposals.has_unsent and self.raft.last_applied:  # a session's id needs a recent index
             sends += [(link, m.Propose(entry)) for entry in self.proposals.take_unsent(0, now)]
-            self.orders.busy |= self.proposals.anything_to_send
+            self.orders.busy |= self.proposals.has_unsent
         if self.barriers.may_ask(now):
-            sends.append((link, m.ReadIndex(self.barriers.ask())))
-        if source.received - source.acknowledged >= WINDOW_BYTES // 4 and self._has_room:
+            sends.append((link, m.ReadIndex(self.barriers.begin_request())))
+        if source.received - source.acknowledged >= WINDOW_BYTES // 4 and self._has_capacity:
             self._poll(source)
 
     @property
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         return self.installing or self.raft.log.nbytes <= _MAX_BACKLOG_BYTES
 
-    def _poll(self, source: _Source) -> None:
-        if self._has_room:
+    def _poll(self, source: _Upstream) -> None:
+        if self._has_capacity:
             source.acknowledged = source.received
         after = self._snapshot[0] if self._needs_state else self.raft.log.last_index
-        poll = Poll(self.program, after if source is self._source else None, self._needs_state, source.acknowledged)
+        poll = FeedPoll(self.program, after if source is self._source else None, self._needs_state, source.acknowledged)
         self.orders.sends.append((source.info.link, poll.encode()))
         pause = self.config.node_timeout / 4 if source.serves else self.config.heartbeat_interval
         source.poll_at = self.now + min(pause, _MAX_POLL_PAUSE)

@@ -1,7 +1,7 @@
 """One member: combines the links, Raft, the cluster state, and this node's proposals and reads.
 
-It has no I/O: inputs are methods, `take()` returns the output, and the time is an argument. This file passes each input
-to the parts that need it. The rules are in the other files of this folder, in `consensus` and in `cluster`.
+It has no I/O: inputs are methods, `take_orders()` returns the output, and the time is an argument. This file passes
+each input to the parts that need it. The rules are in the other files of this folder, in `consensus` and in `cluster`.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from typing import Any
 
 from .. import messages as m
 from ..cluster.entries import Entry, NodeForget, carries_commands
-from ..cluster.sessions import Sessions, stamped
+from ..cluster.sessions import Sessions, stamped_id
 from ..cluster.state import ClusterState
 from ..config import Config
-from ..consensus import ProgressState, RandomSource, Send, Update
+from ..consensus import ProgressState, RaftUpdate, RandomSource, Send
 from ..errors import Busy, Forgotten, Rejected, StorageError
 from ..membership.founding import Founding
 from ..membership.leader import LeaderWork
@@ -33,7 +33,7 @@ from ..replica.changes import GUARDED, Guarded, PendingChanges
 from ..replica.context import Context
 from ..replica.links import LinkInfo, Links
 from ..replica.orders import Orders, SnapshotName, StoreJob
-from ..replica.origin import Names, Origin
+from ..replica.origin import Origin, PeerNames
 from ..replica.pause import NOTICE_LEVEL, PAUSE_NOTICE
 from ..replica.phase import Phase
 from ..replica.proposals import Proposals
@@ -46,7 +46,7 @@ from .applying import Applier
 __all__ = ["Member"]
 
 _CRITICAL = 50
-_NO_NAMES = Names()
+_NO_NAMES = PeerNames()
 
 
 class Member(Context):
@@ -64,7 +64,7 @@ class Member(Context):
         new_id: Callable[[], str],
         state_machine: StateMachine | None,
         sessions: Sessions | None = None,
-        names: Names = _NO_NAMES,
+        names: PeerNames = _NO_NAMES,
         *,
         now: float,
     ) -> None:
@@ -106,7 +106,7 @@ class Member(Context):
 
         With `keeps_state`, the state machine was not restored: it still holds what the client has applied.
         """
-        self.enter(now)
+        self.set_time(now)
         self.proposals.take_over(client.proposals, now)
         self.barriers.take_over(client.barriers, now)
         self.answers += client.answers
@@ -127,7 +127,7 @@ class Member(Context):
 
     def new_session_id(self) -> str:
         """Returns the id for a session that this node opens now."""
-        return stamped(self._new_id(), max(self.raft.commit_index, self.ahead.index))
+        return stamped_id(self._new_id(), max(self.raft.commit_index, self.ahead.index))
 
     def knows(self, node_id: str) -> bool:
         """Returns whether the applied state, or a NODE_JOIN that is not applied yet, names the node."""
@@ -153,15 +153,15 @@ class Member(Context):
 
     # ------------------------------------------------------------------ inputs: links
 
-    def link_opened(self, link: int, target: str | None, peer_ip: str, local_ip: str, now: float) -> None:
+    def on_link_opened(self, link: int, target: str | None, peer_ip: str, local_ip: str, now: float) -> None:
         """Adds a connection: dialled for `target` (a node id, or the name of a MEET), or accepted if that is None."""
-        self.enter(now)
-        self.lifecycle.own_address_seen(local_ip)
+        self.set_time(now)
+        self.lifecycle.on_own_address(local_ip)
         self.links.opened(link, target, peer_ip, now)
 
-    def link_messages(self, link: int, messages: Sequence[m.Message], now: float) -> None:
+    def on_messages(self, link: int, messages: Sequence[m.Message], now: float) -> None:
         """Takes messages in the order in which they came on a link. Raises InvariantViolation if the node must stop."""
-        self.enter(now)
+        self.set_time(now)
         for message in messages:
             self.links.take(link, message, now, self.deliver)
 
@@ -170,23 +170,23 @@ class Member(Context):
 
         Call it before each `tick`, with the arrived bytes of each incomplete frame, by link.
         """
-        self.enter(now)
+        self.set_time(now)
         for info in self.links.receiving(partial_bytes, now):
             if self.peers.serves(info) and self.phase is not Phase.FORGOTTEN:
                 self.raft.on_leader_bytes(info.node_id or "", info.frame_began_at)
                 if not info.is_valkey:
                     self.links.send(info, m.ReadIndexNo(0), now)
 
-    def link_closed(self, link: int, reason: str, now: float) -> None:
+    def on_link_closed(self, link: int, reason: str, now: float) -> None:
         """Removes a connection that has ended."""
-        self.enter(now)
+        self.set_time(now)
         self.links.closed(link, reason)
 
     def link_bound(self, info: LinkInfo) -> None:
         """Handles the greeting that identifies a link's peer."""
         node_id = info.node_id or ""
         now = self.now
-        self.founding.greeted(info, now)
+        self.founding.on_greeting(info, now)
         if info.is_meet:
             self.meetings.link_bound(info)
         elif not info.outbound:
@@ -194,28 +194,28 @@ class Member(Context):
             self.peers.tell_forgotten(info, now)
         else:
             self.peers.moved |= info.is_named
-            self.raft.link_up(node_id, now)
+            self.raft.on_link_up(node_id, now)
             if node_id == self.raft.leader_id and not self.raft.is_leader:
                 self.proposals.send_all_again()  # the link to the same leader is new
-                self.barriers.ask_again()
+                self.barriers.resend_all()
 
     def link_refused(self, info: LinkInfo, node_id: str, refusal: str) -> None:
         """Handles a greeting that ends its link."""
         if node_id != self.node_id:
             self.report(f"the link with {node_id} ({info.target or info.peer_ip}) is refused: {refusal}", once=refusal)
-            self.founding.refused(info, self.now)
+            self.founding.on_refused(info, self.now)
             self.peers.moved |= node_id in self.peers
         elif info.is_named:
-            self.founding.is_itself(info, self.now)
+            self.founding.on_dialled_self(info, self.now)
 
     def link_lost(self, info: LinkInfo, reason: str) -> None:
         """Handles the end of a link, on whichever side it was closed."""
         self.meetings.link_lost(info, reason)
         if info.outbound and not info.is_meet and info.node_id is not None:
-            self.raft.link_down(info.node_id)
-            self.snapshot_sender.link_down(info.node_id)
+            self.raft.on_link_down(info.node_id)
+            self.snapshot_sender.on_link_down(info.node_id)
             if info.node_id == self.raft.leader_id:
-                self.barriers.ask_again()
+                self.barriers.resend_all()
 
     # ------------------------------------------------------------------ messages of identified peers
 
@@ -227,15 +227,15 @@ class Member(Context):
         kind = type(message)
         row = TRAFFIC[kind]
         if info.is_valkey and not info.outbound:
-            self.peers.take_proof(info, message, self.now)
-        if not row.of_anybody:
+            self.peers.check_proof(info, message, self.now)
+        if not row.from_anybody:
             if row.to_follower and self.raft.alone:
                 self.links.close(info, f"{kind.__name__} to a single-node cluster")
                 return
             if info.is_meet or not self.peers.serves(info):
                 self.count("messages_unserved")
                 return
-            if row.comes == ("in" if info.outbound else "out"):
+            if row.direction == ("in" if info.outbound else "out"):
                 self.links.close(info, f"{kind.__name__} on the wrong link")
                 return
         _HANDLERS[kind](self, info, message)
@@ -261,7 +261,7 @@ class Member(Context):
         self.lifecycle.follow_cluster_of(info)
 
     def _on_snapshot_ack(self, info: LinkInfo, message: m.SnapshotAck) -> None:
-        self.raft.see_term(message.term, self.now, info.link)
+        self.raft.observe_term(message.term, self.now, info.link)
         self.snapshot_sender.on_ack(info.node_id or "", message)
 
     def _on_propose(self, info: LinkInfo, message: m.Propose) -> None:
@@ -305,13 +305,13 @@ class Member(Context):
         if info.node_id != self.raft.leader_id:
             return
         if message.number:
-            self.barriers.confirmed(message.number, message.index)
+            self.barriers.on_confirmed(message.number, message.index)
         else:
             self.raft.lag.add_overdue(message.index)
 
     def _on_read_index_no(self, info: LinkInfo, message: m.ReadIndexNo) -> None:
         if message.number:
-            self.barriers.refused(message.number, self.now + self.config.heartbeat_interval)
+            self.barriers.on_refused(message.number, self.now + self.config.heartbeat_interval)
             return
         # Number 0 says that our bytes arrive at the peer.
         info.restart_waits(self.now)
@@ -324,7 +324,7 @@ class Member(Context):
         asker = info.node_id or ""
         if asker not in self.state.nodes:
             return
-        raft.see_term(message.term, self.now, info.link)
+        raft.observe_term(message.term, self.now, info.link)
         # otherwise a transfer is already under way
         is_due = raft.accepts_proposals and message.term == raft.current_term
         if is_due and not self.leader.may_still_hear(asker, self.now):  # a new leader is asked again later
@@ -344,7 +344,7 @@ class Member(Context):
         self.roles.on_paused(info, message.offset)
 
     def _on_publish(self, info: LinkInfo, message: m.Publish) -> None:
-        self.publish_came(message)
+        self.on_publish(message)
 
     def _on_module(self, info: LinkInfo, message: m.Module) -> None:
         if message.module_id == GUARDED:
@@ -352,13 +352,13 @@ class Member(Context):
         elif message.module_id == PAUSE_NOTICE.module_id:
             self.pause.on_notice(self.now)
         else:
-            self.module_came(info.link, info.node_id or "", message)
+            self.on_module(info.link, info.node_id or "", message)
 
     # ------------------------------------------------------------------ inputs: time and storage
 
     def tick(self, now: float) -> None:
         """Runs everything that is due at `now`. Pass all input that arrived earlier first."""
-        self.enter(now)
+        self.set_time(now)
         self.lifecycle.tick(now)
         self.raft.tick(now)
         self.links.tick(now)
@@ -380,7 +380,7 @@ class Member(Context):
 
     def begin_pause(self, now: float) -> None:
         """Applies nothing until `pause.end`, because another thread reads the live state."""
-        self.enter(now)
+        self.set_time(now)
         self.pause.begin(now, keeps_up=self.keeps_up)
         self._announce_pause(now)
 
@@ -405,7 +405,7 @@ class Member(Context):
                 if info is not None and not info.is_valkey:
                     self.links.send(info, m.ReadIndexOk(0, overdue), now)
 
-    def enter(self, now: float) -> None:
+    def set_time(self, now: float) -> None:
         """Sets the current time. Every input method calls this first.
 
         After a pause of this process, all waits start again (PROTOCOL 3).
@@ -414,14 +414,14 @@ class Member(Context):
         if now > before:
             if now - before > self.config.node_timeout / 2:
                 self.links.after_pause(now)
-            self.raft.enter(now)
+            self.raft.set_time(now)
 
     def stored(self, ticket: int, now: float) -> None:
         """Records that the storage job of `ticket` is durable."""
-        self.enter(now)
+        self.set_time(now)
         self.raft.stored(ticket, now)
-        due = [call for needed, call, _ in self.awaited if needed <= ticket]
-        self.awaited = [each for each in self.awaited if each[0] > ticket]
+        due = [call for needed, call, _ in self.store_waiters if needed <= ticket]
+        self.store_waiters = [each for each in self.store_waiters if each[0] > ticket]
         for call in due:
             call()
 
@@ -430,10 +430,10 @@ class Member(Context):
 
     def propose_entry(self, entry: Entry, token: Any, now: float, send_by: float = math.inf) -> None:
         """Proposes a cluster entry that does not leave after `send_by`. `token` is answered with None. Raises Busy."""
-        self.enter(now)
+        self.set_time(now)
         self.refuse_if_unable()
         raw = entry.encode()
-        self.proposals.check_room(1, len(raw))
+        self.proposals.check_capacity(1, len(raw))
         self.changes.add(raw, partial(self.answer, token, None), now, send_by)
 
     def refuse_if_closed(self) -> None:
@@ -463,11 +463,11 @@ class Member(Context):
             raise Busy(
                 f"{self.raft.uncommitted} log entries are not committed yet; the log has {self.raft.log.nbytes} bytes"
             )
-        if self.proposals.no_room:  # must be checked last: see `makes_room`
+        if self.proposals.low_disk_reason:  # must be checked last: see `frees_disk_space`
             self.count("commands_without_room")
-            raise StorageError(self.proposals.no_room)
+            raise StorageError(self.proposals.low_disk_reason)
 
-    def makes_room(self, command: bytes) -> bool:
+    def frees_disk_space(self, command: bytes) -> bool:
         """Returns whether a command that was refused only for lack of disk space would free some."""
         return self.state_machine is not None and self.state_machine.makes_room(command)
 
@@ -477,13 +477,13 @@ class Member(Context):
 
     def meet(self, token: Any, address: tuple[str, int], now: float) -> None:
         """Starts to meet the node whose bus is at `address`, because a client asked for it."""
-        self.enter(now)
+        self.set_time(now)
         self.refuse_if_closed()
         self.meetings.begin(token, address, now)
 
     def transfer(self, peer: str | None, now: float) -> None:
         """Hands leadership over, on whichever node it is. Raises Rejected if that is not possible."""
-        self.enter(now)
+        self.set_time(now)
         if self.raft.is_leader:
             if self.raft.transfer_to(peer, now) is None:
                 raise Rejected("there is no live voter to hand over to")
@@ -494,7 +494,7 @@ class Member(Context):
 
     def set_address(self, address: Address, now: float) -> None:
         """Changes the address that the node announces."""
-        self.enter(now)
+        self.set_time(now)
         self.lifecycle.set_address(address, now)
 
     def close(self, error: Callable[[bool], Exception]) -> None:
@@ -508,9 +508,9 @@ class Member(Context):
         self._fail_commands(error)
         self.changes.fail_all(error)
         self.meetings.fail_all(reason)
-        for _, _, token in self.awaited:
+        for _, _, token in self.store_waiters:
             self.answer(token, None, error(True))  # what it wanted may still reach the disk
-        self.awaited = []
+        self.store_waiters = []
 
     def _fail_commands(self, error: Callable[[bool], Exception]) -> None:
         self.proposals.fail_all(error)
@@ -522,81 +522,83 @@ class Member(Context):
         `token` is answered when that is durable. Must not be called while a snapshot is being installed or another
         thread reads the state machine. An error of the state machine is passed on, and nothing has changed then.
         """
-        self.enter(now)
+        self.set_time(now)
         self.lifecycle.reset(token, now)
 
     # ------------------------------------------------------------------ installed snapshots
 
-    def installed(self, name: SnapshotName, sessions: Sessions, app: Any, now: float) -> None:
+    def on_installed(self, name: SnapshotName, sessions: Sessions, app: Any, now: float) -> None:
         """Completes an install in one step, after the sessions and the state machine were restored from `app`."""
-        state = self.snapshot_receiver.installed(name, app, now)
+        state = self.snapshot_receiver.on_installed(name, app, now)
         if state is None:
             return
         self.installed_state(state, sessions)
         self.changes.on_snapshot()
-        self.lifecycle.look_for_itself(now)
+        self.lifecycle.join_if_listed(now)
         self.lifecycle.propose_own_address(now)
         self.proposals.settle(sessions, self.raft.last_applied)
-        self.snapshot_receiver.go_on(now)
+        self.snapshot_receiver.resume_deferred(now)
 
     def installed_state(self, state: ClusterState, sessions: Sessions) -> None:
         """Replaces the applied state, and closes the links of nodes that are not in the new one."""
         gone = sorted(self.state.nodes.keys() - state.nodes.keys())  # sorted, so that all processes use the same order
         self.state = state
         self.sessions = sessions
-        self.moved_at = self.raft.last_applied
+        self.shard_change_index = self.raft.last_applied
         self.peers.reread()
         for node_id in gone:
             self.links.close_of(node_id, "not in the snapshot")
 
     # ------------------------------------------------------------------ output
 
-    def take(self, now: float) -> Orders:
+    def take_orders(self, now: float) -> Orders:
         """Returns everything that the inputs since the last call have caused. Called once per turn of the loop."""
-        self.enter(now)
-        self.roles.look()
+        self.set_time(now)
+        self.roles.notify_data_plane()
         if self.meetings.asked or self.meetings.kept:
-            self.meetings.look(now)
+            self.meetings.advance(now)
         if self.names.listed:
-            self.founding.look(now)
+            self.founding.advance(now)
         if self.raft.leadership is not None:
             self.leader.release_waiting(now)
         if self.changes:
             self._send_changes(now)
         self._send_proposals(now)
         if self.barriers.waiting or len(self.barriers.intake):
-            self._ask_reads(now)
-        update = self.raft.take()
+            self._send_reads(now)
+        update = self.raft.take_update()
         if update.ticket:
             if update.truncate_from is not None:
                 self.peers.reread()
             if update.store_from < update.store_to:
-                self.peers.appended(update.store_from, update.store_to)
+                self.peers.on_appended(update.store_from, update.store_to)
             self._store(update)
         for send in update.send:
             self._route(send, now)
         for link, reason in update.close:
             info = self.links.infos.get(link)
             if info is not None:
-                self.report(f"a link with {self.called(info.node_id or '', info.address)} broke the protocol: {reason}")
+                self.report(
+                    f"a link with {self.display_name(info.node_id or '', info.address)} broke the protocol: {reason}"
+                )
                 self.links.close(info, reason)
         for text in update.critical:
             self.log(text, _CRITICAL)
         if update.reads or update.reads_failed:
-            self._take_reads(update, now)
+            self._on_read_results(update, now)
         if not self.installing:  # another thread is replacing the state machine
             self.barriers.serve(self.raft.last_applied)
         self.snapshot_sender.serve(self.raft.leadership, update.needs_snapshot, now)
         self._notice_leader()
         if self.peers.moved:
-            self.peers.follow()
+            self.peers.publish_members()
             self.orders.dial = self.meetings.dialled_with(self.orders.dial or {})
         self.orders.wake_at = update.wake_at
         orders = self.orders
         self.orders = Orders()
         return orders
 
-    def _store(self, update: Update) -> None:
+    def _store(self, update: RaftUpdate) -> None:
         """Creates the turn's storage job from an update that has a ticket."""
         lines: list[bytes] = []
         if update.store_from < update.store_to:
@@ -627,20 +629,20 @@ class Member(Context):
         proposals = self.proposals
         raft = self.raft
         if raft.leader_id is not None and self.phase.is_inside:
-            proposals.heard_from(raft.current_term, raft.leader_id)
+            proposals.on_leader(raft.current_term, raft.leader_id)
         proposals.admit_waiting(now)
-        if not proposals.anything_to_send:
+        if not proposals.has_unsent:
             return
         if raft.accepts_proposals:
             self.leader.append_commands(proposals.take_unsent(raft.current_term, now), now)
             proposals.intake.is_held = proposals.intake.is_held or self.leader.is_overfull
-            self.orders.busy |= proposals.anything_to_send
+            self.orders.busy |= proposals.has_unsent
         elif not raft.is_leader and self.phase.is_inside and (info := self.leader_link) is not None:
             for entry in proposals.take_unsent(raft.current_term, now):
                 self.links.send(info, m.Propose(entry), now)
-            self.orders.busy |= proposals.anything_to_send
+            self.orders.busy |= proposals.has_unsent
 
-    def _ask_reads(self, now: float) -> None:
+    def _send_reads(self, now: float) -> None:
         barriers = self.barriers
         raft = self.raft
         barriers.gather(now)
@@ -648,18 +650,18 @@ class Member(Context):
             return
         if raft.is_leader:
             if raft.accepts_proposals:
-                raft.barrier(barriers.ask(), now)
+                raft.barrier(barriers.begin_request(), now)
         elif raft.leader_id in self.links.outbound and self.phase.is_inside:
             if self._leader_answers_reads:
-                self.links.send_to(raft.leader_id, m.ReadIndex(barriers.ask()), now)
+                self.links.send_to(raft.leader_id, m.ReadIndex(barriers.begin_request()), now)
             elif self.changes.may_mark:  # a Valkey leader confirms reads through its log
-                self.changes.add_marker(partial(self._on_read_marker, barriers.ask()), now)
+                self.changes.add_marker(partial(self._on_read_marker, barriers.begin_request()), now)
 
     def _on_read_marker(self, number: int, error: Exception | None) -> None:
         if error is None:
-            self.barriers.confirmed(number, self.raft.last_applied)
+            self.barriers.on_confirmed(number, self.raft.last_applied)
         else:
-            self.barriers.refused(number, self.now + self.config.heartbeat_interval)
+            self.barriers.on_refused(number, self.now + self.config.heartbeat_interval)
 
     @property
     def _leader_answers_reads(self) -> bool:
@@ -675,17 +677,17 @@ class Member(Context):
         if info is not None and self.peers.serves(info):
             self.links.send(info, send.message, now)
 
-    def _take_reads(self, update: Update, now: float) -> None:
+    def _on_read_results(self, update: RaftUpdate, now: float) -> None:
         for token, index in update.reads:
             if isinstance(token, RemoteRead):
                 self.links.reply(token.link, m.ReadIndexOk(token.number, index), now)
             else:
-                self.barriers.confirmed(token, index)
+                self.barriers.on_confirmed(token, index)
         for token in update.reads_failed:
             if isinstance(token, RemoteRead):
                 self.links.reply(token.link, m.ReadIndexNo(token.number), now)
             else:
-                self.barriers.refused(token)
+                self.barriers.on_refused(token)
 
     def _notice_leader(self) -> None:
         raft = self.raft
@@ -698,12 +700,12 @@ class Member(Context):
         seen = (raft.current_term, raft.leader_id)
         if seen[1] is not None and seen[1] != self._seen_leader[1]:
             self.event("leader", seen[1])
-            name = self.called(seen[1], self.links.heard_addresses.get(seen[1]))
+            name = self.display_name(seen[1], self.links.heard_addresses.get(seen[1]))
             self.log(f"the leader of term {seen[0]} is {'this node' if seen[1] == self.node_id else name}")
             if self.phase.is_inside:
                 self.lifecycle.propose_own_address(self.now)  # in case the proposal expired while there was no leader
         self._seen_leader = seen
-        self.barriers.ask_again()
+        self.barriers.resend_all()
         if not raft.is_leader:
             self.snapshot_sender.stop()
         self.orders.busy = True

@@ -17,10 +17,10 @@ from ..replica.orders import StoreJob
 from ..replica.phase import Phase
 from .member import Member
 
-__all__ = ["FollowerPath", "LeaderPath", "Step", "steady_path"]
+__all__ = ["FollowerPath", "LeaderPath", "PathOrders", "steady_path"]
 
 
-Step = tuple[StoreJob | None, list[tuple[int, Message]]]
+PathOrders = tuple[StoreJob | None, list[tuple[int, Message]]]
 """What to do, in this order: store a job, and send messages, each on its link. Apply committed entries afterwards."""
 
 
@@ -29,11 +29,11 @@ def steady_path(member: Member) -> LeaderPath | FollowerPath | None:
     raft = member.raft
     proposals = member.proposals
     links = member.links
-    if not raft.is_steady or raft.last_applied != raft.commit_index or proposals.no_room:
+    if not raft.is_steady or raft.last_applied != raft.commit_index or proposals.low_disk_reason:
         return None
-    if proposals.is_behind or not member.barriers.nothing_open:
+    if proposals.has_backlog or not member.barriers.is_idle:
         return None
-    if member.snapshot_receiver.is_busy or member.awaited or member.meetings.kept:
+    if member.snapshot_receiver.is_busy or member.store_waiters or member.meetings.kept:
         return None
     if raft.leadership is not None:
         if member.phase is Phase.ALONE:
@@ -66,7 +66,7 @@ class LeaderPath(lead.SteadyLeader):
         super().__init__(raft, leadership, raft.writes, raft.voters, answering, next_entry, StoreJob)
         self._member = member
         self._leadership = leadership
-        self.latest = member.now + member.config.node_timeout / 2
+        self.valid_until = member.now + member.config.node_timeout / 2
         """An event after this time means that the process was paused."""
         self._proposing = {
             info.link: peer
@@ -79,29 +79,29 @@ class LeaderPath(lead.SteadyLeader):
         """When the next timed event is due."""
         return min(self._leadership.heartbeat_at, self._leadership.notice_at)
 
-    def batches_came(self, now: float) -> Step | None:
+    def batches_came(self, now: float) -> PathOrders | None:
         """Sends the entries of clients, and commands that need a new session."""
         proposals = self._member.proposals
-        if len(proposals.intake) > 1 or not proposals.anything_to_send:
+        if len(proposals.intake) > 1 or not proposals.has_unsent:
             return None
-        step: Step = self.append(proposals.take_unsent(self._member.raft.current_term, now), now)
+        step: PathOrders = self.append(proposals.take_unsent(self._member.raft.current_term, now), now)
         return step
 
-    def request_came(self, link: int, message: Message, now: float) -> Step | None:
+    def request_came(self, link: int, message: Message, now: float) -> PathOrders | None:
         """Takes commands that a member forwards."""
         peer = self._proposing.get(link)
         if type(message) is not Propose or peer is None or not self._leadership.has_window():
-            return _published(self._member, link, message)
+            return _deliver_publish(self._member, link, message)
         try:
             if hot_batch.unpack(b"0 " + message.entry) is None:
                 return None
         except EntryError:
             return None
-        step: Step = self.append([message.entry], now)
-        self._leadership.awaits(peer, self._member.raft.log.last_index)
+        step: PathOrders = self.append([message.entry], now)
+        self._leadership.notify_on_commit(peer, self._member.raft.log.last_index)
         return step
 
-    def notices(self) -> Step:
+    def notices(self) -> PathOrders:
         """Notifies the members that forwarded an entry which is committed now."""
         raft = self._member.raft
         notices = self._leadership.notices(raft.commit_index)
@@ -121,44 +121,44 @@ class FollowerPath:
         self._to_leader = to_leader.link
         self._writes = 0
         self.from_leader = from_leader.link
-        self.latest = member.now + member.config.node_timeout / 2
+        self.valid_until = member.now + member.config.node_timeout / 2
         self.notice_at = float("inf")
         self.wake_at = member.raft.wake_at()
         """When the next timed event is due."""
 
-    def commands_came(self, now: float) -> Step | None:
+    def commands_came(self, now: float) -> PathOrders | None:
         """Forwards this node's own commands to the leader."""
         raft = self._member.raft
         raft.now = now
         entries = self._member.proposals.take_unsent(raft.current_term, now)
         return None, [(self._to_leader, Propose(entry)) for entry in entries]
 
-    def message_came(self, link: int, message: Message, now: float) -> Step | None:
+    def message_came(self, link: int, message: Message, now: float) -> PathOrders | None:
         """Takes the leader's next commands or commit index."""
         if link != self.from_leader or type(message) is not AppendEntries:
-            return _published(self._member, link, message)
-        answer = self._member.raft.follow_on(message, now, link)
+            return _deliver_publish(self._member, link, message)
+        answer = self._member.raft.try_append_commands(message, now, link)
         if answer is None:
             return None
         if isinstance(answer, AppendEntriesAck):
             return None, [(link, answer)]
         return StoreJob(answer, message.prev_log_index + 1, message.lines), []
 
-    def stored(self, ticket: int, now: float) -> Step | None:
+    def stored(self, ticket: int, now: float) -> PathOrders | None:
         """Acknowledges to the leader what is durable now."""
         raft = self._member.raft
         raft.now = now
         raft.stored(ticket, now)
         self._writes += 1
-        return None, raft.take_answers()
+        return None, raft.take_replies()
 
-    def new_lane(self, least_writes: int) -> Lane | None:
+    def new_lane(self, min_writes: int) -> Lane | None:
         """Returns what the disk's thread needs to go on with the leader's commands.
 
-        Returns None if there were fewer than `least_writes` since the last call, or if a caller waits on this node, who
+        Returns None if there were fewer than `min_writes` since the last call, or if a caller waits on this node, who
         must be answered without delay.
         """
-        if self._writes < least_writes or self._member.proposals.intake.count:
+        if self._writes < min_writes or self._member.proposals.intake.count:
             return None
         self._writes = 0
         raft = self._member.raft
@@ -168,13 +168,13 @@ class FollowerPath:
             return None
         return Lane(raft.leader_id or "", raft.current_term, log.last_index, log.last_term, raft.repl_offset)
 
-    def took(self, message: AppendEntries, now: float, *, is_stored: bool) -> StoreJob | None:
+    def on_lane_message(self, message: AppendEntries, now: float, *, is_stored: bool) -> StoreJob | None:
         """Takes commands that the disk's thread has received from the leader.
 
         If `is_stored`, they are also acknowledged. Otherwise returns the job that stores them.
         """
         raft = self._member.raft
-        ticket = raft.follow_on(message, now, self.from_leader)
+        ticket = raft.try_append_commands(message, now, self.from_leader)
         if ticket is None:
             raise InvariantViolation("the node has changed while the disk's thread had its leader's link")
         if isinstance(ticket, AppendEntriesAck):
@@ -182,11 +182,11 @@ class FollowerPath:
         if not is_stored:
             return StoreJob(ticket, message.prev_log_index + 1, message.lines)
         raft.stored(ticket, now)
-        raft.take_answers()
+        raft.take_replies()
         return None
 
 
-def _published(member: Member, link: int, message: Message) -> Step | None:
+def _deliver_publish(member: Member, link: int, message: Message) -> PathOrders | None:
     """Delivers a Pub/Sub message, which changes nothing in this path. Returns None for any other message."""
     info = member.links.infos.get(link)
     if type(message) is not Publish or info is None or info.node_id is None:

@@ -46,7 +46,7 @@ class Founding:
 
     # ------------------------------------------------------------------ greetings
 
-    def is_itself(self, info: LinkInfo, now: float) -> None:
+    def on_dialled_self(self, info: LinkInfo, now: float) -> None:
         """Records that a link dialled for an entry of `peers` leads back to this node.
 
         If that is the only entry, this node would found a cluster without asking any other. So the link does not
@@ -75,7 +75,7 @@ class Founding:
         """Returns why the last attempt to reach an entry of `peers` failed."""
         return self._unanswered.get(name, "no answer")
 
-    def greeted(self, info: LinkInfo, now: float) -> None:
+    def on_greeting(self, info: LinkInfo, now: float) -> None:
         """Closes older links under the founder's name, so that late messages from a previous founder are ignored.
 
         Such a message could make this node a member of a founding that the other nodes have just given up.
@@ -97,7 +97,7 @@ class Founding:
         if context.cluster_id is not None and context.cluster_id in info.over:
             self._lifecycle.give_up("the founding can't be completed", now)
 
-    def refused(self, info: LinkInfo, now: float) -> None:
+    def on_refused(self, info: LinkInfo, now: float) -> None:
         """Gives up our founding if a peer shows that it can never be completed.
 
         That is so if the peer belongs to a cluster that has begun. For the founder, it is enough that the peer holds
@@ -111,7 +111,7 @@ class Founding:
         elif info.is_named and context.cluster_id == context.identity.shard_id:
             self._lifecycle.give_up(f"{info.target} holds another founding", now)
 
-    def _look_for_members(self, now: float) -> None:
+    def _note_members(self, now: float) -> None:
         """Notes whether this node has recently heard from a cluster member. It must not found a new cluster then.
 
         When that changes, the links with other free nodes are closed, so that the next greeting tells them.
@@ -135,7 +135,7 @@ class Founding:
 
     # ------------------------------------------------------------------ decisions of the founder
 
-    def look(self, now: float) -> None:
+    def advance(self, now: float) -> None:
         """Makes the decisions that are due in this turn.
 
         The founder decides when it has one answer from each name. A decision closes their links, which also discards
@@ -153,7 +153,7 @@ class Founding:
         phase = context.phase
         if not phase.may_found:
             return
-        self._look_for_members(now)
+        self._note_members(now)
         if context.knows_cluster or context.name != names[0]:
             return
         if phase is Phase.FOUNDING and context.cluster_id == context.identity.shard_id:

@@ -34,13 +34,13 @@ from ..replica.context import Context
 from ..replica.links import Links
 from ..replica.phase import Phase
 from ..replica.proposals import Proposals
-from .policy import View, failovers, failure_entries, nodes_to_forget, refusal_of_join, voter_entry
+from .policy import LeaderView, failovers, failure_entries, nodes_to_forget, refusal_of_join, voter_entry
 
 __all__ = ["LeaderWork"]
 
 
 @dataclass(slots=True)
-class _Request:
+class _ProposalRequest:
     """A proposal: its entry as bytes, and the link that gets a REJECT; None if the proposal is our own."""
 
     raw: bytes
@@ -66,10 +66,10 @@ class LeaderWork:
         """The cluster entries that this leader has appended lately, the oldest first, each with its index and time."""
         self._appended_floor = 0
         """The highest index that was dropped from `_appended`."""
-        self._waiting: list[_Request] = []
+        self._waiting: list[_ProposalRequest] = []
         """Proposals that must wait, because this leader is handing over or another voter change is under way."""
         self._waiting_bytes = 0
-        self._wanted: tuple[AddVoter | DelVoter, _Request] | None = None
+        self._wanted: tuple[AddVoter | DelVoter, _ProposalRequest] | None = None
         """The voter change that the policy chose at the last heartbeat, while it waits for its round."""
         self._beat_at = 0.0
         self.leadership = context.raft.leadership
@@ -93,12 +93,12 @@ class LeaderWork:
             self._context.raft.propose(entries, now)
             return
         for raw in entries:
-            self._take(_Request(raw, None), now)
+            self._handle_request(_ProposalRequest(raw, None), now)
 
     def append_changes(self, entries: list[bytes], now: float) -> None:
         """Appends this node's own cluster entries, in order."""
         for raw in entries:
-            self._take(_Request(raw, None, self._context.raft.last_applied), now)
+            self._handle_request(_ProposalRequest(raw, None, self._context.raft.last_applied), now)
 
     def on_guarded(self, link: int, guarded: Guarded, now: float) -> None:
         """Takes a cluster entry that must be appended at most once. Its proposer sends it again in a later term."""
@@ -111,12 +111,12 @@ class LeaderWork:
         if not raft.is_leader:
             self._context.count("proposals_not_leading")
             return
-        request = _Request(raw, link, since)
+        request = _ProposalRequest(raw, link, since)
         config = self._context.config
         opens = opens_client(raw)  # always accepted, because the client's later commands have no effect without it
-        if self._proposals.no_room and carries_commands(raw) and not opens and not self._makes_room(raw):
+        if self._proposals.low_disk_reason and carries_commands(raw) and not opens and not self._frees_disk_space(raw):
             self._context.count("commands_without_room")
-            self._refuse(request, Rejected(self._proposals.no_room), "full")
+            self._refuse(request, Rejected(self._proposals.low_disk_reason), "full")
         elif self.is_overfull and not opens:
             self._context.count("proposals_over_limit")  # they expire unless they are sent again in time
         elif (
@@ -126,10 +126,10 @@ class LeaderWork:
         ):
             self._keep(request)  # appended in this turn, after everything that came earlier
 
-    def _makes_room(self, raw: bytes) -> bool:
+    def _frees_disk_space(self, raw: bytes) -> bool:
         """Returns whether every command of an entry frees disk space, and enough space is left to store the entry."""
         machine = self._context.state_machine
-        if machine is None or self._proposals.is_full:
+        if machine is None or self._proposals.is_disk_full:
             return False
         try:
             unpacked = hot_batch.unpack(b"0 " + raw)
@@ -141,7 +141,10 @@ class LeaderWork:
         """Handles forwarded proposals, and retries waiting ones. It is called in each turn, before our own proposals
         leave."""
         context = self._context
-        if not (context.sessions.took_commands or context.phase is Phase.ALONE) and context.raft.accepts_proposals:
+        if (
+            not (context.sessions.has_applied_commands or context.phase is Phase.ALONE)
+            and context.raft.accepts_proposals
+        ):
             self._raise_level(now)  # at once, so that the first command already has the new level
         if self._wanted is not None and context.raft.accepts_proposals:
             self._try_wanted(now)
@@ -150,9 +153,9 @@ class LeaderWork:
             self._waiting = []
             self._waiting_bytes = 0
             for request in waiting:
-                self._take(request, now)
+                self._handle_request(request, now)
 
-    def _take(self, request: _Request, now: float) -> None:
+    def _handle_request(self, request: _ProposalRequest, now: float) -> None:
         """Appends or refuses one proposal, or keeps it until it is due."""
         try:
             is_done = self._append_if_due(request, now)
@@ -164,11 +167,11 @@ class LeaderWork:
             if not is_done:
                 self._keep(request)
 
-    def _keep(self, request: _Request) -> None:
+    def _keep(self, request: _ProposalRequest) -> None:
         self._waiting.append(request)
         self._waiting_bytes += len(request.raw)
 
-    def _append_if_due(self, request: _Request, now: float) -> bool:
+    def _append_if_due(self, request: _ProposalRequest, now: float) -> bool:
         """Returns whether the proposal is done. Raises Rejected or EntryError if it cannot take effect."""
         context = self._context
         raft = context.raft
@@ -205,7 +208,7 @@ class LeaderWork:
         # a leader that forgets itself hands over, and the next leader does the rest
         return is_done and entry.node_id == context.node_id
 
-    def _may_be_in_log(self, request: _Request) -> bool:
+    def _may_be_in_log(self, request: _ProposalRequest) -> bool:
         """Returns whether the log may have an equal entry that the proposer had not applied (PROTOCOL 6.2).
 
         It answers the proposer's caller. A second one would take effect after that answer. **(stricter)**
@@ -213,7 +216,7 @@ class LeaderWork:
         index, _ = self._appended.get(request.raw, (self._appended_floor, 0.0))
         return request.since is not None and index > request.since
 
-    def _has_newer_info(self, node_id: str, request: _Request) -> bool:
+    def _has_newer_info(self, node_id: str, request: _ProposalRequest) -> bool:
         """Returns whether the log has a NODE_INFO of the node that the proposer had not applied (PROTOCOL 6.2)."""
         prefix = b"NODE_INFO " + node_id.encode()
         since = request.since
@@ -236,7 +239,7 @@ class LeaderWork:
         error = state.check_epochs(entry).error or state.check(entry).error
         if error is not None:
             raise error
-        refusal = state.old_refusal(entry)
+        refusal = state.legacy_refusal(entry)
         if refusal and state.level == 1 and not self.has_foreign_member:
             raise Rejected(refusal)
 
@@ -260,7 +263,7 @@ class LeaderWork:
             self._context.report(refusal, once=refusal)
             raise Rejected(refusal)
 
-    def _append(self, request: _Request, now: float) -> bool:
+    def _append(self, request: _ProposalRequest, now: float) -> bool:
         """Appends the proposal to the log.
 
         Raises Rejected for a repeated join of a founder: Raft treats it as a voter change, which is not allowed at this
@@ -273,7 +276,7 @@ class LeaderWork:
             self._appended[request.raw] = (index, now)
         info = self._links.infos.get(request.link) if request.link is not None else None
         if info is not None and raft.leadership is not None:
-            raft.leadership.awaits(info.node_id or "", index)
+            raft.leadership.notify_on_commit(info.node_id or "", index)
         return True
 
     def _whole_log_state(self) -> ClusterState:
@@ -296,9 +299,9 @@ class LeaderWork:
                 continue  # it has no effect when applied either
         return state
 
-    def _refuse(self, request: _Request, error: Rejected, reason: str = "rejected") -> None:
+    def _refuse(self, request: _ProposalRequest, error: Rejected, reason: str = "rejected") -> None:
         if request.link is None:
-            (self._proposals if carries_commands(request.raw) else self._changes).refused(request.raw, error)
+            (self._proposals if carries_commands(request.raw) else self._changes).on_refused(request.raw, error)
         else:
             reason = "conflict" if isinstance(error, Conflict) else reason
             entry = b" ".join(request.raw.split(b" ", 2)[:2]) if carries_commands(request.raw) else request.raw
@@ -324,7 +327,7 @@ class LeaderWork:
 
     # ------------------------------------------------------------------ voters
 
-    def _change_voters(self, change: AddVoter | DelVoter, request: _Request, now: float) -> bool:
+    def _change_voters(self, change: AddVoter | DelVoter, request: _ProposalRequest, now: float) -> bool:
         """Appends a voter change if none is under way. Otherwise the request waits; it does not fail (PROTOCOL 8).
 
         This leader does not remove itself. It hands leadership over, and the proposer sends the request to the next
@@ -352,7 +355,7 @@ class LeaderWork:
             return False
         raise Rejected(refusal)
 
-    def _is_confirmed(self, voters: Set[str], request: _Request, now: float) -> bool:
+    def _is_confirmed(self, voters: Set[str], request: _ProposalRequest, now: float) -> bool:
         """Returns whether a majority of the new voters has answered a round that began after the request.
 
         An answer within T is not enough: that voter may have lost its folder since. Then the change could never be
@@ -365,7 +368,7 @@ class LeaderWork:
         if request.round is None:
             request.round = leadership.round + 1
             raft.barrier(0, now)  # starts a round; number 0 belongs to no read
-        return is_majority(voters, leadership.with_round(request.round) | {raft.node_id})
+        return is_majority(voters, leadership.peers_that_acked(request.round) | {raft.node_id})
 
     def may_still_hear(self, node_id: str | None, now: float) -> bool:
         """Returns whether this leader is too new to judge: it may still hear from the node in question or from a
@@ -407,7 +410,7 @@ class LeaderWork:
         context = self._context
         log = context.raft.log
         last = log.last_index
-        if context.state_machine is None or context.sessions.took_commands or log.boundary_index:
+        if context.state_machine is None or context.sessions.has_applied_commands or log.boundary_index:
             return True
         return sum(1 for _ in log.cluster_lines(1, last + 1)) < last
 
@@ -433,20 +436,20 @@ class LeaderWork:
         learners = state.nodes.keys() - state.voters()
         caught_up = {node_id for node_id in learners if context.raft.is_caught_up(node_id)}
         unreached = {peer for peer in leadership.never_heard() if silent_for[peer] > config.joiner_timeout}
-        view = View(context.node_id, state.nodes, context.raft.voters, silent_for, caught_up, unreached)
+        view = LeaderView(context.node_id, state.nodes, context.raft.voters, silent_for, caught_up, unreached)
         live = leadership.live(now)
         for entry in failure_entries(view, live, config.node_timeout):
             node_id = entry.encode().split(b" ")[1]
             if b"NODE_FAIL " + node_id not in self._changes and b"NODE_RECOVER " + node_id not in self._changes:
                 self._changes.add_as_leader(entry.encode(), now)
-        heard = leadership.repl_offsets(context.moved_at) | {context.node_id: context.raft.repl_offset}
+        heard = leadership.repl_offsets(context.shard_change_index) | {context.node_id: context.raft.repl_offset}
         for replica, primary in failovers(view, live, heard, context.repl_offsets):
             epoch = state.shard_epoch(primary.shard_id)
             self._changes.add_as_leader(Failover(replica.id, primary.id, primary.shard_id, epoch).encode(), now)
         is_free = not (self._waiting or context.raft.voter_change_pending)
         change = voter_entry(view, config.max_voters, config.replace_timeout) if is_free else None
         if self._wanted is None or self._wanted[0] != change:
-            self._wanted = None if change is None else (change, _Request(change.encode(), None))
+            self._wanted = None if change is None else (change, _ProposalRequest(change.encode(), None))
         self._try_wanted(now)
         for gone in nodes_to_forget(view, config.max_voters, config.replace_timeout):
             forget = NodeForget(gone, state.shard_epoch(state.nodes[gone].shard_id))

@@ -26,7 +26,7 @@ from ..cluster.entries import (
 )
 from ..cluster.members import Ranges, bits_of, ranges_of
 from ..cluster.sessions import Sessions
-from ..cluster.state import ClusterState, Kind
+from ..cluster.state import ClusterState, VerdictKind
 from ..consensus import Standing
 from ..errors import ClusterReset, Forgotten, Replaced
 from ..hot import nodesconf
@@ -38,7 +38,7 @@ from ..replica.links import LinkInfo, Links
 from ..replica.origin import Identity
 from ..replica.phase import Phase
 from .peers import Peers
-from .steps import Step, Trigger, step_at
+from .steps import Reaction, Trigger, reaction_to
 
 __all__ = ["FORGOTTEN", "Lifecycle"]
 
@@ -124,7 +124,7 @@ class Lifecycle:
             entry = parse_entry(raw)
             verdict = self._context.state.apply(0, entry)
             if verdict.success:
-                self.follow(0, entry, verdict.kind, now)
+                self.on_entry_applied(0, entry, verdict.kind, now)
             self._context.raft.store_state()
             self._context.when_stored(partial(self._changes.complete, raw, verdict.error))
         return []
@@ -189,11 +189,11 @@ class Lifecycle:
         if context.raft.is_leader or context.raft.silent_for(now) <= context.config.joiner_timeout:
             return
         phase = context.phase
-        step = step_at(Trigger.SILENCE, phase)
-        if step is Step.LEAVE and self._was_forgotten_unheard():
-            self.was_removed(now)
+        step = reaction_to(Trigger.SILENCE, phase)
+        if step is Reaction.LEAVE and self._was_forgotten_unheard():
+            self.on_forgotten(now)
         is_free = phase is Phase.FREE and context.cluster_id is None  # it waits for the other founders
-        if step is Step.START_OVER and not is_free and context.node_id not in self._peers:
+        if step is Reaction.START_OVER and not is_free and context.node_id not in self._peers:
             self.give_up("no leader was heard while joining", now)
 
     def give_up(self, why: str, now: float) -> None:
@@ -212,12 +212,12 @@ class Lifecycle:
 
     # ------------------------------------------------------------------ a member
 
-    def follow(self, index: int, entry: Entry, kind: Kind, now: float) -> None:
+    def on_entry_applied(self, index: int, entry: Entry, kind: VerdictKind, now: float) -> None:
         """Carries out what an applied entry means for this node."""
         context = self._context
         if isinstance(entry, NodeJoin) and entry.voter and context.cluster_id is None:
             context.cluster_id = nodesconf.parse_address(entry.address).aux.get("shard-id")
-        if kind is not Kind.VALID:
+        if kind is not VerdictKind.VALID:
             return
         event = _EVENTS.get(type(entry))
         if event is not None:
@@ -228,19 +228,19 @@ class Lifecycle:
         if isinstance(entry, SlotChange) and entry.source_id == context.node_id and context.state_machine is None:
             self._follow_last_slot(entry.target_id, now)
         if isinstance(entry, SetReplicaOf):
-            self._moved(entry.replica_id, index)
+            self._on_shard_change(entry.replica_id, index)
         if isinstance(entry, SlotChange) and context.claimed_slots and context.phase.is_inside:
             self._claim_slots(now)
         if isinstance(entry, Level):
             context.log(f"the cluster has agreed on level {entry.level}")
             # The rewrite lets older releases refuse the folder. A claim must stay in the file until it has ended.
-            if context.sessions.took_commands and not context.claimed_slots:
+            if context.sessions.has_applied_commands and not context.claimed_slots:
                 context.orders.wants_rewrite = True
         if isinstance(entry, NodeForget):
             if entry.node_id != context.node_id:
                 self._links.close_of(entry.node_id, "forgotten")
-            elif step_at(Trigger.FORGET, context.phase) is Step.LEAVE:
-                self.was_removed(now)
+            elif reaction_to(Trigger.FORGET, context.phase) is Reaction.LEAVE:
+                self.on_forgotten(now)
 
     def _follow_last_slot(self, target_id: str | None, now: float) -> None:
         """Proposes that this primary replicates the node that has just taken its last slot, as in Valkey.
@@ -256,18 +256,21 @@ class Lifecycle:
                 entry = SetReplicaOf(node_id, mine.shard_id, epochs[0] + moves, target_id, target, epochs[1] + moves)
                 self._changes.add_wanted(entry.encode(), now)
 
-    def _moved(self, node_id: str, index: int) -> None:
+    def _on_shard_change(self, node_id: str, index: int) -> None:
         """Forgets the replication offset of a member that the entry at `index` has moved to another shard."""
         context = self._context
-        context.moved_at = index
+        context.shard_change_index = index
         context.repl_offsets = {each: offset for each, offset in context.repl_offsets.items() if each != node_id}
         if node_id == context.node_id:
             context.raft.repl_offset = 0
 
-    def look_for_itself(self, now: float) -> None:
+    def join_if_listed(self, now: float) -> None:
         """Makes this node a member if the state names it. Called after entries were applied or a snapshot installed."""
         context = self._context
-        if step_at(Trigger.NAMED, context.phase) is not Step.BELONG or context.node_id not in context.state.nodes:
+        if (
+            reaction_to(Trigger.NAMED, context.phase) is not Reaction.BELONG
+            or context.node_id not in context.state.nodes
+        ):
             return
         context.raft.join(now)
         context.event("joined", context.node_id)
@@ -293,7 +296,7 @@ class Lifecycle:
         if claimed & ~mine.slot_bits & context.state.assigned_bits():
             context.report("slots that this node owned before it joined have other owners now: they are not claimed")
 
-    def own_address_seen(self, ip: str) -> None:
+    def on_own_address(self, ip: str) -> None:
         """Takes our own address from a connection if no address is configured (PROTOCOL 2).
 
         A loopback address only counts until there is another one: it may come from this node's link to itself.
@@ -316,7 +319,7 @@ class Lifecycle:
             context.identity = replace(context.identity, address=context.identity.address.named(mine.name))
         if mine is not None and mine.address != context.identity.address and context.phase.is_inside:
             entry = NodeInfo(context.node_id, context.identity.info_text, mine.nofailover)
-            if self._changes.may_mark and context.state.check(entry).kind is Kind.VALID:
+            if self._changes.may_mark and context.state.check(entry).kind is VerdictKind.VALID:
                 self._changes.add_address(entry, now)
 
     # ------------------------------------------------------------------ forgotten
@@ -331,15 +334,15 @@ class Lifecycle:
         # a member that has forgotten all others sends `-`
         if not info.outbound or info.cluster not in (context.cluster_id, "-"):
             return
-        step = step_at(Trigger.REMOVED, context.phase)
-        if step is Step.LEAVE and message.index > context.raft.last_applied:
-            self.was_removed(now)
-        elif step is Step.START_OVER and context.node_id in self._peers.tail:
+        step = reaction_to(Trigger.REMOVED, context.phase)
+        if step is Reaction.LEAVE and message.index > context.raft.last_applied:
+            self.on_forgotten(now)
+        elif step is Reaction.START_OVER and context.node_id in self._peers.tail:
             joined_at = self._peers.tail[context.node_id][0]
             if (message.term or 0, message.index) > (context.raft.log.term_at(joined_at), joined_at):
                 self.give_up("this node was forgotten while it joined", now)
 
-    def was_removed(self, now: float) -> None:
+    def on_forgotten(self, now: float) -> None:
         """Handles the news that the cluster has forgotten this node."""
         context = self._context
         if context.names.listed:

@@ -20,7 +20,7 @@ from ..replica.phase import Phase
 from ..replica.proposals import Proposals
 from .lifecycle import FORGOTTEN, Lifecycle
 from .peers import Peers
-from .steps import Step, Trigger, step_at
+from .steps import Reaction, Trigger, reaction_to
 
 __all__ = ["Meetings"]
 
@@ -29,7 +29,7 @@ _CANNOT_APPLY = "is a Valkey server, which can only join nodes without a state m
 
 
 @dataclass(slots=True)
-class _Asked:
+class _OwnMeet:
     """One of our own MEETs: the dialled address, and whether the MEET was sent and answered.
 
     It succeeds when both nodes are members of one cluster and this node can reach the other one at its announced
@@ -68,7 +68,7 @@ class Meetings:
     _proposals: Proposals
     _changes: PendingChanges
     _lifecycle: Lifecycle
-    asked: dict[str, _Asked] = field(default_factory=dict)
+    asked: dict[str, _OwnMeet] = field(default_factory=dict)
     kept: list[tuple[LinkInfo, Message]] = field(default_factory=list)
     _count: int = 0
 
@@ -76,9 +76,9 @@ class Meetings:
 
     def begin(self, token: Any, address: tuple[str, int], now: float) -> None:
         """Starts to meet the node whose bus is at `address`, because a client asked for it."""
-        self._dial(_Asked(token, address, now + self._context.config.joiner_timeout, now + self._ring_timeout))
+        self._dial(_OwnMeet(token, address, now + self._context.config.joiner_timeout, now + self._ring_timeout))
 
-    def _dial(self, asked: _Asked) -> None:
+    def _dial(self, asked: _OwnMeet) -> None:
         self._count += 1
         self.asked[f"{MEET_TARGET}{self._count}"] = asked
         self._peers.moved = True
@@ -98,7 +98,7 @@ class Meetings:
         ours = {target: asked.address for target, asked in self.asked.items() if not asked.answered}
         return {target: address for target, address in targets.items() if address not in ours.values()} | ours
 
-    def failed(self, target: str, reason: str) -> None:
+    def on_dial_failed(self, target: str, reason: str) -> None:
         """Handles a failed attempt to dial the target of a MEET."""
         if target in self.asked:
             self._finish(target, f"cannot connect to {self.asked[target].where}: {reason}")
@@ -129,7 +129,7 @@ class Meetings:
             self._finish(info.target or "", CANNOT_MERGE if self._links.is_foreign(info) else lost)
         self.kept = [kept for kept in self.kept if kept[0] is not info or info.outbound]
 
-    def look(self, now: float) -> None:
+    def advance(self, now: float) -> None:
         """Continues with messages that had to wait, and finishes MEETs that have succeeded. Called once per turn."""
         if self.kept and not self._context.phase.is_outside:
             kept = self.kept
@@ -138,9 +138,9 @@ class Meetings:
                 self.receive(info, message, now)
         for target, asked in list(self.asked.items()):
             if asked.info is not None:
-                self._go_on(target, asked, asked.info, now)
+                self._advance_meet(target, asked, asked.info, now)
 
-    def _go_on(self, target: str, asked: _Asked, info: LinkInfo, now: float) -> None:
+    def _advance_meet(self, target: str, asked: _OwnMeet, info: LinkInfo, now: float) -> None:
         context = self._context
         other = info.node_id or ""
         phase = context.phase
@@ -155,7 +155,7 @@ class Meetings:
             status = "singleton" if phase is Phase.ALONE else "cluster"
             self._links.send(info, Meet(status), now)
 
-    def _set_answered(self, asked: _Asked) -> None:
+    def _set_answered(self, asked: _OwnMeet) -> None:
         """Marks the MEET as answered, so that the other node is dialled like any member."""
         self._peers.moved |= not asked.answered
         asked.answered = True
@@ -182,11 +182,11 @@ class Meetings:
         for asked in withdrawn:
             if asked.info is not None:
                 self._links.close(asked.info, "the MEET is withdrawn")
-        self.look(now)
+        self.advance(now)
         for asked in withdrawn:
             self._dial(replace(asked, info=None, sent=False))
 
-    def _why_late(self, asked: _Asked) -> str:
+    def _why_late(self, asked: _OwnMeet) -> str:
         other = asked.info.node_id or "" if asked.info is not None else ""
         if not asked.answered and other not in self._peers:
             return f"{asked.where} did not answer MEET in time"
@@ -237,15 +237,15 @@ class Meetings:
 
     def _answer(self, info: LinkInfo, message: Message, now: float) -> None:
         """Takes the step for this node's phase, or keeps the message until the phase is clear."""
-        step = step_at(_TRIGGERS[type(message)], self._context.phase)
-        if step is Step.WAIT or self._must_wait(info, message):
+        step = reaction_to(_TRIGGERS[type(message)], self._context.phase)
+        if step is Reaction.WAIT or self._must_wait(info, message):
             if all(kept is not info for kept, _ in self.kept):
                 self.kept.append((info, message))
-        elif step is Step.STEP_DOWN:
+        elif step is Reaction.STEP_DOWN:
             self._lifecycle.become_joiner(info.link if isinstance(message, Meet) else None, now)
-        elif step is Step.INVITE:
+        elif step is Reaction.INVITE:
             self._invite(info, message, now)
-        elif step is Step.REFUSE:
+        elif step is Reaction.REFUSE:
             self._refuse(info, message)
 
     def _must_wait(self, info: LinkInfo, message: Message) -> bool:
@@ -269,9 +269,7 @@ class Meetings:
     def _may_have_begun(self) -> bool:
         """Whether a pending entry may show that this node is no longer fresh."""
         raft = self._context.raft
-        is_busy = (
-            raft.last_applied < raft.log.last_index or self._proposals.anything_to_send or self._changes.has_unsent
-        )
+        is_busy = raft.last_applied < raft.log.last_index or self._proposals.has_unsent or self._changes.has_unsent
         return self._context.phase is Phase.ALONE and is_busy
 
     def _invite(self, info: LinkInfo, message: Message, now: float) -> None:

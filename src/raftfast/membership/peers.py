@@ -36,7 +36,7 @@ class Peers:
         self._changes = changes
         self.tail: dict[str, tuple[int, Address]] = {}
         self.moved = True
-        """Whether members or addresses have changed since the last `follow`."""
+        """Whether members or addresses have changed since the last `publish_members`."""
         self._by_name: frozenset[str] = frozenset()
         """Members that are dialled by their own names now."""
         self._told_elsewhere: dict[str, float] = {}
@@ -61,7 +61,7 @@ class Peers:
             return False
         return info.node_id == context.raft.leader_id or not context.raft.lease_is_live(context.now)
 
-    def take_proof(self, info: LinkInfo, message: Message, now: float) -> None:
+    def check_proof(self, info: LinkInfo, message: Message, now: float) -> None:
         """Lets a leader of another make prove that this node is a member of its cluster (PROTOCOL 9).
 
         The leader may have joined after the end of our log, and names no cluster. A snapshot proves it if it names this
@@ -110,10 +110,10 @@ class Peers:
         """Reads the log again, because it was replaced or truncated."""
         log = self._context.raft.log
         self.tail.clear()
-        self.appended(self._context.raft.last_applied + 1, log.last_index + 1)
+        self.on_appended(self._context.raft.last_applied + 1, log.last_index + 1)
         self.moved = True
 
-    def appended(self, first: int, end: int) -> None:
+    def on_appended(self, first: int, end: int) -> None:
         """Reads new log lines, so that the nodes they name are known at once."""
         for index, line in self._context.raft.log.cluster_lines(first, end):
             if line.split(b" ", 2)[1] == b"NODE_JOIN":
@@ -125,7 +125,7 @@ class Peers:
                     self.tail[entry.node_id] = (index, nodesconf.parse_address(entry.address))
                     self.moved = True
 
-    def applied(self) -> None:
+    def on_applied(self) -> None:
         """Forgets the NODE_JOINs that are part of the applied state now."""
         index = self._context.raft.last_applied
         self.tail = {node_id: join for node_id, join in self.tail.items() if join[0] > index}
@@ -157,7 +157,7 @@ class Peers:
                 self._links.close(info, "the name is dialled again")
         if not self._context.phase.is_inside:
             return
-        self._look_for_moved(now)
+        self._redial_by_name(now)
         self._invite(now)
         other_addresses: dict[str, float] = {}
         for info in list(self._links.inbound.values()):
@@ -173,7 +173,7 @@ class Peers:
                     self._changes.add_address(entry, now)
         self._told_elsewhere = other_addresses
 
-    def _look_for_moved(self, now: float) -> None:
+    def _redial_by_name(self, now: float) -> None:
         """Has members dialled by their own names, every other time, if they can't be reached at their addresses.
 
         The state only follows a member that has moved while there is a leader, and members that have all moved may need
@@ -207,7 +207,7 @@ class Peers:
 
     # ------------------------------------------------------------------ targets
 
-    def follow(self) -> None:
+    def publish_members(self) -> None:
         """Tells Raft who the members are, and the node whom to dial."""
         context = self._context
         self.moved = False

@@ -14,7 +14,7 @@ from ..cluster.entries import AddVoter, DelVoter, Entry, NodeFail, NodeJoin, Nod
 from ..cluster.members import ClusterMember
 from ..hot import nodesconf
 
-__all__ = ["View", "failovers", "failure_entries", "nodes_to_forget", "refusal_of_join", "voter_entry"]
+__all__ = ["LeaderView", "failovers", "failure_entries", "nodes_to_forget", "refusal_of_join", "voter_entry"]
 
 
 def refusal_of_join(join: NodeJoin, live_voters: Iterable[ClusterMember], replace_after: float) -> str:
@@ -34,7 +34,7 @@ def refusal_of_join(join: NodeJoin, live_voters: Iterable[ClusterMember], replac
     return ""
 
 
-class View(NamedTuple):
+class LeaderView(NamedTuple):
     """A leader's view of the cluster.
 
     - `silent_for` has the seconds since each other member was last heard.
@@ -50,7 +50,7 @@ class View(NamedTuple):
     unreached: Set[str] = frozenset()
 
 
-def failure_entries(view: View, live: Set[str], node_timeout: float) -> Iterable[Entry]:
+def failure_entries(view: LeaderView, live: Set[str], node_timeout: float) -> Iterable[Entry]:
     """Yields NODE_FAIL for members that have been silent for T, and NODE_RECOVER for failed ones that answer.
 
     `live` are the members that have answered this leader within T. A new leader has not heard from anyone yet, so a
@@ -72,7 +72,7 @@ def failure_entries(view: View, live: Set[str], node_timeout: float) -> Iterable
 
 
 def failovers(
-    view: View, live: Set[str], heard: Mapping[str, int], known: Mapping[str, int]
+    view: LeaderView, live: Set[str], heard: Mapping[str, int], known: Mapping[str, int]
 ) -> Iterable[tuple[ClusterMember, ClusterMember]]:
     """Yields (replica, primary) for each failed primary that a replica should replace.
 
@@ -97,7 +97,7 @@ def failovers(
                 yield best, view.nodes[primary_id]
 
 
-def voter_entry(view: View, max_voters: int, replace_after: float) -> AddVoter | DelVoter | None:
+def voter_entry(view: LeaderView, max_voters: int, replace_after: float) -> AddVoter | DelVoter | None:
     """Returns the next voter change that is wanted, or None. Only one is made at a time.
 
     A caught-up learner becomes a voter if there are fewer than `max_voters`, unless a voter has its place. Learners for
@@ -121,7 +121,7 @@ def voter_entry(view: View, max_voters: int, replace_after: float) -> AddVoter |
             return DelVoter(voter)
     spared = {voter for voter in silent if voter in nodes and not nodes[voter].name}
     vacant = {nodes[node_id].place for node_id in nodes.keys() - view.voters - view.caught_up}
-    makes_room = None
+    to_demote = None
     for learner in sorted(view.caught_up - view.voters, key=lambda each: (nodes[each].place not in vacant, each)):
         place = nodes[learner].place
         holders = {voter for voter in view.voters if place and places[voter] == place}
@@ -129,11 +129,11 @@ def voter_entry(view: View, max_voters: int, replace_after: float) -> AddVoter |
             holders = spared
         if not holders and len(view.voters) < max_voters:
             return AddVoter(learner)
-        makes_room = makes_room or min(holders & silent, default=None)
-    return None if makes_room is None else DelVoter(makes_room)
+        to_demote = to_demote or min(holders & silent, default=None)
+    return None if to_demote is None else DelVoter(to_demote)
 
 
-def nodes_to_forget(view: View, max_voters: int, replace_after: float) -> Iterable[str]:
+def nodes_to_forget(view: LeaderView, max_voters: int, replace_after: float) -> Iterable[str]:
     """Yields the ids of non-voters that should be forgotten.
 
     These are nodes that were invited but never reached; failed nodes whose place has another voter, or another node if

@@ -45,7 +45,7 @@ class DataPlane:
 
 
 @dataclass(slots=True, eq=False)
-class _Pause:
+class _WritePause:
     """A pause of this primary's writes: when it ends, and whether the marker that may end it is under way."""
 
     until: float
@@ -58,7 +58,7 @@ class Roles:
     def __init__(self, context: Context, links: Links, changes: PendingChanges) -> None:
         self._context = context
         self._changes = changes
-        self._pause: _Pause | None = None
+        self._pause: _WritePause | None = None
         self._links = links
         self.data_plane = DataPlane()
         self._told: object = None
@@ -69,7 +69,7 @@ class Roles:
         self.paused_at: int | None = None
         """The offset at which the primary paused its writes, after `ask_for_pause`."""
 
-    def look(self) -> None:
+    def notify_data_plane(self) -> None:
         """Tells the data plane if its role has changed. Called once per turn."""
         context = self._context
         mine = context.state.nodes.get(context.node_id)
@@ -117,7 +117,7 @@ class Roles:
         """
         context = self._context
         previous = context.repl_offsets
-        heard = leadership.repl_offsets(context.moved_at) | {context.node_id: context.raft.repl_offset}
+        heard = leadership.repl_offsets(context.shard_change_index) | {context.node_id: context.raft.repl_offset}
         relevant = previous.keys() | {node.primary_id for node in context.state.nodes.values()}
         known = previous | {node_id: offset for node_id, offset in heard.items() if offset or node_id in relevant}
         offsets = {node_id: known[node_id] for node_id in known if node_id in context.state.nodes}
@@ -150,13 +150,13 @@ class Roles:
         """Pauses writes for a replica that is about to take over, and tells it the final offset."""
         context = self._context
         if context.state.primary_of(info.node_id or "") == context.node_id:
-            self._pause = _Pause(context.now + 2 * context.config.node_timeout)
+            self._pause = _WritePause(context.now + 2 * context.config.node_timeout)
             self.data_plane.pause_writes(2 * context.config.node_timeout)
             offset = self.data_plane.offset()
             self._links.send(info, FailoverPaused(offset), context.now)
             self._links.send(info, ReplOffsets(((context.node_id, offset),)), context.now)  # for raftfast 0.1
 
-    def _extend_pause(self, pause: _Pause, now: float) -> None:
+    def _extend_pause(self, pause: _WritePause, now: float) -> None:
         """Keeps writes paused until the replica's FAILOVER can't take effect any more (PROTOCOL 10). **(stricter)**
 
         The replica sends it within T, but a slow link or an election may delay it for any time. So this node puts a
@@ -173,7 +173,7 @@ class Roles:
                 pause.until = now + timeout / 2
                 self.data_plane.pause_writes(timeout / 2)
 
-    def _on_marker(self, pause: _Pause, error: Exception | None) -> None:
+    def _on_marker(self, pause: _WritePause, error: Exception | None) -> None:
         pause.is_marking = False
         if error is None and self._pause is pause:
             self._pause = None

@@ -9,7 +9,7 @@ from enum import Enum, auto
 
 from ..replica.phase import Phase
 
-__all__ = ["Step", "Trigger", "step_at"]
+__all__ = ["Reaction", "Trigger", "reaction_to"]
 
 
 class Trigger(Enum):
@@ -34,7 +34,7 @@ class Trigger(Enum):
     SILENCE = auto()
 
 
-class Step(Enum):
+class Reaction(Enum):
     """The response of a node to an event. If it changes the phase, the new phase is in brackets.
 
     - `WAIT`: keep the message until the node belongs to a cluster.
@@ -56,12 +56,12 @@ class Step(Enum):
     LEAVE = auto()
 
 
-def step_at(trigger: Trigger, phase: Phase) -> Step:
+def reaction_to(trigger: Trigger, phase: Phase) -> Reaction:
     """Returns what a node does at an event. `lifecycle` and `meeting` check what else the step depends on."""
     return _TABLE[trigger][phase]
 
 
-def _row(*, outside: Step, alone: Step, member: Step, forgotten: Step) -> dict[Phase, Step]:
+def _row(*, outside: Reaction, alone: Reaction, member: Reaction, forgotten: Reaction) -> dict[Phase, Reaction]:
     """Returns a row of the table. Free, founding and joining nodes do the same."""
     return {phase: outside for phase in Phase if phase.is_outside} | {
         Phase.ALONE: alone,
@@ -71,11 +71,25 @@ def _row(*, outside: Step, alone: Step, member: Step, forgotten: Step) -> dict[P
 
 
 _TABLE = {
-    Trigger.MEET: _row(outside=Step.WAIT, alone=Step.STEP_DOWN, member=Step.INVITE, forgotten=Step.REFUSE),
-    Trigger.ADD_ME: _row(outside=Step.WAIT, alone=Step.INVITE, member=Step.INVITE, forgotten=Step.REFUSE),
-    Trigger.WELCOME: _row(outside=Step.NOTHING, alone=Step.STEP_DOWN, member=Step.REFUSE, forgotten=Step.REFUSE),
-    Trigger.NAMED: _row(outside=Step.BELONG, alone=Step.NOTHING, member=Step.NOTHING, forgotten=Step.NOTHING),
-    Trigger.FORGET: _row(outside=Step.NOTHING, alone=Step.LEAVE, member=Step.LEAVE, forgotten=Step.NOTHING),
-    Trigger.REMOVED: _row(outside=Step.START_OVER, alone=Step.LEAVE, member=Step.LEAVE, forgotten=Step.NOTHING),
-    Trigger.SILENCE: _row(outside=Step.START_OVER, alone=Step.NOTHING, member=Step.LEAVE, forgotten=Step.NOTHING),
+    Trigger.MEET: _row(
+        outside=Reaction.WAIT, alone=Reaction.STEP_DOWN, member=Reaction.INVITE, forgotten=Reaction.REFUSE
+    ),
+    Trigger.ADD_ME: _row(
+        outside=Reaction.WAIT, alone=Reaction.INVITE, member=Reaction.INVITE, forgotten=Reaction.REFUSE
+    ),
+    Trigger.WELCOME: _row(
+        outside=Reaction.NOTHING, alone=Reaction.STEP_DOWN, member=Reaction.REFUSE, forgotten=Reaction.REFUSE
+    ),
+    Trigger.NAMED: _row(
+        outside=Reaction.BELONG, alone=Reaction.NOTHING, member=Reaction.NOTHING, forgotten=Reaction.NOTHING
+    ),
+    Trigger.FORGET: _row(
+        outside=Reaction.NOTHING, alone=Reaction.LEAVE, member=Reaction.LEAVE, forgotten=Reaction.NOTHING
+    ),
+    Trigger.REMOVED: _row(
+        outside=Reaction.START_OVER, alone=Reaction.LEAVE, member=Reaction.LEAVE, forgotten=Reaction.NOTHING
+    ),
+    Trigger.SILENCE: _row(
+        outside=Reaction.START_OVER, alone=Reaction.NOTHING, member=Reaction.LEAVE, forgotten=Reaction.NOTHING
+    ),
 }

@@ -19,7 +19,7 @@ from ..cluster.members import canonical_address
 from ..config import BUS_PORT_OFFSET, Config
 from ..errors import ConfigError, ParseError
 from ..hot import nodesconf
-from ..member import DataPlane, Names
+from ..member import DataPlane, PeerNames
 from ..messages import MAX_ADDRESS_BYTES
 from ..records import SLOTS, Address, is_loopback
 from ..statemachine import StateMachine
@@ -95,7 +95,7 @@ class ListenAddress:
     labels: Mapping[str, str]
     """Labels that describe the node to clients and people, by their names in `Node.announce`."""
 
-    def address(self, names: Names) -> Address:
+    def address(self, names: PeerNames) -> Address:
         """Returns the address that the node announces.
 
         Includes the node's name if `peers` lists the address it listens on. A host name that is the only entry must
@@ -110,13 +110,13 @@ class ListenAddress:
         return labelled(Address(self.announce_ip, self.announce_port, cport, "", aux), self.labels)
 
 
-def is_hidden(host: str, names: Names) -> bool:
+def is_hidden(host: str, names: PeerNames) -> bool:
     """Returns whether only this machine can reach the node, although its peers seem to be on other machines."""
     return is_loopback(host) and not all(is_loopback(peer) for peer, _ in names.targets().values())
 
 
 def checked_place(
-    names: Names,
+    names: PeerNames,
     listen: str | None,
     host: str,
     port: int | None,
@@ -163,7 +163,7 @@ def checked_place(
     return addresses
 
 
-def check_length(address: Address, names: Names) -> None:
+def check_length(address: Address, names: PeerNames) -> None:
     """Raises ConfigError if other nodes would refuse the address with all names in `peers` because of its length."""
     own_name = max(names.listed, key=len, default="")  # the node may learn its name only later
     text = f"{nodesconf.format_address(address)},nodename={own_name},founders={'/'.join(names.listed)}"
@@ -199,7 +199,7 @@ def checked_seconds(name: str, value: float | None) -> float | None:
     return value
 
 
-def checked_mode(mode: str, directory: object, names: Names) -> str:
+def checked_mode(mode: str, directory: object, names: PeerNames) -> str:
     """Returns `mode` if the node has what that mode needs. Raises ConfigError or TypeError otherwise."""
     if checked_text("mode", mode) not in ("member", "client", "auto"):
         raise ConfigError(f'mode must be "member", "client" or "auto", not {mode!r}')
@@ -233,7 +233,7 @@ def split_address(name: str, value: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-def checked_peers(peers: Iterable[str]) -> Names:
+def checked_peers(peers: Iterable[str]) -> PeerNames:
     """Returns the names in `peers`. Raises ConfigError or TypeError."""
     if isinstance(peers, str):
         raise TypeError("peers must be a list of host:port, not a str")
@@ -241,7 +241,7 @@ def checked_peers(peers: Iterable[str]) -> Names:
     for one, next_one in pairwise(listed):
         if one == next_one:  # probably a typo for another process, which would then be missing
             raise ConfigError(f"peers must list each process once, but {one} is there twice")
-    return Names(tuple(listed))
+    return PeerNames(tuple(listed))
 
 
 def checked_port(name: str, value: int) -> int:
@@ -291,7 +291,7 @@ def _is_ip(value: str, version: int) -> bool:
         return False
 
 
-def checked_labels(names: Names, labels: Mapping[str, str | None]) -> dict[str, str]:
+def checked_labels(names: PeerNames, labels: Mapping[str, str | None]) -> dict[str, str]:
     """Returns the labels that are not None, checked for a node with these peers. Raises ConfigError or TypeError."""
     given = {label: checked_label(label, value) for label, value in labels.items() if value is not None}
     if "human_nodename" in given and (names.listed or re.search(r":\d+$", given["human_nodename"])):

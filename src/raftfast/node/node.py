@@ -621,10 +621,10 @@ class Node(Changes, Shared[S]):
     def _make_room(self, command: bytes, error: StorageError) -> asyncio.Future[bytes | None]:
         """Proposes a command although the disk is almost full, if the command frees space. Raises `error` otherwise."""
         engine = self._running()
-        if not engine.member.makes_room(command):
+        if not engine.member.frees_disk_space(command):
             raise error
         future: asyncio.Future[bytes | None] = engine.loop.create_future()
-        engine.member.proposals.take_in_to_make_room(future, command)
+        engine.member.proposals.enqueue_despite_low_disk(future, command)
         return future
 
     def _submit_nothing(self, command: bytes) -> asyncio.Future[bytes | None]:

@@ -24,7 +24,7 @@ from ..cluster.entries import (
 )
 from ..cluster.members import ranges_of
 from ..cluster.snapshot import state_of
-from ..cluster.state import ClusterState, Kind
+from ..cluster.state import ClusterState, VerdictKind
 from ..consensus import Standing
 from ..consensus.voters import VoterHistory
 from ..errors import ParseError, SnapshotError, StorageError
@@ -148,7 +148,7 @@ def plan_recovery(conf: NodesConf) -> Recovery:
 def _voters_in_force(origin: Origin) -> Set[str]:
     history = VoterHistory(origin.state.voters())
     for index, _, line in origin.entries:
-        history.appended(index, line)
+        history.on_appended(index, line)
     return history.current
 
 
@@ -159,7 +159,7 @@ def _steps(state: ClusterState, node_id: str, others: Iterable[str], voters: Set
         verdict = state.check(entry)
         if not verdict.success:
             raise StorageError(f"this node can't become a single-node cluster: {verdict.reason}")
-        if always or verdict.kind is Kind.VALID:
+        if always or verdict.kind is VerdictKind.VALID:
             state.apply(0, entry)
             steps.append(entry)
 

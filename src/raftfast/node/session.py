@@ -157,7 +157,7 @@ class Session:
                     sent.add(sequence)
 
                 now = engine.loop.time()
-                proposals.enter(future, 1, size, add, now, wait=wait or earlier)
+                proposals.admit(future, 1, size, add, now, wait=wait or earlier)
                 engine.schedule()
                 return await future
             except SessionOver:

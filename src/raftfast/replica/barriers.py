@@ -60,17 +60,17 @@ class Barriers:
         return bool(self.waiting) and not self._asked and now >= self._not_before
 
     @property
-    def nothing_open(self) -> bool:
+    def is_idle(self) -> bool:
         return not (len(self.intake) or self.waiting or self._asked or self.confirmed_reads)
 
-    def ask(self) -> int:
+    def begin_request(self) -> int:
         """Returns the number for a READ_INDEX that covers all waiting reads."""
         self._number += 1
         self._asked[self._number] = self.waiting
         self.waiting = []
         return self._number
 
-    def confirmed(self, number: int, index: int) -> None:
+    def on_confirmed(self, number: int, index: int) -> None:
         """Marks the reads of `number` as confirmed: they may be answered once `index` is applied.
 
         They are not answered before the end of the turn, because the node may be reset in it.
@@ -95,28 +95,28 @@ class Barriers:
                 self._answer((read.token, [index] * read.token.count, None))
         self.confirmed_reads = still
 
-    def refused(self, number: int, not_before: float = 0.0) -> None:
+    def on_refused(self, number: int, not_before: float = 0.0) -> None:
         """Puts the reads of `number` back in the queue. They are sent under another number, after `not_before`."""
         if number in self._asked:
             self.waiting = self._asked.pop(number) + self.waiting
             self._not_before = not_before
 
-    def ask_again(self) -> None:
+    def resend_all(self) -> None:
         """Sends all outstanding reads again, because the leader or the link to it has changed."""
         for number in list(self._asked):
-            self.refused(number)
+            self.on_refused(number)
         self._not_before = 0.0
 
     def take_over(self, former: Barriers, now: float) -> None:
         """Continues the reads of the client that this process was."""
         former.gather(now)
-        former.ask_again()
+        former.resend_all()
         self.waiting += former.waiting
         self.confirmed_reads += former.confirmed_reads
 
     def expire(self, now: float) -> None:
         """Answers the reads that no leader has confirmed in time with an error."""
-        if not self.nothing_open:
+        if not self.is_idle:
             self._fail_until(now, now, lambda: NotLinearizable("no leader confirmed the read in time"))
 
     def fail_all(self, error: Exception) -> None:

@@ -14,7 +14,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from ..cluster.entries import NodeForget, NodeInfo, parse_entry
-from ..cluster.state import Kind
+from ..cluster.state import VerdictKind
 from ..errors import Conflict, Dropped, EntryError, Expired, Rejected, UnknownOutcome
 from ..messages import ForgetVoter, Module, Propose, Reject
 from .context import Context
@@ -28,7 +28,7 @@ GUARDED = int.from_bytes(b"raftonce")
 
 _GUARDED_FORM = re.compile(rb"(\d{1,20}) (\d{1,20}) (.*)")
 
-Done = Callable[[Exception | None], object]
+ChangeCallback = Callable[[Exception | None], object]
 """Gets the outcome of an entry: None after a success, or the error."""
 
 
@@ -56,7 +56,7 @@ class Guarded(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class _Change:
+class _PendingChange:
     """One pending entry.
 
     - `callers` wait for it. If there are none, the node itself wants it.
@@ -69,7 +69,7 @@ class _Change:
 
     entry: bytes
     deadline: float
-    callers: list[Done] = field(default_factory=list)
+    callers: list[ChangeCallback] = field(default_factory=list)
     send_by: float = math.inf
     copies_flag: bool = False
     leader_term: int | None = None
@@ -91,11 +91,11 @@ class PendingChanges:
         self._context = context
         self._links = links
         self._proposals = proposals
-        self._open: dict[bytes, _Change] = {}
-        self._unsent: list[_Change] = []
+        self._open: dict[bytes, _PendingChange] = {}
+        self._unsent: list[_PendingChange] = []
         self._route: tuple[int, int | None, bool] | None = None
         """The term, the link, and whether an entry of that term was applied, when entries last left."""
-        self._unchanged: dict[_Change, int] = {}
+        self._unchanged: dict[_PendingChange, int] = {}
         """Entries that held at an index of the leader's log. They succeed when that index is applied here."""
 
     def __len__(self) -> int:
@@ -111,7 +111,7 @@ class PendingChanges:
 
     # ------------------------------------------------------------------ new proposals
 
-    def add(self, entry: bytes, done: Done, now: float, send_by: float = math.inf) -> None:
+    def add(self, entry: bytes, done: ChangeCallback, now: float, send_by: float = math.inf) -> None:
         """Adds the entry of a caller. It takes effect at most once, and no copy leaves after `send_by`."""
         change = self._add(entry, now)
         change.callers.append(done)
@@ -129,10 +129,10 @@ class PendingChanges:
         if entry not in self._open:
             self._add(entry, now).leader_term = self._context.raft.current_term
 
-    def _add(self, entry: bytes, now: float) -> _Change:
+    def _add(self, entry: bytes, now: float) -> _PendingChange:
         change = self._open.get(entry)
         if change is None:
-            change = self._open[entry] = _Change(entry, now + self._context.config.proposal_timeout)
+            change = self._open[entry] = _PendingChange(entry, now + self._context.config.proposal_timeout)
             self._unsent.append(change)
             self._proposals.intake.count += 1
             self._proposals.intake.nbytes += len(entry)
@@ -151,7 +151,7 @@ class PendingChanges:
         lines = chain(self._open, (line for _, line in unapplied))
         return context.node_id in context.state.nodes and not any(prefix in line for line in lines)
 
-    def add_marker(self, done: Done, now: float) -> None:
+    def add_marker(self, done: ChangeCallback, now: float) -> None:
         """Adds a NODE_INFO of this node that changes nothing, and that every leader accepts (PROTOCOL 6.2).
 
         Once it is applied here, so is everything that the leader had appended before this call.
@@ -161,7 +161,7 @@ class PendingChanges:
         self.add_address(NodeInfo(context.node_id, context.identity.info_text, flag), now, done)
         context.orders.busy = True
 
-    def add_address(self, entry: NodeInfo, now: float, done: Done = lambda error: None) -> None:
+    def add_address(self, entry: NodeInfo, now: float, done: ChangeCallback = lambda error: None) -> None:
         """Adds a NODE_INFO that copies its flag from the applied state. It is dropped if that flag changes first."""
         if entry.encode() not in self._open:
             self.add(entry.encode(), done, now)
@@ -188,13 +188,13 @@ class PendingChanges:
                 self._links.send(info, Propose(change.entry), now)
             self._sent(change, info.link)
 
-    def _sent(self, change: _Change, link: int | None) -> None:
+    def _sent(self, change: _PendingChange, link: int | None) -> None:
         change.term = self._context.raft.current_term
         change.link = link
         change.copies += 1
         change.asked_to_forget = False
 
-    def _take_due(self, info: LinkInfo | None, now: float) -> list[_Change]:
+    def _take_due(self, info: LinkInfo | None, now: float) -> list[_PendingChange]:
         """Returns the entries of which a copy is due, in the order in which they were added."""
         raft = self._context.raft
         term = raft.current_term
@@ -225,7 +225,7 @@ class PendingChanges:
                     self.complete(change.entry, Dropped("no leader took the change in time"))
         return due
 
-    def _may_send(self, change: _Change, now: float) -> bool:
+    def _may_send(self, change: _PendingChange, now: float) -> bool:
         entry = parse_entry(change.entry) if change.copies_flag else None
         if isinstance(entry, NodeInfo):
             node = self._context.state.nodes.get(entry.node_id)
@@ -263,9 +263,9 @@ class PendingChanges:
             return
         error = Conflict if message.reason == "conflict" else Rejected
         reason = state.check(entry).reason or message.reason
-        self.refused(message.entry, error(f"the leader refused the proposal: {reason}"))
+        self.on_refused(message.entry, error(f"the leader refused the proposal: {reason}"))
 
-    def refused(self, entry: bytes, error: Rejected) -> None:
+    def on_refused(self, entry: bytes, error: Rejected) -> None:
         """Handles a refusal by a leader. If there are two copies, the other one may take effect (PROTOCOL 6.4)."""
         change = self._open.get(entry)
         if change is not None and change.copies > 1 and not self._is_outdated(entry):
@@ -277,7 +277,7 @@ class PendingChanges:
         """Returns whether the applied state has a newer epoch than the entry. Then no copy can take effect."""
         state = self._context.state
         entry = parse_entry(raw)
-        return Kind.CONFLICT in (state.check(entry).kind, state.check_epochs(entry).kind)
+        return VerdictKind.CONFLICT in (state.check(entry).kind, state.check_epochs(entry).kind)
 
     def on_unchanged(self, entry: bytes, index: int) -> None:
         """Handles UNCHANGED: the entry succeeds when `index` is applied."""
@@ -295,7 +295,7 @@ class PendingChanges:
         for change in [change for change in self._open.values() if change.copies]:
             if change.callers:
                 self.complete(change.entry, UnknownOutcome("a snapshot has replaced the entries that show the outcome"))
-            elif self._context.state.check(parse_entry(change.entry)).kind is Kind.HOLDS:
+            elif self._context.state.check(parse_entry(change.entry)).kind is VerdictKind.HOLDS:
                 self.complete(change.entry, None)
             else:
                 change.term = 0

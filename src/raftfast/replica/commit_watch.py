@@ -34,7 +34,7 @@ class CommitWatch:
         raft = self._raft
         if not raft.last_applied < self._index <= raft.commit_index:
             self._index = raft.last_applied
-            self._sessions = sessions.outline()
+            self._sessions = sessions.copy_without_results()
             self._keys.clear()
         for line in raft.log.lines(self._index + 1, raft.commit_index + 1):
             kind, _, rest = line[:_MAX_HEAD_BYTES].partition(b" ")[2].partition(b" ")

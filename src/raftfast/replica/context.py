@@ -25,8 +25,8 @@ from ..statemachine import LeveledMachine, LiveSnapshot, StateMachine
 from .ahead import Ahead
 from .commit_watch import CommitWatch
 from .orders import Answer, Capture, Event, Orders
-from .origin import Names, Origin
-from .pause import Pause
+from .origin import Origin, PeerNames
+from .pause import ApplyPause
 from .phase import Phase, phase_of
 
 __all__ = ["Context"]
@@ -52,7 +52,7 @@ class Context:
         rng: RandomSource,
         state_machine: StateMachine | None,
         sessions: Sessions | None,
-        names: Names,
+        names: PeerNames,
         now: float,
     ) -> None:
         """Restores a node, see `Member`."""
@@ -75,22 +75,22 @@ class Context:
         self.installed_app: tuple[int, Any] = (0, None)
         """The last included index of the installed snapshot, and its app state file."""
         self.caught_up_by = "none"
-        self.publish_came: Callable[[Publish], None] = lambda message: None
+        self.on_publish: Callable[[Publish], None] = lambda message: None
         """Called with each message that another member has published."""
-        self.module_came: Callable[[int, str, Module], None] = lambda link, node_id, message: None
+        self.on_module: Callable[[int, str, Module], None] = lambda link, node_id, message: None
         """Called with each MODULE message of another member, its link and its sender."""
         self.open_slots = origin.open_slots
         """Slots that are being migrated from or to this node one by one."""
         self.repl_offsets: dict[str, int] = {}
-        self.moved_at = origin.last_applied
+        self.shard_change_index = origin.last_applied
         """The newest entry that may have moved a member to another shard. Only offsets from after it count."""
         self.installing = False
         """Whether a snapshot is being installed. Nothing is applied meanwhile."""
-        self.pause = Pause(config)
+        self.pause = ApplyPause(config)
         self.orders = Orders()
         self.answers: list[Answer] = []
         """Answers for waiting callers, in this order. The reader empties the list."""
-        self.awaited: list[tuple[int, Callable[[], object], Any]] = []
+        self.store_waiters: list[tuple[int, Callable[[], object], Any]] = []
         """The calls of `when_stored` that are still due: the ticket that each waits for, the call, and its token."""
         self.counters: dict[str, int] = {}
         self._reported: set[str] = set()
@@ -138,7 +138,11 @@ class Context:
         if raft.keeps_up:
             return True
         is_excused = self.pause.kept_up and self.pause.excuses(raft.now)
-        return is_excused and raft.is_led and (raft.is_leader or raft.lag.keeps_up(raft.commit_index, raft.now))
+        return (
+            is_excused
+            and raft.has_established_leader
+            and (raft.is_leader or raft.lag.keeps_up(raft.commit_index, raft.now))
+        )
 
     @property
     def name(self) -> str:
@@ -181,7 +185,7 @@ class Context:
             address = replace(address, aux={**address.aux, **fields})
         return self.node_id, nodesconf.format_address(address), self.cluster_token, self.own_level
 
-    def called(self, node_id: str, heard: Address | None = None) -> str:
+    def display_name(self, node_id: str, heard: Address | None = None) -> str:
         """Returns the name by which people know a node: its nodename, or else its id.
 
         `heard` is the address that the node announced; it is used if the state does not have the node.
@@ -257,7 +261,7 @@ class Context:
 
         If the node is closed or reset before that, `token` is answered with an error instead.
         """
-        self.awaited.append((self.raft.next_ticket, call, token))
+        self.store_waiters.append((self.raft.next_ticket, call, token))
 
     def count(self, name: str) -> None:
         """Adds one to the counter `name`."""

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from ..messages import Module
 from .links import TOOLS
 
-__all__ = ["BEGIN", "BYE", "OFFER", "PIECE", "POLL", "REFUSAL", "WINDOW_BYTES", "Offer", "Poll", "module"]
+__all__ = ["BEGIN", "BYE", "OFFER", "PIECE", "POLL", "REFUSAL", "WINDOW_BYTES", "FeedOffer", "FeedPoll", "module"]
 
 PIECE = 2
 REFUSAL = 3
@@ -29,7 +29,7 @@ def module(kind: int, data: bytes = b"") -> Module:
     return Module(TOOLS, kind, data)
 
 
-class Poll(NamedTuple):
+class FeedPoll(NamedTuple):
     """The message that a client sends first, and then several times in each node timeout.
 
     - `program`: a digest of its typed state's program; empty if it has none.
@@ -48,13 +48,13 @@ class Poll(NamedTuple):
         return module(POLL, json.dumps(self._asdict()).encode())
 
     @classmethod
-    def decode(cls, data: bytes) -> Poll:
+    def decode(cls, data: bytes) -> FeedPoll:
         """Raises ValueError if the message is malformed."""
         return cls(*_fields(data, program=str, after=int | None, needs_state=bool, received=int))
 
 
-class Offer(NamedTuple):
-    """A member's answer to each `Poll`.
+class FeedOffer(NamedTuple):
+    """A member's answer to each `FeedPoll`.
 
     - `waits_for`: why the member can't serve now; empty if it can.
     - `applied`: the index of its last applied entry.
@@ -73,7 +73,7 @@ class Offer(NamedTuple):
         return module(OFFER, json.dumps(self._asdict()).encode())
 
     @classmethod
-    def decode(cls, data: bytes) -> Offer:
+    def decode(cls, data: bytes) -> FeedOffer:
         """Raises ValueError if the message is malformed."""
         optional = str | None
         return cls(

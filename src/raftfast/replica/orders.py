@@ -1,4 +1,4 @@
-"""The output of a member: the values that `take()` returns to the code that does the I/O."""
+"""The output of a member: the values that `take_orders()` returns to the code that does the I/O."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ class Capture:
 class PieceRead(NamedTuple):
     """An order to read `size` bytes of the snapshot `source` at `offset` for `peer`.
 
-    The bytes go back to `SnapshotSender.piece_read`.
+    The bytes go back to `SnapshotSender.on_piece_read`.
     """
 
     peer: str
@@ -99,10 +99,10 @@ class PieceRead(NamedTuple):
 
 
 class PieceWrite(NamedTuple):
-    """An order to write a piece of the incoming snapshot `name`. Report it to `SnapshotReceiver.piece_written`.
+    """An order to write a piece of the incoming snapshot `name`. Report it to `SnapshotReceiver.on_piece_written`.
 
     Pieces are written in order. The first one abandons any earlier snapshot. After the last one the snapshot is
-    complete: check it and pass it to `SnapshotReceiver.whole`.
+    complete: check it and pass it to `SnapshotReceiver.on_complete`.
     """
 
     name: SnapshotName
@@ -123,10 +123,10 @@ class Orders:
     - `dial` are the outbound links that are wanted from now on, as node id → (host, bus port). None means no change.
     - `abandon_incoming` gives up the snapshot that was arriving, before pieces of the next one are written.
     - `install` is an order to restore the sessions and the state machine from an app state file, which is None if they
-      are empty. Call `Member.installed` afterwards. Nothing is applied meanwhile.
+      are empty. Call `Member.on_installed` afterwards. Nothing is applied meanwhile.
     - `release` are snapshots that are no longer sent.
     - `log` are (severity, text), with the severities of `logging`.
-    - `busy` means that `take` has more orders at once.
+    - `busy` means that `take_orders` has more orders at once.
     - `wake_at` is the latest time for the next `tick`.
     """
 

@@ -16,7 +16,7 @@ from ..errors import EntryError, StorageError
 from ..hot import nodesconf
 from ..records import Address, HardState, NodeRecord, NodesConf, OpenSlots
 
-__all__ = ["Identity", "Names", "Origin", "place_of"]
+__all__ = ["Identity", "Origin", "PeerNames", "place_of"]
 
 _KEPT = frozenset({"availability-zone", "client-ipv4", "client-ipv6", "nodename"})
 """The address fields that a node keeps from its file unless it is told otherwise."""
@@ -29,7 +29,7 @@ def place_of(name: str) -> tuple[str, int]:
 
 
 @dataclass(frozen=True, slots=True)
-class Names:
+class PeerNames:
     """The `peers` that a user configures: the `host:port` of each process, sorted and without duplicates.
 
     The port is the bus port, and IPv6 addresses have no brackets. `listed` is empty if the node has no `peers`.

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from ..config import Config
 from ..messages import Module
 
-__all__ = ["NOTICE_LEVEL", "PAUSE_NOTICE", "Pause"]
+__all__ = ["NOTICE_LEVEL", "PAUSE_NOTICE", "ApplyPause"]
 
 PAUSE_NOTICE = Module(int.from_bytes(b"raftstop"), 0, b"")
 """The message that a member sends to the others at each heartbeat while it pauses."""
@@ -25,7 +25,7 @@ _HEARTBEATS_APART = 2
 _MAX_RANK = 8
 
 
-class Pause:
+class ApplyPause:
     """Whether this member pauses, and when it may begin to."""
 
     def __init__(self, config: Config) -> None:

@@ -52,18 +52,18 @@ class Proposals:
         self._new_id = new_id
         self._answer = answer
         self._refuse = refuse
-        self._no_room = ""
-        self.is_full = False
+        self._low_disk_reason = ""
+        self.is_disk_full = False
         """Whether even commands that free disk space are refused."""
         self.now = 0.0
         """The time at which entries were last applied."""
         self.waiting: OrderedDict[Any, tuple[int, int, Callable[[float], object]]] = OrderedDict()
         """Callers that wait for room."""
         self._sent_in = (0, "")
-        self._taken: deque[hot_batch.Batch] = deque()
+        self._batches: deque[hot_batch.Batch] = deque()
         self.unsent: list[Proposal] = []
         self.intake = hot_batch.Intake(
-            self._refuse_or_take,
+            self._check_admission,
             config.max_pending,
             config.max_pending_bytes,
             min(_MAX_ENTRY_BYTES, config.max_append_bytes - 128),
@@ -72,13 +72,13 @@ class Proposals:
         self.pending = hot_batch.Pending(self.intake, answer, config.session_window, lambda: config.proposal_timeout)
 
     @property
-    def anything_to_send(self) -> bool:
-        return bool(self.unsent or self._taken) or len(self.intake) > 0
+    def has_unsent(self) -> bool:
+        return bool(self.unsent or self._batches) or len(self.intake) > 0
 
     @property
-    def is_behind(self) -> bool:
+    def has_backlog(self) -> bool:
         """Whether something older than the newest commands is waiting to be sent."""
-        return bool(self.unsent or self._taken or self.waiting)
+        return bool(self.unsent or self._batches or self.waiting)
 
     # ------------------------------------------------------------------ the path of a batch of commands
 
@@ -105,9 +105,9 @@ class Proposals:
 
         It stops after `most_bytes`, because each batch is copied and a turn should stay short.
         """
-        self._taken += self.intake.take()
-        while self._taken and most_bytes > 0:
-            batch = self._taken.popleft()
+        self._batches += self.intake.take()
+        while self._batches and most_bytes > 0:
+            batch = self._batches.popleft()
             most_bytes -= batch.nbytes
             self._append(self._client(now).propose(batch, now, now + self._config.proposal_timeout))
 
@@ -124,9 +124,9 @@ class Proposals:
         return client
 
     def _opening(self, client: ClientSession, token: Any, now: float) -> Proposal:
-        return self._alone(client.key(0), b"APP " + client.key(0), token, now)
+        return self._single_proposal(client.key(0), b"APP " + client.key(0), token, now)
 
-    def _alone(self, key: bytes, entry: bytes, token: Any, now: float) -> Proposal:
+    def _single_proposal(self, key: bytes, entry: bytes, token: Any, now: float) -> Proposal:
         """Returns a proposal that is not a batch and counts as one command."""
         return Proposal(key, entry, token, now + self._config.proposal_timeout)
 
@@ -153,24 +153,24 @@ class Proposals:
     # ------------------------------------------------------------------ room
 
     @property
-    def no_room(self) -> str:
+    def low_disk_reason(self) -> str:
         """Why commands are refused for lack of disk space; empty if there is enough."""
-        return self._no_room
+        return self._low_disk_reason
 
-    @no_room.setter
-    def no_room(self, why: str) -> None:
-        self._no_room = why
+    @low_disk_reason.setter
+    def low_disk_reason(self, why: str) -> None:
+        self._low_disk_reason = why
         self.intake.is_held = True
 
-    def _refuse_or_take(self, count: int, nbytes: int) -> None:
+    def _check_admission(self, count: int, nbytes: int) -> None:
         """Accepts the given number of commands and bytes, or raises the error that refuses them."""
         self._refuse()
         if self.waiting:
             raise Busy(f"{len(self.waiting)} callers are already waiting for room")
-        self.check_room(count, nbytes)
+        self.check_capacity(count, nbytes)
         self.intake.is_held = False
 
-    def check_room(self, count: int, nbytes: int) -> None:
+    def check_capacity(self, count: int, nbytes: int) -> None:
         """Raises Busy if this many more commands and bytes would exceed the limits."""
         intake = self.intake
         if intake.count and count > intake.most_count - intake.count:
@@ -178,7 +178,7 @@ class Proposals:
         if intake.count and nbytes > intake.most_bytes - intake.nbytes:
             raise Busy(f"{intake.nbytes} bytes of proposals are pending")
 
-    def enter(
+    def admit(
         self, token: Any, count: int, nbytes: int, add: Callable[[float], object], now: float, *, wait: bool
     ) -> None:
         """Calls `add(now)` if there is room for the commands, or later if `wait` is true.
@@ -188,7 +188,7 @@ class Proposals:
         commands, and Busy if `wait` is false.
         """
         try:
-            self._refuse_or_take(count, nbytes)
+            self._check_admission(count, nbytes)
         except Busy:
             if not wait:
                 raise
@@ -209,7 +209,7 @@ class Proposals:
             if not token.done():
                 try:
                     self._refuse()
-                    self.check_room(count, nbytes)
+                    self.check_capacity(count, nbytes)
                 except Busy:
                     break
                 except RaftError as error:
@@ -219,47 +219,47 @@ class Proposals:
             del self.waiting[token]
         return len(self.waiting) < before
 
-    def take_in_to_make_room(self, token: Any, command: bytes) -> None:
+    def enqueue_despite_low_disk(self, token: Any, command: bytes) -> None:
         """Accepts a command that frees disk space, although there is too little.
 
         Raises StorageError if the remaining space is reserved, and also Busy and EntryError.
         """
         size = hot_batch.measure(command)
-        if self.is_full:
-            raise StorageError(self._no_room)
-        self.check_room(1, size)
+        if self.is_disk_full:
+            raise StorageError(self._low_disk_reason)
+        self.check_capacity(1, size)
         self.intake.take_in(token, (command,), size)
 
     def take_in(self, token: Any, commands: list[bytes], size: int, now: float, *, as_list: bool) -> None:
         """Accepts one part of the commands from `intake.cut` when there is room. Raises the error that refuses them,
         except Busy."""
         intake = self.intake
-        self.enter(token, len(commands), size, lambda _: intake.take_in(token, commands, size, as_list), now, wait=True)
+        self.admit(token, len(commands), size, lambda _: intake.take_in(token, commands, size, as_list), now, wait=True)
 
     # ------------------------------------------------------------------ new proposals
 
     def add_session(self, client: ClientSession, sequence: int, command: bytes, token: Any, now: float) -> None:
         """Adds a command of a user's session, or its opening (sequence 0, no bytes), as an entry of its own.
 
-        The same sequence stands for the same command. The caller must make sure that there is room; see `enter`. Raises
+        The same sequence stands for the same command. The caller must make sure that there is room; see `admit`. Raises
         EntryError.
         """
         if sequence:
             batch = hot_batch.Batch()
             batch.add(token, (command,), hot_batch.measure(command))
             key = client.key(sequence)
-            self._add(self._alone(key, batch.entry(key), batch, now), now)
+            self._add(self._single_proposal(key, batch.entry(key), batch, now), now)
         else:
             self._add(self._opening(client, token, now), now)
 
     def add_forwarded(self, key: bytes, entry: bytes, token: Any, now: float) -> None:
         """Adds a client's entry, which counts as one command. The caller must make sure that there is room."""
-        self._add(self._alone(key, entry, token, now), now)
+        self._add(self._single_proposal(key, entry, token, now), now)
 
     def close_session(self, client_id: str, now: float) -> None:
         """Adds the entry that closes a session. Needs level 3."""
         key = ClientSession(client_id).key(CLOSING)
-        self._add(self._alone(key, b"APP %b -" % key, None, now), now)
+        self._add(self._single_proposal(key, b"APP %b -" % key, None, now), now)
 
     def _add(self, proposal: Proposal, now: float) -> None:
         """Adds a proposal after everything that was accepted earlier."""
@@ -273,7 +273,7 @@ class Proposals:
 
     # ------------------------------------------------------------------ sending again
 
-    def heard_from(self, term: int, leader_id: str) -> None:
+    def on_leader(self, term: int, leader_id: str) -> None:
         """Notes the current leader. Proposals that were last sent in an older term are sent again (PROTOCOL 6.2)."""
         if (term, leader_id) == self._sent_in:
             return
@@ -302,7 +302,7 @@ class Proposals:
             for old in [each for each in self.pending if each.client is closed]:
                 self.pending.end(old)
                 if old.sequence:
-                    self._count_and_append(_moved(old, self._client(self.now)))
+                    self._count_and_append(_in_other_session(old, self._client(self.now)))
 
     def take_over(self, former: Proposals, now: float) -> None:
         """Continues the proposals of the client that this process was, in their sessions."""
@@ -321,13 +321,13 @@ class Proposals:
         """Handles a REJECT of commands. After `transfer` the proposal stays, because the next leader gets it."""
         if message.reason != "transfer":
             reason = "its disk is nearly full" if message.reason == "full" else message.reason
-            self.refused(message.entry, Rejected(f"the leader refused the proposal: {reason}"))
+            self.on_refused(message.entry, Rejected(f"the leader refused the proposal: {reason}"))
 
     def outstanding(self) -> list[Proposal]:
         """Returns all outstanding proposals that have an identity, in order."""
         return list(self.pending)
 
-    def refused(self, entry: bytes, error: Rejected) -> None:
+    def on_refused(self, entry: bytes, error: Rejected) -> None:
         """Handles a refusal by a leader. An entry that was sent twice may still be in the log (PROTOCOL 6.4)."""
         key = entry.partition(b" ")[2].partition(b" ")[0]
         if any(proposal.sent_count > 1 for proposal in self.pending.under(key)):
@@ -350,10 +350,10 @@ class Proposals:
         """Finishes the proposals that the snapshot at `index` covers, and sends the others again (PROTOCOL 7)."""
         for proposal in self.outstanding():
             client_id, _, sequence = proposal.key.partition(b":")
-            look = sessions.look(client_id.decode(), int(sequence))
+            look = sessions.status_of(client_id.decode(), int(sequence))
             if isinstance(look, Duplicate):
                 self.complete_duplicate(proposal.key, look)
-            elif proposal.sent_count and sessions.is_over(client_id.decode(), index + 1):
+            elif proposal.sent_count and sessions.is_closed_for_good(client_id.decode(), index + 1):
                 self._fail(proposal, UnknownOutcome("the session was closed meanwhile"))
         self.send_all_again()
 
@@ -380,12 +380,12 @@ class Proposals:
     def fail_all(self, error: Callable[[bool], Exception]) -> None:
         """Fails everything, because the node is closed or reset. `error(sent)` creates the error for one proposal."""
         self.intake.is_held = True
-        self._taken += self.intake.take()
-        for batch in self._taken:
+        self._batches += self.intake.take()
+        for batch in self._batches:
             self.intake.count -= batch.count
             self.intake.nbytes -= batch.nbytes
             self._answer((batch, None, error(False)))
-        self._taken.clear()
+        self._batches.clear()
         waiting = self.waiting
         self.waiting = OrderedDict()
         for token in waiting:
@@ -396,7 +396,7 @@ class Proposals:
         self.pending.clients = []
 
 
-def _moved(old: Proposal, client: ClientSession) -> Proposal:
+def _in_other_session(old: Proposal, client: ClientSession) -> Proposal:
     """Returns a proposal with the same commands and callers in another session."""
     *_, commands = hot_batch.unpack(b"0 " + old.entry) or ([],)
     batch = hot_batch.Batch()

@@ -30,7 +30,7 @@ class SnapshotReceiver:
     def __init__(self, context: Context, links: Links) -> None:
         self._context = context
         self._links = links
-        self._most_waiting = 2 * context.config.snapshot_inflight * context.config.snapshot_piece_bytes
+        self._max_waiting = 2 * context.config.snapshot_inflight * context.config.snapshot_piece_bytes
         self._asked_meanwhile: tuple[int, InstallSnapshot | SnapshotPiece] | None = None
         self._link = 0
         self._clear()
@@ -61,7 +61,7 @@ class SnapshotReceiver:
         if not 0 < message.last_included_term <= message.term:
             self._links.close(info, "a snapshot with an impossible last term")
             return
-        if not raft.hears_leader(sender, message.leader_id, message.term, now, info.link):
+        if not raft.accept_leader(sender, message.leader_id, message.term, now, info.link):
             return
         if raft.snapshot_is_stale(message.last_included_index):
             if not self._context.installing:
@@ -81,16 +81,16 @@ class SnapshotReceiver:
             self.name = name
         self._link = info.link
         if isinstance(message, SnapshotPiece):
-            self._take_piece(name, message, now)
+            self._on_piece(name, message, now)
         elif not is_here:
             self.ordered = total
-            self.whole(name, message.data, None)
+            self.on_complete(name, message.data, None)
 
-    def _take_piece(self, name: SnapshotName, piece: SnapshotPiece, now: float) -> None:
+    def _on_piece(self, name: SnapshotName, piece: SnapshotPiece, now: float) -> None:
         """Orders to write the piece. Says which one is needed if this one is a duplicate, leaves a gap or is empty."""
         waiting = self.ordered - self.written
         is_next = piece.offset == self.ordered < name.total and len(piece.data) > 0
-        if is_next and waiting and waiting + len(piece.data) > self._most_waiting:
+        if is_next and waiting and waiting + len(piece.data) > self._max_waiting:
             self._is_full = True
         elif is_next:
             self.ordered += len(piece.data)
@@ -103,7 +103,7 @@ class SnapshotReceiver:
         ack = SnapshotAck(self._context.raft.current_term, name.last_included_index, next_offset)
         self._links.reply(self._link, ack, now)
 
-    def piece_written(self, name: SnapshotName, next_offset: int, now: float) -> None:
+    def on_piece_written(self, name: SnapshotName, next_offset: int, now: float) -> None:
         if name == self.name:
             self.written = next_offset
             self._is_full = False
@@ -131,7 +131,7 @@ class SnapshotReceiver:
 
     # ------------------------------------------------------------------ the install
 
-    def whole(self, name: SnapshotName, head: bytes, app: Any) -> bool:
+    def on_complete(self, name: SnapshotName, head: bytes, app: Any) -> bool:
         """Takes a complete snapshot whose checksum is right. Returns False if the caller can discard `app`."""
         context = self._context
         if name != self.name or context.installing:
@@ -145,13 +145,13 @@ class SnapshotReceiver:
             known_level = context.config.known_level
             self._state = parse_nodes(head, name.leader_id, context.node_id, known_level, is_joiner=is_joiner)
         except SnapshotError as error:
-            self.refused(name, str(error))
+            self.on_refused(name, str(error))
             return False
         context.installing = True
         context.orders.install = (name, app)
         return True
 
-    def refused(self, name: SnapshotName, reason: str) -> None:
+    def on_refused(self, name: SnapshotName, reason: str) -> None:
         """Gives up a snapshot that cannot be used. Nothing has changed."""
         if name != self.name:
             return
@@ -163,13 +163,13 @@ class SnapshotReceiver:
         info = self._links.infos.get(self._link)
         if info is not None:
             self._links.close(info, "its snapshot was refused")
-        self.go_on(context.now)
+        self.resume_deferred(context.now)
 
-    def installed(self, name: SnapshotName, app: Any, now: float) -> ClusterState | None:
+    def on_installed(self, name: SnapshotName, app: Any, now: float) -> ClusterState | None:
         """Completes an install after the sessions and the state machine were restored from `app`.
 
-        Returns the state that the caller must take over at once, before `go_on`. Returns None if another snapshot came
-        in between.
+        Returns the state that the caller must take over at once, before `resume_deferred`. Returns None if another
+        snapshot came in between.
         """
         context = self._context
         state = self._state
@@ -187,7 +187,7 @@ class SnapshotReceiver:
         context.log(f"Installed snapshot from {name.leader_id}: index {index}, term {term}, {name.total} bytes")
         return state
 
-    def go_on(self, now: float) -> None:
+    def resume_deferred(self, now: float) -> None:
         """Handles the message that had to wait for the end of the install."""
         asked = self._asked_meanwhile
         self._asked_meanwhile = None

@@ -18,7 +18,7 @@ from .context import Context
 from .links import Links
 from .orders import Capture, PieceRead
 
-__all__ = ["SnapshotSender", "Source", "Transfer"]
+__all__ = ["OutgoingSnapshot", "SnapshotSender", "SnapshotTransfer"]
 
 _MAX_TAIL_FACTOR = 64
 
@@ -30,7 +30,7 @@ _FRAME_MARGIN = 256
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Source:
+class OutgoingSnapshot:
     """A snapshot that is ready to be sent. `members` are the ids of the nodes that it names.
 
     Its `total` bytes can be read through `handle`, which is opaque here. `is_stored` means that they are those of
@@ -46,7 +46,7 @@ class Source:
 
 
 @dataclass(slots=True)
-class Transfer:
+class SnapshotTransfer:
     """A transfer to one member.
 
     `wanted` is the offset that the receiver last asked for, and `sent` is the end of the pieces that were ordered. The
@@ -59,8 +59,8 @@ class Transfer:
     The window follows the speed of the link, so that pieces arrive often and a cut loses little.
     """
 
-    source: Source
-    moved_at: float
+    source: OutgoingSnapshot
+    progressed_at: float
     wanted: int = 0
     sent: int = 0
     asking: bool = True
@@ -77,15 +77,15 @@ class Transfer:
             self.arrivals.clear()
         self.wanted = next_offset
         self.asking = False
-        self.moved_at = now
+        self.progressed_at = now
 
     def must_ask(self, now: float, limit: float) -> bool:
         """Returns whether the receiver must be asked, because nothing has moved for `limit` seconds with bytes in
         flight."""
-        if (self.sent == self.wanted and not self.asking) or now - self.moved_at <= limit:
+        if (self.sent == self.wanted and not self.asking) or now - self.progressed_at <= limit:
             return False
         self.asking = True
-        self.moved_at = now
+        self.progressed_at = now
         return True
 
     def next_reads(self, peer: str, config: Config, now: float) -> list[PieceRead]:
@@ -113,9 +113,9 @@ class SnapshotSender:
     def __init__(self, context: Context, links: Links) -> None:
         self._context = context
         self._links = links
-        self.running: dict[str, Transfer] = {}
-        self.source: Source | None = None
-        self._retired: list[Source] = []
+        self.running: dict[str, SnapshotTransfer] = {}
+        self.source: OutgoingSnapshot | None = None
+        self._retired: list[OutgoingSnapshot] = []
         self._building = False
         self._refusals = 0
         """How often a link has ended after all of `source` was sent."""
@@ -130,7 +130,7 @@ class SnapshotSender:
 
     # ------------------------------------------------------------------ snapshots
 
-    def built(self, capture: Capture, total: int, handle: Any, *, is_stored: bool = False) -> list[Any]:
+    def on_built(self, capture: Capture, total: int, handle: Any, *, is_stored: bool = False) -> list[Any]:
         """Takes the snapshot that was ordered and is written now. Returns the handles that can be released.
 
         Transfers that use the previous snapshot continue. Otherwise a slow member would start again whenever another
@@ -141,14 +141,14 @@ class SnapshotSender:
         if capture.image.cluster_id != self._context.cluster_id:
             return [handle]
         members = frozenset(record.id for record in capture.image.nodes)
-        self._replace(Source(capture.index, capture.term, members, total, handle, is_stored))
+        self._replace(OutgoingSnapshot(capture.index, capture.term, members, total, handle, is_stored))
         self._context.orders.busy = True
         return self._unused()
 
-    def build_failed(self) -> None:
+    def on_build_failed(self) -> None:
         self._building = False
 
-    def _replace(self, source: Source | None) -> None:
+    def _replace(self, source: OutgoingSnapshot | None) -> None:
         """Replaces the newest snapshot. No new transfer starts from the old one."""
         if self.source is not None:
             self._retired.append(self.source)
@@ -220,10 +220,10 @@ class SnapshotSender:
                 self._building = True
                 context.orders.build_snapshot = True
 
-    def _begin(self, leadership: Leadership, peer: str, source: Source, now: float) -> None:
+    def _begin(self, leadership: Leadership, peer: str, source: OutgoingSnapshot, now: float) -> None:
         context = self._context
-        transfer = self.running[peer] = Transfer(source, now)
-        leadership.snapshot_began(peer, source.index)
+        transfer = self.running[peer] = SnapshotTransfer(source, now)
+        leadership.on_snapshot_began(peer, source.index)
         if context.state_machine is None and source.total <= context.config.max_frame - _FRAME_MARGIN:
             transfer.answered(source.total, now)  # in Valkey's form, because it fits in one frame
             context.orders.piece_reads.append(PieceRead(peer, source.handle, 0, source.total))
@@ -242,18 +242,18 @@ class SnapshotSender:
         leadership = self._context.raft.leadership
         return leadership.peers.get(peer) if leadership is not None else None
 
-    def _send_piece(self, peer: str, source: Source, offset: int, data: bytes, now: float) -> None:
+    def _send_piece(self, peer: str, source: OutgoingSnapshot, offset: int, data: bytes, now: float) -> None:
         context = self._context
         place = source.index, source.term, offset, source.total
         self._send(peer, source, SnapshotPiece(context.node_id, context.raft.current_term, *place, data), now)
 
-    def _send(self, peer: str, source: Source, message: Message, now: float) -> None:
+    def _send(self, peer: str, source: OutgoingSnapshot, message: Message, now: float) -> None:
         self._links.send_to(peer, message, now)
         progress = self._progress(peer)
         if progress is not None:
-            progress.snapshot_sent(source.index, is_whole=isinstance(message, InstallSnapshot))
+            progress.on_snapshot_sent(source.index, is_whole=isinstance(message, InstallSnapshot))
 
-    def piece_read(self, order: PieceRead, data: bytes, now: float) -> None:
+    def on_piece_read(self, order: PieceRead, data: bytes, now: float) -> None:
         """Sends the bytes of a piece that was ordered."""
         context = self._context
         transfer = self.running.get(order.peer)
@@ -270,7 +270,7 @@ class SnapshotSender:
         else:
             self._send_piece(order.peer, source, order.offset, data, now)
 
-    def piece_failed(self, order: PieceRead) -> None:
+    def on_piece_failed(self, order: PieceRead) -> None:
         """Gives up a snapshot of which a piece cannot be read. Members that need it get another one from the start."""
         for peer, transfer in list(self.running.items()):
             if transfer.source.handle is order.source:
@@ -291,9 +291,9 @@ class SnapshotSender:
     def on_receiving(self, peer: str, now: float) -> None:
         """Puts off asking `peer` for its offset, because it reports that our bytes arrive."""
         if peer in self.running:
-            self.running[peer].moved_at = now
+            self.running[peer].progressed_at = now
 
-    def link_down(self, peer: str) -> None:
+    def on_link_down(self, peer: str) -> None:
         """Ends the transfer to `peer`, because the outbound link is gone. It resumes on the next link.
 
         If everything had been sent, it waits first, because the receiver may have refused the snapshot and would refuse

@@ -147,7 +147,7 @@ class Comparison:
             return
         index = int(number)
         if message.type == _QUESTION:
-            self._member.applier.at(index, lambda: self._start_digest(partial(self._answer, link, index)))
+            self._member.applier.call_at_index(index, lambda: self._start_digest(partial(self._answer, link, index)))
         elif message.type == _ANSWER and index == self._index:
             self._others[node_id] = digest
             self._compare()

@@ -22,7 +22,7 @@ from ..member import (
     LeaderPath,
     Member,
     Orders,
-    Step,
+    PathOrders,
     StoreJob,
     steady_path,
 )
@@ -156,13 +156,13 @@ class Driver:
         path = self._path
         now = world.clock()
         try:
-            if path is not None and now <= path.latest and self._run_step(path, path.commands_came(now), now):
+            if path is not None and now <= path.valid_until and self._run_step(path, path.commands_came(now), now):
                 if member.proposals.unsent:  # entries of clients, which the path has left
                     self.schedule()
                 return
             self._path = None
             self._is_due = False
-            orders = member.take(now)
+            orders = member.take_orders(now)
             self._carry_out(orders)
             more = self._apply(now)
         except BaseException as error:
@@ -174,7 +174,7 @@ class Driver:
         if not (world.turn_is_over() or self._is_due or member.closed):
             self._path = steady_path(member)
 
-    def _run_step(self, path: LeaderPath | FollowerPath | None, step: Step | None, now: float) -> bool:
+    def _run_step(self, path: LeaderPath | FollowerPath | None, step: PathOrders | None, now: float) -> bool:
         """Carries out what an event on the steady path has caused.
 
         Returns False if there is no `step`: a whole turn must handle the event, and nothing has changed.
@@ -235,7 +235,7 @@ class Driver:
         self.count_writes(nbytes, [now - self._storing_since])
         path = self._path
         try:
-            if path is not None and now <= path.latest and self._unlooked_bytes <= self._due_bytes:
+            if path is not None and now <= path.valid_until and self._unlooked_bytes <= self._due_bytes:
                 step = path.stored(job.ticket, now)
                 if (step is lead.QUIET and not self._jobs) or self._run_step(path, step, now):
                     if self.jobs_done == self.jobs_queued and isinstance(self._path, FollowerPath):
@@ -262,13 +262,15 @@ class Driver:
         for at, message in enumerate(messages):
             path = self._path
             try:
-                step = path.message_came(link.id, message, now) if path is not None and now <= path.latest else None
+                step = (
+                    path.message_came(link.id, message, now) if path is not None and now <= path.valid_until else None
+                )
                 if step is lead.QUIET or self._run_step(path, step, now):
                     continue
             except BaseException as error:
                 self.fail(error)
                 return
-            self.guard(self.member.link_messages, link.id, messages[at:], now)
+            self.guard(self.member.on_messages, link.id, messages[at:], now)
             return
 
     # ------------------------------------------------------------------ the leader's link in the disk's thread
@@ -321,7 +323,7 @@ class Driver:
         if message is None or self.member.closed:
             return
         path = cast(FollowerPath, self._path)  # the link is lent only on such a path
-        job = path.took(message, self.world.clock(), is_stored=is_stored)
+        job = path.on_lane_message(message, self.world.clock(), is_stored=is_stored)
         if job is not None:
             self.queue(job)
 
@@ -387,13 +389,13 @@ class Driver:
             link.close("the node is starting")
             return
         self.links[link.id] = link
-        self.guard(self.member.link_opened, link.id, link.key, link.peer_ip, link.local_ip, self.world.clock())
+        self.guard(self.member.on_link_opened, link.id, link.key, link.peer_ip, link.local_ip, self.world.clock())
 
     def link_closed(self, link: Link, reason: str) -> None:
         self.links.pop(link.id, None)
         self.feeds.on_link_closed(link)
         info = self.member.links.infos.get(link.id)  # absent if this node closed the link; such reasons say little
-        self.guard(self.member.link_closed, link.id, reason, self.world.clock())
+        self.guard(self.member.on_link_closed, link.id, reason, self.world.clock())
         if link.key is not None and not self.member.closed:
             is_refusal = info is not None and info.node_id is None
             self.member.founding.unanswered(link.key, reason if is_refusal else "no answer")
@@ -401,7 +403,7 @@ class Driver:
 
     def dial_failed(self, key: str, reason: str) -> None:
         self.member.founding.unanswered(key, reason)
-        self.guard(self.member.meetings.failed, key, reason)
+        self.guard(self.member.meetings.on_dial_failed, key, reason)
 
     def tick(self) -> None:
         """Called at the time that was given to `World.wake`."""
@@ -656,10 +658,10 @@ class Driver:
         self._wants_rewrite = True  # in the next turn
 
     def _note_room(self) -> None:
-        self.member.proposals.is_full = self._room.is_full
+        self.member.proposals.is_disk_full = self._room.is_full
         self._due_bytes = min(self._config.rewrite_min_bytes / 8, self._room.spare_bytes)
-        if self.member.proposals.no_room != self._room.shortage:
-            self.member.proposals.no_room = self._room.shortage
+        if self.member.proposals.low_disk_reason != self._room.shortage:
+            self.member.proposals.low_disk_reason = self._room.shortage
             self.world.log(_WARNING, self._room.shortage or "the disk has enough space again: commands are accepted")
 
     # ------------------------------------------------------------------ compaction of the file
@@ -738,7 +740,7 @@ class Driver:
         the worker.
         """
         member = self.member
-        beginnings = member.raft.beginnings
+        beginnings = member.raft.reset_count
         ready = not member.phase.is_outside and not member.installing
         began = self.world.clock()
         ready = ready and self._room.may_write_state(began, self._bytes_of_app())
@@ -761,7 +763,7 @@ class Driver:
         def queue(app: AppFile | Exception | None) -> None:
             if isinstance(app, Exception):
                 self._compacted(app, None)
-            elif member.raft.beginnings != beginnings:  # the node has stepped down meanwhile
+            elif member.raft.reset_count != beginnings:  # the node has stepped down meanwhile
                 self.compacting = None
                 if app is not None:
                     self.discard(app)

@@ -99,7 +99,7 @@ class Engine:
         self.dialer = Dialer(self.driver, self.member.config, rng=self._rng, trust=self.trust)
         self.dial = self.dialer.want
         self.greeted = self.dialer.succeeded
-        self.member.publish_came = self._on_publish
+        self.member.on_publish = self._on_publish
         self.driver.feeds.on_publish = self._on_publish
         new_future = batch.future_factory(self.loop)
         self.member.proposals.intake.serve(new_future, self.driver.request_turn)

@@ -17,7 +17,7 @@ from ..hot import batch
 from ..member import Member
 from ..messages import AppendEntries, Message, Module, Propose, Publish, ReadIndex, ReadIndexNo, ReadIndexOk, Reject
 from ..records import AppFile
-from ..replica.feed_messages import BEGIN, BYE, PIECE, POLL, REFUSAL, WINDOW_BYTES, Offer, Poll, module
+from ..replica.feed_messages import BEGIN, BYE, PIECE, POLL, REFUSAL, WINDOW_BYTES, FeedOffer, FeedPoll, module
 from ..replica.links import TOOLS
 from ..storage import SnapshotFile, Storage
 from .ready import is_ready, waits_for
@@ -190,7 +190,7 @@ class Feeds:
     def _on_message(self, feed: _Feed, message: Message, now: float) -> None:
         match message:
             case Module(type=kind) if kind == POLL:
-                self._on_poll(feed, Poll.decode(message.data))
+                self._on_poll(feed, FeedPoll.decode(message.data))
             case _ if feed.after is None:
                 raise ValueError("the client does not follow this member")
             case Propose():
@@ -203,7 +203,7 @@ class Feeds:
                 self._close_sessions(sorted(feed.sessions), now)
                 self._close(feed, "the client has ended")
 
-    def _on_poll(self, feed: _Feed, poll: Poll) -> None:
+    def _on_poll(self, feed: _Feed, poll: FeedPoll) -> None:
         member = self._member
         config = self._config
         refusal = self._refusal()
@@ -223,7 +223,7 @@ class Feeds:
         raft = member.raft
         limits = [config.session_window, config.session_result_bytes, config.max_sessions]
         place = (raft.current_term, raft.leader_id, raft.last_applied)
-        feed.link.send(Offer(member.node_id, member.cluster_id, trouble, *place, limits).encode())
+        feed.link.send(FeedOffer(member.node_id, member.cluster_id, trouble, *place, limits).encode())
         self._send(feed)
 
     def _refusal(self) -> str:
@@ -256,11 +256,13 @@ class Feeds:
 
         feed.waiting_bytes += len(entry)
         try:
-            frees_space = proposals.no_room and not proposals.is_full and all(map(member.makes_room, commands))
+            frees_space = (
+                proposals.low_disk_reason and not proposals.is_disk_full and all(map(member.frees_disk_space, commands))
+            )
             if not sequence or frees_space:
                 add(now)
             else:
-                proposals.enter(request, 1, len(entry), add, now, wait=True)
+                proposals.admit(request, 1, len(entry), add, now, wait=True)
         except RaftError as error:
             feed.waiting_bytes -= len(entry)
             request.set_exception(error)
@@ -398,8 +400,8 @@ class Feeds:
         if transfers.can_send(stored) and stored.last_applied >= least_index and stored.app != self._failed_app:
             snapshot = _Snapshot(stored.last_applied, stored.snapshot_term, self._clock(), stored.app)
             driver.run("pieces", partial(_attempt, transfers.open_stored, stored), partial(self._on_file, snapshot))
-        elif self._member.proposals.is_full:
-            raise StorageError(self._member.proposals.no_room)
+        elif self._member.proposals.is_disk_full:
+            raise StorageError(self._member.proposals.low_disk_reason)
         else:
             capture = self._member.capture()
             snapshot = _Snapshot(capture.index, capture.term, self._clock())

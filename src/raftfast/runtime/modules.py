@@ -17,7 +17,7 @@ class Modules:
         self._engine = engine
         self.handlers: dict[int, Callable[[int, str, Module], None]] = {}
         """By module id. A handler gets the link, the sender's id and the message."""
-        engine.member.module_came = self._on_message
+        engine.member.on_module = self._on_message
 
     def send(self, link: int, message: Module) -> None:
         """Sends a message, unless the link has ended."""

@@ -57,7 +57,7 @@ class NodeLog:
         self._old = member.raft.log.last_index
         """Entries up to this index are older than the start of this process."""
         self._serves_in = -1
-        """Value of `raft.beginnings` when the node was ready at the last tick, or -1 if it was not ready."""
+        """Value of `raft.reset_count` when the node was ready at the last tick, or -1 if it was not ready."""
         self._ready_at = self._said_at = now
         """When the node was last ready or started, and when its readiness was last logged or confirmed."""
         self._pause = _FIRST_PAUSE
@@ -68,7 +68,7 @@ class NodeLog:
         """Logs a change of the cluster. Until this node is ready, only its own changes are logged."""
         text = _CHANGES.get(event.kind)
         node_id = event.node_id or ""
-        serves = self._serves_in == self._member.raft.beginnings
+        serves = self._serves_in == self._member.raft.reset_count
         is_new = event.index > self._old and (serves or node_id == self._member.node_id)
         is_own_membership = node_id == self._member.node_id and event.kind in ("member-joined", "member-forgotten")
         if text is not None and is_new and not is_own_membership:  # those are logged where they happen
@@ -87,8 +87,8 @@ class NodeLog:
         if node_id == member.node_id:
             return "this node"
         if node_id in nodes:
-            self._names[node_id] = member.called(node_id)
-        name = self._names.get(node_id) or member.called(node_id, member.links.heard_addresses.get(node_id))
+            self._names[node_id] = member.display_name(node_id)
+        name = self._names.get(node_id) or member.display_name(node_id, member.links.heard_addresses.get(node_id))
         is_gone = node_id not in nodes or nodes[node_id].failed
         has_heir = is_gone and any(node.name == name and node.id != node_id for node in nodes.values())
         return f"the former {name}" if has_heir else name
@@ -119,7 +119,7 @@ class NodeLog:
         waited = now - self._ready_at
         self._serves_in = -1
         if is_ready(self._member):
-            self._serves_in = self._member.raft.beginnings
+            self._serves_in = self._member.raft.reset_count
             if self._said_at > self._ready_at:
                 self._log(_WARNING, f"ready after {waited:.0f} s")
             self._ready_at = self._said_at = now

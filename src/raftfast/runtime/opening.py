@@ -16,7 +16,7 @@ from ..cluster.sessions import Sessions
 from ..cluster.snapshot import split_sessions
 from ..config import Config
 from ..errors import SnapshotError, StorageError
-from ..member import Client, Identity, Member, Names, Origin
+from ..member import Client, Identity, Member, Origin, PeerNames
 from ..net import is_ours
 from ..records import Address, AppFile, NodesConf
 from ..statemachine import StateMachine
@@ -66,7 +66,7 @@ def open_member(
     state_machine: StateMachine | None,
     config: Config,
     rng: random.Random,
-    names: Names,
+    names: PeerNames,
     now: float,
 ) -> Opened:
     """Locks and loads a folder, and restores its contents. `address` is what the node announces. Blocking.
@@ -102,7 +102,7 @@ def restore_member(
     state_machine: StateMachine | None,
     config: Config,
     rng: random.Random,
-    names: Names,
+    names: PeerNames,
     now: float,
     client: Client | None = None,
 ) -> Opened:

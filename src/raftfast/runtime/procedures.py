@@ -115,8 +115,8 @@ def lend_snapshot(driver: Driver) -> Procedure[tuple[Capture, SnapshotFile]]:
     while member.installing and not member.closed:
         yield
     member.refuse_if_closed()
-    if member.proposals.no_room:
-        raise StorageError(member.proposals.no_room)
+    if member.proposals.low_disk_reason:
+        raise StorageError(member.proposals.low_disk_reason)
     capture = member.capture()
     written = []
     waits = True

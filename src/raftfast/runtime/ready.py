@@ -58,7 +58,7 @@ def waits_for(member: Member) -> str:
             return f"{lacking}: bring these back, or see `raftfast recover`"
         joined = {node_id: address for node_id, (_, address) in member.peers.tail.items()}
         missing = raft.voters - member.links.outbound.keys() - {member.node_id}
-        absent = sorted(member.called(voter, joined.get(voter)) for voter in missing)
+        absent = sorted(member.display_name(voter, joined.get(voter)) for voter in missing)
         if 2 * len(absent) >= len(raft.voters) > 0:
             why = [f"{name} ({'has lost its folder' if name in lost else 'no answer'})" for name in absent]
             there = f"{len(raft.voters) - len(absent)} of {len(raft.voters)} voters respond"
@@ -67,7 +67,7 @@ def waits_for(member: Member) -> str:
             return f"waiting for a majority: {', '.join(why)}; {there}{advice}"
         return joining or "waiting for a leader"
     heard = member.links.heard_addresses.get(raft.leader_id)
-    leader = "this node" if raft.is_leader else member.called(raft.leader_id, heard)
+    leader = "this node" if raft.is_leader else member.display_name(raft.leader_id, heard)
     if member.phase.is_inside and not _reaches_leader(member):
         return f"waiting for a link to the leader, {leader} ({founding.why_unanswered(leader)})"
     if member.keeps_up:
@@ -87,7 +87,7 @@ def _catching_up(member: Member, leader: str) -> str:
     committed = raft.commit_index if raft.is_leader else max(raft.commit_index, raft.leader_commit)
     if raft.last_applied < committed:
         return f"{CATCHING_UP}{raft.last_applied} of {committed} entries are applied"
-    if raft.is_leader or raft.holds_only_founding or (raft.leader_commit and not raft.is_led):
+    if raft.is_leader or raft.holds_only_founding or (raft.leader_commit and not raft.has_established_leader):
         return f"waiting for a majority to follow {leader}"
     return f"{CATCHING_UP}waiting for entries or a snapshot from {leader}"
 

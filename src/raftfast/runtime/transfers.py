@@ -89,21 +89,21 @@ class Transfers:
         member = self._member
         began = self._world.clock()
         if member.installing or not self._room.may_write_state(began, None):
-            member.snapshot_sender.build_failed()  # a later turn builds the snapshot for the member that needs it
+            member.snapshot_sender.on_build_failed()  # a later turn builds the snapshot for the member that needs it
             return
         try:
             capture = member.capture()
         except SnapshotError as error:
             self._owner.put_off(error, began)
-            member.snapshot_sender.build_failed()
+            member.snapshot_sender.on_build_failed()
             return
 
         def built(file: SnapshotFile | Exception) -> None:
             if isinstance(file, Exception):
                 self._owner.put_off(file, began)
-                member.snapshot_sender.build_failed()
+                member.snapshot_sender.on_build_failed()
                 return
-            for unused in member.snapshot_sender.built(capture, file.total, file):
+            for unused in member.snapshot_sender.on_built(capture, file.total, file):
                 self.release_snapshot(unused)
 
         self._owner.run_state(lambda: self._owner.tried(lambda: self.write_snapshot(capture)), built, capture.live)
@@ -121,9 +121,9 @@ class Transfers:
 
         def opened(file: SnapshotFile | Exception) -> None:
             if isinstance(file, Exception):  # a rewrite has replaced the file meanwhile
-                sender.build_failed()
+                sender.on_build_failed()
                 return
-            for unused in sender.built(capture, file.total, file, is_stored=True):
+            for unused in sender.on_built(capture, file.total, file, is_stored=True):
                 self.release_snapshot(unused)
 
         self._owner.run("pieces", lambda: self._owner.tried(lambda: self.open_stored(stored)), opened)
@@ -156,9 +156,9 @@ class Transfers:
         def done(data: bytes | StorageError) -> None:
             if isinstance(data, StorageError):
                 self._world.log(_WARNING, f"sending a snapshot was aborted: {data}")
-                self._member.snapshot_sender.piece_failed(order)
+                self._member.snapshot_sender.on_piece_failed(order)
             else:
-                self._member.snapshot_sender.piece_read(order, data, self._world.clock())
+                self._member.snapshot_sender.on_piece_read(order, data, self._world.clock())
 
         def read() -> bytes | StorageError:
             try:
@@ -209,10 +209,10 @@ class Transfers:
             receiver = self._member.snapshot_receiver
             now = self._world.clock()
             if isinstance(result, SnapshotError):
-                receiver.refused(name, str(result))
+                receiver.on_refused(name, str(result))
             elif result is None:
-                receiver.piece_written(name, order.offset + len(order.data), now)
-            elif not receiver.whole(name, *result) and result[1] is not None:
+                receiver.on_piece_written(name, order.offset + len(order.data), now)
+            elif not receiver.on_complete(name, *result) and result[1] is not None:
                 self._owner.discard(result[1])
 
         self._owner.run("pieces", write, done)
@@ -238,11 +238,11 @@ class Transfers:
             # From here on the app file belongs to the rewrite that stores it, so `_abandon` must not remove it.
             self._owner.run("pieces", self._forget_incoming, lambda _: None)
             if isinstance(result, SnapshotError):
-                member.snapshot_receiver.refused(name, str(result))
+                member.snapshot_receiver.on_refused(name, str(result))
                 if app is not None:
                     self._owner.discard(app)
             else:
-                member.installed(name, result, app, self._world.clock())
+                member.on_installed(name, result, app, self._world.clock())
                 self._owner.has_new_state()
 
         self._owner.run_state(restore, done)

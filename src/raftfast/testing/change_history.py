@@ -31,7 +31,7 @@ from ..cluster.entries import (
     carries_commands,
     parse_entry,
 )
-from ..cluster.state import ClusterState, Kind
+from ..cluster.state import ClusterState, VerdictKind
 from ..errors import RaftError
 from .oracles import BrokenInvariant
 
@@ -103,7 +103,7 @@ def check_history(calls: Sequence[Call], log: Sequence[bytes], lost_writes: Mapp
         entry = parse_entry(raw)
         before = states[-1]
         after = before.copy()
-        if after.apply(index, entry).kind is not Kind.VALID:
+        if after.apply(index, entry).kind is not VerdictKind.VALID:
             continue
         indexes.append(index)
         states.append(after)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from ..member import Client, Names, Origin
+from ..member import Client, Origin, PeerNames
 from ..runtime.client_driver import ClientDriver
 from .invariants import BrokenInvariant, MachineWatch
 from .machine import WatchedMachine
@@ -34,7 +34,7 @@ class SimulatedClient(SimulatedNode):
         self._clear()
         self._applied = 0
         machine = WatchedMachine(simulation.new_machine, MachineWatch(self._checks, self), simulation.state_of)
-        names = Names(tuple(sorted({node.name for node in simulation.nodes})))
+        names = PeerNames(tuple(sorted({node.name for node in simulation.nodes})))
         client = self.member = Client(self.config, simulation.rng, simulation.new_id, machine, names, now=self.clock())
         client.cluster_id = simulation.cluster_id  # a node that was wiped may be a cluster of its own for a while
         if self.home is not None:

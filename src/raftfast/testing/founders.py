@@ -147,10 +147,10 @@ def _cluster_on(node: SimulatedNode) -> tuple[str, bool, Set[str]]:
     records = stored.nodes if stored is not None and applied else ()
     history = VoterHistory(record.id for record in records if "learner" not in record.flags)
     for index, line in enumerate(lines, applied + 1):
-        history.appended(index, line)
+        history.on_appended(index, line)
     if stored is not None and applied:
         return stored.cluster_id or "", True, history.current
     if not lines:
         return "", False, frozenset()
     founder = nodesconf.parse_address(lines[0].split(b" ")[3].decode())
-    return founder.aux["shard-id"], history.founded < len(lines), history.current
+    return founder.aux["shard-id"], history.last_founding_index < len(lines), history.current

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ..cluster.entries import NodeForget, NodeJoin, carries_commands, parse_entry
 from ..cluster.snapshot import node_lines
-from ..cluster.state import ClusterState, Kind
+from ..cluster.state import ClusterState, VerdictKind
 from ..consensus import Progress, Standing
 from ..consensus.voters import founds_at, voter_change
 from ..errors import EntryError, Expired
@@ -114,7 +114,7 @@ class ClusterTruth:
                 self.forgotten.add(entry.node_id)
             elif isinstance(entry, NodeJoin):  # a fresh node that never took part keeps its id, and may join again
                 self.forgotten.discard(entry.node_id)
-        if verdict.kind is Kind.VALID:
+        if verdict.kind is VerdictKind.VALID:
             self.shards.learn(index, entry, self.state)
             self.state_indexes.append(index)
             self.state_lines.append(node_lines(self.state))
@@ -208,7 +208,7 @@ class Checks:
         seen = self._seen[node.number] = _Seen()
         if node.member is not None:
             raft = node.member.raft
-            seen.beginnings = raft.beginnings
+            seen.beginnings = raft.reset_count
             seen.term = raft.current_term
             seen.commit = raft.commit_index
             seen.applied = raft.last_applied
@@ -247,7 +247,7 @@ class Checks:
         truth = self.truth_of(node)
         if truth is None:
             return
-        if raft.beginnings != seen.beginnings and raft.standing is Standing.JOINER:
+        if raft.reset_count != seen.beginnings and raft.standing is Standing.JOINER:
             return
         if raft.leadership is not None:
             self._check_leader(node, member, truth, seen)
@@ -260,7 +260,7 @@ class Checks:
         """Checks what a turn of this node may have changed."""
         raft = member.raft
         seen = self._seen[node.number]
-        if raft.beginnings != seen.beginnings:
+        if raft.reset_count != seen.beginnings:
             seen = self._baseline(node)  # it has dropped its log and state
         term = raft.current_term
         commit = raft.commit_index

@@ -17,7 +17,7 @@ from ..cluster.entries import NodeForget
 from ..cluster.state import ClusterState
 from ..config import Config
 from ..consensus import Standing
-from ..member import Names, Origin, Phase
+from ..member import Origin, PeerNames, Phase
 from ..runtime.ready import is_ready
 from ..statemachine import StateMachine
 from ..typed.state import State
@@ -131,7 +131,7 @@ class Simulation:
         """Whether to disable the steady path on all nodes, for comparison."""
         self.again = again if again is not None else _how_to_repeat(seed, nodes, plain)
         listed = tuple(f"n{number}:17000" for number in range(1, nodes + 1)) if by_name and nodes > 1 else ()
-        self.names = Names(listed)
+        self.names = PeerNames(listed)
         self.told_names = by_name and self.rng.random() < 0.5
         """Whether each node knows its own name, as it does with `listen`."""
         self.timeline = Timeline()
@@ -163,11 +163,11 @@ class Simulation:
         """Returns whether a turn must stop after the entry it has just applied. The next turn applies the rest."""
         return self._small_budget and self.rng.random() < 0.4
 
-    def names_of(self, node: SimulatedNode) -> Names:
+    def names_of(self, node: SimulatedNode) -> PeerNames:
         """Returns the `peers` of a node. If it was added later, they include its own name."""
         if not self.names.listed or node.name in self.names.listed:
             return self.names
-        return Names(tuple(sorted((*self.names.listed, node.name))))
+        return PeerNames(tuple(sorted((*self.names.listed, node.name))))
 
     def successor_of(self, node: SimulatedNode, origin: Origin) -> SimulatedNode | None:
         """Returns the client that takes over the folder of a node which starts, or None if a new process does."""

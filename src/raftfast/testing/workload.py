@@ -13,7 +13,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, cast
 
 from ..cluster.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
-from ..cluster.state import ClusterState, Kind
+from ..cluster.state import ClusterState, VerdictKind
 from ..errors import Busy, Dropped, Expired, NodeClosed, NotLinearizable, RaftError
 from ..member import Member
 from ..replica.proposals import ClientSession
@@ -260,7 +260,7 @@ class Workload:
                 client = operation.session.client
                 command = operation.command if operation.sequence else b""
                 add = partial(member.proposals.add_session, client, operation.sequence, command, operation)
-                member.proposals.enter(operation, 1, len(command), add, node.clock(), wait=False)
+                member.proposals.admit(operation, 1, len(command), add, node.clock(), wait=False)
         except RaftError as error:
             if operation.session is not None and isinstance(error, Busy):
                 operation.node = None
@@ -361,7 +361,7 @@ class Workload:
         if member is None or self.simulation.cluster_id is None or node.cluster_id != self.simulation.cluster_id:
             return
         at = self.truth.succeeded.get(entry.encode())
-        if at is None and member.state.check(entry).kind is not Kind.HOLDS:
+        if at is None and member.state.check(entry).kind is not VerdictKind.HOLDS:
             raise BrokenInvariant(f"node {node.number} reported {entry} as done, but it had no effect")
         self.greatest = max(self.greatest, at or 0)
 

@@ -130,7 +130,7 @@ class Held:
                     return True
                 if not member.pause.excuses(member.now):
                     keys = set()
-                elif not keys and not member.proposals.anything_to_send and not member.proposals.is_behind:
+                elif not keys and not member.proposals.has_unsent and not member.proposals.has_backlog:
                     keys = {proposal.key for proposal in member.proposals.pending}  # the renewal is one of them
             return renewal.result()
         finally:
