@@ -133,6 +133,22 @@ def test_move_slots_moves_free_slots_and_those_of_any_member(run, tmp_path: Path
     run(main())
 
 
+def test_node_that_lags_can_open_a_slot_that_has_moved_to_it(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with shard(tmp_path) as (_, (first, second, _), _):
+            engine = second._engine
+            engine.driver.schedule()
+            engine.member.begin_pause(engine.clock())  # it applies nothing
+            await first.move_slots([5], second.node_id)
+            opening = asyncio.create_task(second.open_slot(5, to=first.node_id))
+            await asyncio.sleep(0)
+            engine.member.pause.end(engine.clock())
+            await opening
+            assert second.open_slots == OpenSlots(((5, first.node_id),), ())
+
+    run(main())
+
+
 def test_open_slot_is_stored_until_the_slot_has_moved(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with shard(tmp_path) as (cluster, (first, second, _), _):

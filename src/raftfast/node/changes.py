@@ -75,15 +75,22 @@ class ValkeyCluster:
         Without either, removes the mark.
 
         Only this node knows the mark, and stores it shortly afterwards. The mark ends when the slot changes its
-        owner.
+        owner. The call needs the leader only before it raises Rejected, because the slot may have moved.
         """
-        engine = self._running()
+        call = _Call(self._running())
         slot_bits([slot])  # raises if it is invalid
-        member = engine.member
-        owned = member.state.owner_of(slot) == member.node_id
-        if (to is not None and not owned) or (source is not None and owned):
-            raise Rejected(f"this node {'owns' if owned else 'does not own'} slot {slot}")
-        member.open_slots = member.open_slots.having(slot, to=to, source=source)
+        member = call.member
+
+        async def attempt() -> None:
+            owned = member.state.owner_of(slot) == member.node_id
+            if (to is not None and not owned) or (source is not None and owned):
+                raise Rejected(f"this node {'owns' if owned else 'does not own'} slot {slot}")
+            member.open_slots = member.open_slots.having(slot, to=to, source=source)
+
+        try:
+            await attempt()
+        except Rejected:
+            await call.run(attempt)
 
     # ------------------------------------------------------------------ primaries and replicas
 

@@ -16,6 +16,7 @@ from .command import Client, commands
 from .kv.key_commands import indexed
 from .resp import Reply
 from .slot_commands import parse_node_id
+from .state_checks import checked_change
 
 __all__ = ["COMMANDS"]
 
@@ -128,32 +129,35 @@ async def cluster_forget(client: Client, node_id: bytes) -> Value:
     wanted = text(node_id)
     if wanted == node.node_id:
         raise ReplyError("ERR I tried hard but I can't forget myself...")
-    myself = node.cluster.nodes.get(node.node_id)
-    if myself is not None and myself.primary_id == wanted:
-        raise ReplyError("ERR Can't forget my master!")
+
+    def check() -> None:
+        if node.cluster.primary_of(node.node_id) == wanted:
+            raise ReplyError("ERR Can't forget my master!")
+
     if ":" not in wanted:  # not a name; an unknown id is a success, because tools send FORGET to every node
-        await node.forget(wanted)
+        async with checked_change(client, check):
+            await node.forget(wanted)
     return OK
 
 
-def _known_id(client: Client, raw: bytes) -> str:
-    wanted = text(raw)
-    if wanted not in client.node.cluster.nodes:
+def _check_is_member(client: Client, node_id: bytes) -> None:
+    if text(node_id) not in client.node.cluster.nodes:
         raise ReplyError("ERR invalid node id")
-    return wanted
 
 
 @command("admin")
 async def cluster_addvoter(client: Client, node_id: bytes) -> Value:
     """Turns a learner into a voter."""
-    await client.node.add_voter(_known_id(client, node_id))
+    async with checked_change(client, lambda: _check_is_member(client, node_id)):
+        await client.node.add_voter(text(node_id))
     return OK
 
 
 @command("admin")
 async def cluster_delvoter(client: Client, node_id: bytes) -> Value:
     """Turns a voter into a learner."""
-    await client.node.del_voter(_known_id(client, node_id))
+    async with checked_change(client, lambda: _check_is_member(client, node_id)):
+        await client.node.del_voter(text(node_id))
     return OK
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from ..commands import OK, ReplyError, Value, integer, text
 from ..records import SLOTS
 from .command import Client, commands
+from .state_checks import check_state, checked_change
 
 __all__ = ["COMMANDS", "failover_option", "parse_node_id", "parse_slot", "parse_slot_ranges", "parse_slots"]
 
@@ -67,11 +68,11 @@ def _check_slots(client: Client, named: list[int], *, owned: bool) -> None:
 
 
 async def _change_slots(client: Client, named: list[int], *, add: bool) -> Value:
-    _check_slots(client, named, owned=not add)
-    if add:
-        await client.node.valkey.add_slots(named)
-    else:
-        await client.node.valkey.del_slots(named)
+    async with checked_change(client, lambda: _check_slots(client, named, owned=not add)):
+        if add:
+            await client.node.valkey.add_slots(named)
+        else:
+            await client.node.valkey.del_slots(named)
     return OK
 
 
@@ -126,13 +127,17 @@ async def cluster_failover(client: Client, *option: bytes) -> Value:
     """Turns this replica into the primary: [FORCE|TAKEOVER]."""
     # FORCE and TAKEOVER do the same, because every change here needs a majority
     is_forced = bool(failover_option(option))
-    nodes = client.node.cluster.nodes
-    myself = nodes.get(client.node.node_id)
-    if myself is None or myself.is_primary:
-        raise ReplyError("ERR You should send CLUSTER FAILOVER to a replica")
-    if not is_forced and nodes[myself.primary_id or ""].failed:
-        raise ReplyError("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE")
-    await client.node.valkey.failover(force=is_forced)
+    node = client.node
+
+    def check() -> None:
+        primary_id = node.cluster.primary_of(node.node_id)
+        if primary_id is None:
+            raise ReplyError("ERR You should send CLUSTER FAILOVER to a replica")
+        if not is_forced and node.cluster.nodes[primary_id].failed:
+            raise ReplyError("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE")
+
+    async with checked_change(client, check):
+        await node.valkey.failover(force=is_forced)
     return OK
 
 
@@ -140,20 +145,23 @@ async def cluster_failover(client: Client, *option: bytes) -> Value:
 async def cluster_replicate(client: Client, node_id: bytes, *rest: bytes) -> Value:
     """Turns this node into a replica of another node, or into a primary: (node-id|NO ONE)."""
     node = client.node
-    cluster = client.node.cluster
     if [word.upper() for word in (node_id, *rest)] == [b"NO", b"ONE"]:
         await node.valkey.replicate(None)
         return OK
     if rest:
         raise ReplyError("ERR unknown subcommand or wrong number of arguments for 'REPLICATE'. Try CLUSTER HELP.")
-    wanted = parse_node_id(client, node_id)
+    wanted = text(node_id)
     if wanted == node.node_id:
         raise ReplyError("ERR Can't replicate myself")
-    if not cluster.is_primary(wanted):
-        raise ReplyError("ERR I can only replicate a master, not a replica.")
-    if any(cluster.slots_of(node.node_id)):
-        raise ReplyError("ERR To set a master the node must be empty and without assigned slots.")
-    await node.valkey.replicate(wanted)
+
+    def check() -> None:
+        if not node.cluster.is_primary(parse_node_id(client, node_id)):
+            raise ReplyError("ERR I can only replicate a master, not a replica.")
+        if any(node.cluster.slots_of(node.node_id)):
+            raise ReplyError("ERR To set a master the node must be empty and without assigned slots.")
+
+    async with checked_change(client, check):
+        await node.valkey.replicate(wanted)
     return OK
 
 
@@ -166,9 +174,7 @@ async def cluster_setslot(client: Client, slot: bytes, action: bytes, *rest: byt
     slot (MIGRATING node-id|IMPORTING node-id|NODE node-id|STABLE) [TIMEOUT milliseconds].
     """
     node = client.node
-    cluster = client.node.cluster
-    if cluster.primary_of(node.node_id) is not None:
-        raise ReplyError("ERR Please use SETSLOT only with masters.")
+    await check_state(client, lambda: _check_is_primary(client))
     number = parse_slot(slot)
     action = action.upper()
     _check_timeout(rest[action != b"STABLE" :])
@@ -177,24 +183,36 @@ async def cluster_setslot(client: Client, slot: bytes, action: bytes, *rest: byt
         return OK
     if action not in (b"MIGRATING", b"IMPORTING", b"NODE") or not rest:
         raise ReplyError("ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP")
-    owned = cluster.owner_of(number) == node.node_id
     wanted = text(rest[0])
+    async with checked_change(client, lambda: _check_move(client, number, action, wanted)):
+        if action == b"NODE":
+            await node.valkey.move_slots([number], wanted)
+        elif action == b"MIGRATING":
+            await node.valkey.open_slot(number, to=wanted)
+        else:
+            await node.valkey.open_slot(number, source=wanted)
+    return OK
+
+
+def _check_is_primary(client: Client) -> None:
+    if client.node.cluster.primary_of(client.node.node_id) is not None:
+        raise ReplyError("ERR Please use SETSLOT only with masters.")
+
+
+def _check_move(client: Client, slot: int, action: bytes, wanted: str) -> None:
+    """Raises ReplyError if SETSLOT with MIGRATING, IMPORTING or NODE does not fit this node's state."""
+    _check_is_primary(client)
+    cluster = client.node.cluster
+    owned = cluster.owner_of(slot) == client.node.node_id
     if action == b"MIGRATING" and not owned:
-        raise ReplyError(f"ERR I'm not the owner of hash slot {number}")
+        raise ReplyError(f"ERR I'm not the owner of hash slot {slot}")
     if action == b"IMPORTING" and owned:
-        raise ReplyError(f"ERR I'm already the owner of hash slot {number}")
+        raise ReplyError(f"ERR I'm already the owner of hash slot {slot}")
     if wanted not in cluster.nodes:
         unknown = "Unknown" if action == b"NODE" else "I don't know about"
         raise ReplyError(f"ERR {unknown} node {wanted}")
     if not cluster.is_primary(wanted):
         raise ReplyError("ERR Target node is not a master")
-    if action == b"NODE":
-        await node.valkey.move_slots([number], wanted)
-    elif action == b"MIGRATING":
-        await node.valkey.open_slot(number, to=wanted)
-    else:
-        await node.valkey.open_slot(number, source=wanted)
-    return OK
 
 
 def _check_timeout(option: tuple[bytes, ...]) -> None:

@@ -7,9 +7,10 @@ command that asks for another state is refused. FAILOVER hands over leadership.
 
 from __future__ import annotations
 
-from ...commands import OK, ReplyError, Value
+from ...commands import OK, ReplyError, Value, text
 from ..command import Client, commands
 from ..slot_commands import failover_option, parse_node_id, parse_slot, parse_slot_ranges, parse_slots
+from ..state_checks import check_state
 
 __all__ = ["COMMANDS"]
 
@@ -60,10 +61,11 @@ def cluster_setslot(client: Client, slot: bytes, action: bytes, *rest: bytes) ->
 
 
 @command("admin")
-def cluster_replicate(client: Client, node_id: bytes, *rest: bytes) -> Value:
+async def cluster_replicate(client: Client, node_id: bytes, *rest: bytes) -> Value:
     """Accepted without effect, because every node already has all keys."""
-    if parse_node_id(client, node_id) == client.node.node_id:
+    if text(node_id) == client.node.node_id:
         raise ReplyError("ERR Can't replicate myself")
+    await check_state(client, lambda: parse_node_id(client, node_id))
     return OK
 
 
@@ -72,8 +74,12 @@ async def cluster_failover(client: Client, *option: bytes) -> Value:
     """Hands leadership over to this node: [FORCE|TAKEOVER]."""
     failover_option(option)
     node = client.node
-    if client.topology.cluster.is_primary(node.node_id):
-        raise ReplyError("ERR You should send CLUSTER FAILOVER to a replica")
+
+    def check() -> None:
+        if client.topology.cluster.is_primary(node.node_id):
+            raise ReplyError("ERR You should send CLUSTER FAILOVER to a replica")
+
+    await check_state(client, check)
     if await node.transfer_leadership() != node.node_id:
         raise ReplyError("ERR manual failover aborted")
     return OK
