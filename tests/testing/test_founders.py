@@ -1,4 +1,4 @@
-"""Nodes that found a cluster by their names, and the bugs that the simulator found there."""
+"""Nodes that found a cluster by their names, step by step in the simulator."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ from raftfast.member import PeerNames
 from raftfast.membership.policy import LeaderView, failure_entries, nodes_to_forget, voter_entry
 from raftfast.messages import AppendEntries
 from raftfast.records import Address, HardState
-from raftfast.testing import CALM, Simulation
-from raftfast.testing.simulation import drawn_machine
+from raftfast.testing import CALM, SimulatedNode, Simulation, founders
 
 A, B, C, OTHER = (f"{number:040x}" for number in range(1, 5))
 
@@ -40,11 +39,15 @@ def is_formed(simulation: Simulation) -> bool:
     return len(simulation.members()) == len(simulation.nodes) and simulation.leader() is not None
 
 
+def has_stored_founding(node: SimulatedNode) -> bool:
+    return len(node.disk.lines) == 3
+
+
 # ------------------------------------------------------------------ founding
 
 
 def test_cluster_is_founded_only_when_all_names_are_there() -> None:
-    """With fewer founders, one lost folder could lead to a second cluster (seeds 1001 and 1034, 5 nodes)."""
+    """With fewer founders, one lost folder could lead to a second cluster."""
     simulation = simulated()
     simulation.nodes[2].crash()
     simulation.run_for(20.0)
@@ -67,7 +70,7 @@ def test_founding_is_given_up_if_its_founder_is_no_longer_listed() -> None:
     """Otherwise the nodes that have it would confirm it to each other, and wait forever."""
     simulation = simulated()
     first, *others = simulation.nodes
-    assert simulation.run_until(lambda: all(len(node.disk.lines) == 3 for node in others), 10.0)
+    assert simulation.run_until(lambda: all(map(has_stored_founding, others)), 10.0)
     simulation.retire(first)
     for node in others:
         node.crash()
@@ -78,7 +81,7 @@ def test_founding_is_given_up_if_its_founder_is_no_longer_listed() -> None:
 
 
 def test_founder_sends_nothing_after_a_reset_until_its_new_id_is_stored() -> None:
-    """Its former id led in term 1 too, so a stored term 1 proves nothing about the new founding (seed 1023)."""
+    """Its former id led in term 1 too, so a stored term 1 proves nothing about the new founding."""
     raft = Raft(
         A, RaftLog(), Config(), random.Random(1), standing=Standing.JOINER, hard_state=HardState(0, None), now=0.0
     )
@@ -102,10 +105,51 @@ def test_founder_sends_nothing_after_a_reset_until_its_new_id_is_stored() -> Non
     assert sent()
 
 
-@pytest.mark.parametrize(("seed", "nodes"), [(100281, 5), (100321, 5), (100329, 3), (100004, 5)])
-def test_seeds_whose_founding_failed_before_now_pass(seed: int, nodes: int) -> None:
-    """There were two founders, and one ended. The other never learned which nodes had the founding of the first."""
-    Simulation(seed, nodes, state_machine=drawn_machine(seed, nodes), by_name=True, keep=100).form()
+def test_founder_gives_up_if_a_peer_holds_the_founding_of_another_process_with_its_name() -> None:
+    """That peer refuses the founder's links, so the founder would wait for its answer forever."""
+    simulation = simulated()
+    founder, *others = simulation.nodes
+    assert simulation.run_until(lambda: has_stored_founding(founder), 10.0)
+    founder.crash()
+    twin = simulation.add_twin(founder)
+    assert simulation.run_until(lambda: any(map(has_stored_founding, others)), 10.0)
+    simulation.retire(twin)
+    founder.start()
+    assert len({node.log_cluster_id for node in simulation.nodes} - {None}) == 2
+    assert simulation.run_until(lambda: is_formed(simulation), 40.0)
+
+
+def test_new_node_dials_a_founder_again_that_has_restarted_unnoticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The founder's greeting on the old link said that it was a member, but it has lost the entry that made it one."""
+    simulation = simulated()
+    founder, _, new = simulation.nodes
+    assert simulation.run_until(lambda: has_stored_founding(founder), 10.0)
+    founder.stall_disk(5.0)
+    assert simulation.run_until(lambda: not founder.member.raft.holds_only_founding, 1.0)
+    new.wipe()
+    new.start()
+    links = new.member.links.outbound
+    assert simulation.run_until(lambda: founder.node_id in links, 1.0)
+    outdated = links[founder.node_id]
+    assert not outdated.founders  # a member greets without them
+    monkeypatch.setattr(founder.disk, "crash", lambda work: None)  # nothing of the stalled write is kept
+    founder.crash(power=True)
+    founder.recover()
+    founder.start()
+    assert founder.member.raft.holds_only_founding
+    assert simulation.run_until(lambda: links.get(founder.node_id) is not outdated, 0.2)
+    assert simulation.run_until(lambda: is_formed(simulation), 40.0)
+
+
+def test_simulator_keeps_a_majority_of_the_folders_once_all_have_stored_the_founding() -> None:
+    """The last answers may still be on their way, and the cluster begins when they arrive."""
+    simulation = simulated()
+    assert simulation.run_until(lambda: all(map(has_stored_founding, simulation.nodes)), 10.0)
+    first, second, _ = simulation.nodes
+    seen = founders._Seen()
+    assert founders._may_lose(simulation, first, seen)
+    first.wipe()
+    assert not founders._may_lose(simulation, second, seen)
 
 
 # ------------------------------------------------------------------ two processes with the same name
@@ -126,7 +170,7 @@ def test_second_process_with_the_same_name_waits_until_the_first_is_gone() -> No
 
 
 def test_new_node_that_is_lost_before_it_joins_does_not_block_its_name() -> None:
-    """Nothing was sent on the link to it, so the members never dialled the node that replaced it (seed 1101)."""
+    """Nothing was sent on the link to it, so the members never dialled the node that replaced it."""
     simulation = simulated()
     assert simulation.run_until(lambda: is_formed(simulation), 10.0)
     node, others = simulation.nodes[2], [other.member for other in simulation.nodes[:2]]

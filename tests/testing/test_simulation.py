@@ -13,6 +13,7 @@ import pytest
 
 from raftfast import StateMachine
 from raftfast.config import Config
+from raftfast.member import Phase
 from raftfast.testing import CALM, Faults, Registers, Simulation, SimulationFailure
 from raftfast.testing.__main__ import base_seed, main, run_seed
 from raftfast.testing.simulation import drawn_machine
@@ -23,32 +24,12 @@ BASE = base_seed()
 SIZES = (3, 3, 5, 3, 4, 3, 1, 3, 3, 7)
 
 
-def hold(seed: int, nodes: int) -> None:
-    """Runs a seed. If the run fails, the test fails with the whole trace."""
-    failure = run_seed((seed, nodes, 100)).failure
-    if failure:
-        pytest.fail(failure, pytrace=False)
-
-
 @pytest.mark.raft_seeds(3)
 def test_new_seeds_break_no_invariant(raft_seed: int) -> None:
     """`python -m raftfast.testing` runs more of them."""
-    hold(raft_seed, SIZES[raft_seed % 10])
-
-
-@pytest.mark.parametrize(
-    ("seed", "by_name"),
-    [(91000548, False), (87000846, True), (95002499, True), (95002910, True)],
-    ids=[
-        "all but one member were forgotten",
-        "a voter is removed while another one is reset",
-        "the founder restarts without the end of a link",
-        "folders are lost when all have stored the founding",
-    ],
-)
-def test_seeds_that_failed_before_now_pass(seed: int, by_name: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("RAFTFAST_SIM_BY_NAME", "1" if by_name else "")
-    hold(seed, 3)
+    failure = run_seed((raft_seed, SIZES[raft_seed % 10], 100)).failure
+    if failure:
+        pytest.fail(failure, pytrace=False)
 
 
 def test_cluster_that_is_founded_by_names_breaks_no_invariant() -> None:
@@ -233,6 +214,21 @@ def test_operators_remove_no_voter_while_another_is_about_to_be_reset() -> None:
     simulation.operators.lose(paused, wiped=False, down=0.0)
     assert not simulation.operators.may_remove(leader.member, other.node_id)
     assert simulation.operators.may_remove(leader.member, paused.node_id)
+
+
+@pytest.mark.parametrize("seed", range(4))  # in some runs the last member joins a new node, in others the reverse
+def test_run_goes_on_if_a_cluster_without_commands_has_forgotten_all_members_but_one(seed: int) -> None:
+    simulation = formed(seed)
+    last = simulation.leader()
+    for node in simulation.nodes:
+        if node is not last:
+            simulation.forget(node)
+            assert simulation.run_until(lambda: node.node_id not in last.member.state.nodes, 10.0)  # noqa: B023
+            node.wipe()
+            node.start()
+    simulation.run_for(1.0)
+    assert [node.member.phase for node in simulation.nodes] == [Phase.ALONE] * 3
+    simulation.converge()
 
 
 def test_acknowledged_commands_survive_a_power_failure_of_all_nodes() -> None:

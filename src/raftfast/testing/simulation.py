@@ -503,6 +503,8 @@ class Simulation:
             return
         # All may be alone if a cluster without commands has forgotten all members but one. That one may join any other.
         if self.cluster_id is None or all(node.member and node.member.phase is Phase.ALONE for node in self.nodes):
+            if self.cluster_id is not None and not self.workload.truth.commands:
+                self.workload.greatest = 0  # the next cluster may have a shorter log
             self._choose_cluster()
         self.operators.forget_lost()
         for node in self.nodes:
