@@ -1,11 +1,16 @@
-"""A service with feature flags in several releases, for tests of updates."""
+"""Programs in several releases, for tests of updates. The usual one is a service with feature flags."""
 
 from __future__ import annotations
 
+import atexit
+import importlib.util
 import re
+import shutil
 import sys
+import tempfile
+import zlib
 from functools import cache
-from types import ModuleType
+from pathlib import Path
 from typing import Any
 
 SOURCE = """
@@ -48,10 +53,10 @@ class Flags(raftfast.State):
 """
 
 
-def source_of(number: int) -> str:
-    """Returns the program of a release: without the lines that later or earlier ones have."""
+def _lines_of(source: str, number: int) -> str:
+    """Returns the program of a release: without the lines that only later or earlier ones have."""
     lines = []
-    for line in SOURCE.splitlines():
+    for line in source.splitlines():
         mark = re.search(r"  # (since|until) (\d+)$", line)
         if mark is None or (number >= int(mark[2]) if mark[1] == "since" else number <= int(mark[2])):
             lines.append(line)
@@ -59,9 +64,13 @@ def source_of(number: int) -> str:
 
 
 @cache
-def release(number: int) -> Any:
-    """Returns a release as a module with the classes `Flags`, `Flag` and `Stage`."""
-    module = ModuleType(f"release_{number}")
-    sys.modules[module.__name__] = module  # type hints are looked up there
-    exec(source_of(number), vars(module))
+def release(number: int, source: str = SOURCE) -> Any:
+    """Returns a release as a module. It has a file, so that the simulator's second process can import it too."""
+    folder = tempfile.mkdtemp(prefix="raftfast-release-")
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    path = Path(folder, f"release_{number}_{zlib.crc32(source.encode())}.py")
+    path.write_text(_lines_of(source, number))
+    spec = importlib.util.spec_from_file_location(path.stem, path)
+    module = sys.modules[path.stem] = importlib.util.module_from_spec(spec)  # type hints are looked up there
+    spec.loader.exec_module(module)
     return module

@@ -2,13 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
-from dataclasses import dataclass, field
-from datetime import datetime, timedelta
-from typing import Any
-from uuid import UUID, uuid4
-
-import pydantic
 import pytest
 
 import raftfast
@@ -55,33 +48,49 @@ def test_a_changed_command_needs_a_version(raft_sim) -> None:
         raft_sim(3, state=CarelessShop, updated_from=Shop, faults=CALM).run()
 
 
-def zoo(release: int) -> Any:
-    """Returns a state whose next releases add a field and a type of a union, and then a field that can't be added."""
+ZOO = """
+from collections import deque
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Any
+from uuid import UUID, uuid4
 
-    class Cat(pydantic.BaseModel):
-        lives: int = pydantic.Field(ge=0)
-        born: datetime
-        if release >= 1:
-            toys: dict[str, Any] = {}
-        if release >= 2:
-            chip: UUID = pydantic.Field(default_factory=uuid4)
+import pydantic
 
-    def add(self: Any, pet: Any) -> None:
-        self.pets.append(pet)
-        self.pets = deque(self.pets, 3)
+import raftfast
 
-    pet = add.__annotations__["pet"] = Cat | Dog | timedelta if release else Cat | Dog
-    return type("Zoo", (State,), {"__annotations__": {"pets": deque[pet]}, "add": raftfast.command(add)})
+
+class Cat(pydantic.BaseModel):
+    lives: int = pydantic.Field(ge=0)
+    born: datetime
+    toys: dict[str, Any] = {}  # since 1
+    chip: UUID = pydantic.Field(default_factory=uuid4)  # since 2
 
 
 @dataclass
 class Dog:
-    puppies: list[Dog] = field(default_factory=list)
+    puppies: "list[Dog]" = field(default_factory=list)
 
 
+Pet = Cat | Dog  # until 0
+Pet = Cat | Dog | timedelta  # since 1
+
+
+class Zoo(raftfast.State):
+    pets: deque[Pet]
+
+    @raftfast.command
+    def add(self, pet: Pet) -> None:
+        self.pets.append(pet)
+        self.pets = deque(self.pets, 3)
+"""
+"""Release 1 adds a field and a type of a union. Release 2 adds a field that can't be added."""
+
+
+@pytest.mark.slow
 @pytest.mark.raft_seeds(1)
-@pytest.mark.filterwarnings("ignore:a second process")
 def test_models_unions_and_recursive_records_can_be_updated(raft_sim) -> None:
-    raft_sim(3, state=zoo(1), updated_from=zoo(0), faults=CALM).run()
+    first, second, third = (release(number, ZOO).Zoo for number in range(3))
+    raft_sim(3, state=second, updated_from=first, faults=CALM).run()
     with pytest.raises(raftfast.InvariantViolation, match=r"the new field Cat\.chip needs one default"):
-        raft_sim(3, state=zoo(2), updated_from=zoo(1), faults=CALM).run()
+        raft_sim(3, state=third, updated_from=second, faults=CALM).run()
