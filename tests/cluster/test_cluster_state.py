@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from cluster_cases import FREE, SA, SB, SC, SD, SE, A, B, C, D, E, applied, join, three
+from hypothesis import given
+from hypothesis import strategies as st
 
 from raftfast.cluster.entries import (
     AddVoter,
@@ -21,9 +25,12 @@ from raftfast.cluster.entries import (
     Noop,
     SetReplicaOf,
     SlotChange,
+    parse_entry,
 )
 from raftfast.cluster.members import bits_of, ranges_of
+from raftfast.cluster.snapshot import node_lines, parse_nodes
 from raftfast.cluster.state import HOLDS, VALID, ClusterState, VerdictKind
+from raftfast.consensus.voters import VoterHistory
 from raftfast.errors import EntryError, InvariantViolation
 from raftfast.hot import nodesconf
 from raftfast.records import Address, NodeRecord
@@ -468,3 +475,44 @@ def test_level_is_part_of_the_state() -> None:
     assert higher.level == higher.copy().level == higher.view().level == 3
     assert higher != state
     assert ClusterState.from_records(higher.records(), 3) == higher
+
+
+CHANGES: list[Entry] = [
+    *(change(node) for change in (AddVoter, DelVoter) for node in (A, B, C, D, FREE)),
+    *(NodeForget(node, 0) for node in (A, B, C, D)),
+    *(join(node) for node in (A, B, C, D)),
+    *(join(node, voter=True) for node in (A, B)),
+]
+
+
+@given(wanted=st.lists(st.sampled_from(CHANGES), max_size=30))
+def test_state_has_the_same_voters_as_the_log(wanted: list[Entry]) -> None:
+    """PROTOCOL 8: a leader appends only what passes the check against the state of the whole log."""
+    state, history = ClusterState(), VoterHistory(())
+    for index, entry in enumerate([join(A, voter=True), *wanted], 1):
+        if state.check(entry).success:
+            history.on_appended(index, b"1 " + entry.encode())
+            state.apply(index, entry)
+        assert history.current == state.voters()
+
+
+VECTORS = Path(__file__).parent.parent / "vectors" / "nodesconf"
+
+
+def test_file_of_valkey_gives_a_valid_state_and_log() -> None:
+    conf = nodesconf.parse((VECTORS / "05_raft_full.conf").read_bytes())
+    told = json.loads((VECTORS / "05_raft_full.json").read_text())
+    state = ClusterState.from_records(conf.nodes)
+    state.verify()
+    assert {shard: state.shard_epoch(shard) for shard in state.shard_ids() if state.shard_epoch(shard)} == (
+        told["shard_epochs"]
+    )
+    for index, _, line in conf.entries:
+        verdict = state.apply(index, parse_entry(line.split(b" ", 1)[1]))
+        assert verdict.kind is VerdictKind.VALID, (line, verdict)
+        state.verify()
+    lines = node_lines(state)
+    members = sorted(state.nodes)
+    again = parse_nodes(lines, members[0], members[-1])
+    assert again == state
+    assert node_lines(again) == lines

@@ -202,3 +202,10 @@ def _mutated(text: bytes) -> st.SearchStrategy[bytes]:
 )
 def test_node_info_may_have_flags_and_fields_of_a_newer_valkey(flags: bytes, nofailover: bool) -> None:
     assert parse_entry(b"NODE_INFO %s h:1@2,%s" % (a, flags)) == NodeInfo(a.decode(), "h:1@2,", nofailover)
+
+
+@pytest.mark.parametrize("text", ["\ud800", "a\udfff\ud800"])
+def test_entry_with_text_that_is_not_utf_8_is_refused(text: str) -> None:
+    for entry in (NodeJoin(A, f"{text}:1@2,,shard-id={SB}"), AddVoter(text)):
+        with pytest.raises(EntryError):
+            entry.encode()

@@ -8,6 +8,7 @@ from raft_world import Same, World
 
 from raftfast.config import Config
 from raftfast.consensus import Raft, RaftUpdate, Standing
+from raftfast.consensus.leading import Leadership, Progress
 from raftfast.messages import AppendEntries, AppendEntriesAck, Message, Role
 from raftfast.records import HardState
 
@@ -88,3 +89,51 @@ def pre_candidate(log_class: type) -> Raft:
 
 def acks(update: RaftUpdate) -> list[AppendEntriesAck]:
     return [send.message for send in update.send if isinstance(send.message, AppendEntriesAck)]
+
+
+def leadership_of(world: World, node: str = "1") -> Leadership:
+    leadership = world[node].leadership
+    assert leadership is not None
+    return leadership
+
+
+def follower_with(log_class: type, count: int) -> Raft:
+    """Returns a follower whose log has `count` entries of term 1, all durable."""
+    log = log_class(0, 0)
+    log.extend([1] * count, [b"1 APP - old"] * count)
+    return follower(log_class, log=log)
+
+
+def taken_out(log_class: type) -> World:
+    """Returns a world in which 2 and 3 have just elected 1. All logs have an uncommitted entry that removes 1."""
+    world = World(log_class)
+    for number in "123":
+        world.put(number, voters="123", members="123", lines=[b"1 APP - a", b"1 DEL_VOTER 1"])
+    for number in "123":
+        world.boot(number)
+    world.campaign("1")
+    for _ in range(2):
+        for number in "23":
+            world.deliver("1", number)
+            world.deliver(number, "1")
+    assert world["1"].is_leader
+    return world
+
+
+def refusing(log_class: type) -> tuple[Leadership, Progress]:
+    """Returns a leader with the entries 11 to 20, and its progress for "2", which will refuse what follows 20."""
+    log = log_class(10, 1)
+    log.extend([1] * 10, [b"1 NOOP"] * 10)
+    leadership = Leadership("1", 2, log, Config(node_timeout=1.0), 0.0, None)
+    leadership.set_peers({"2"}, 0.0, {"2"})
+    leadership.begin_round(1, 0.0, 0)
+    return leadership, leadership.peers["2"]
+
+
+def sent(leadership: Leadership, *, beat: int = 0) -> list[AppendEntries]:
+    """Returns what the leader sends in a turn. If `beat` is given, a heartbeat with this round is due."""
+    update = RaftUpdate()
+    if beat:
+        leadership.begin_round(beat, 0.0, 20)
+    leadership.send_appends(update, 20, 20, 0.0)
+    return [send.message for send in update.send if isinstance(send.message, AppendEntries)]

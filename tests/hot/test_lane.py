@@ -154,6 +154,9 @@ class Lent:
 
     def close(self) -> None:
         self.writer.close()
+        self.close_descriptors()
+
+    def close_descriptors(self) -> None:
         self.leader.close()
         self.link.close()
         os.close(self.file)
@@ -302,6 +305,7 @@ def test_lent_thread_ends_when_its_writer_is_deleted(tmp_path):
         thread.join(10)
     lent.leader.sendall(wire.encode(commands()))
     assert lent.acks(0.1) == []
+    lent.close_descriptors()
 
 
 @needs_thread

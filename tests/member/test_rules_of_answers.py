@@ -11,11 +11,13 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from lone_member import alone, new_id
 
 from raftfast import Config, Node
 from raftfast.errors import Busy, Expired, NodeClosed, RaftError, Rejected
 from raftfast.hot import batch, nodesconf
 from raftfast.node.session import Session
+from raftfast.testing.workload import Change
 
 
 def test_caller_gets_its_answer_even_if_the_turn_fails(tmp_path: Path) -> None:
@@ -129,3 +131,19 @@ def test_unknown_vars_are_kept_in_every_rewrite(tmp_path: Path) -> None:
     conf = nodesconf.parse(file.read_bytes())
     assert conf.vars["futureThing"] == "abc"
     assert conf.nodes[0].slots == ((1, 2),)
+
+
+def test_forgotten_node_reports_that_sent_commands_may_take_effect() -> None:
+    member = alone()
+    sent, not_sent = Change(), Change()
+    member.proposals.intake.submit(b"sent", sent)
+    member.take_orders(0.0)
+    member.proposals.complete(f"{new_id()}:0".encode(), None, None)
+    member.proposals.intake.submit(b"not sent", not_sent)
+    member.lifecycle.on_forgotten(0.0)
+    for token, _, error in member.answers:
+        token.set_exception(error)
+    assert isinstance(sent.error, NodeClosed)
+    assert sent.error.may_take_effect
+    assert isinstance(not_sent.error, NodeClosed)
+    assert not not_sent.error.may_take_effect

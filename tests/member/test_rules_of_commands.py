@@ -8,8 +8,10 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 import pytest
+from lone_member import FOUNDER, alone
 from wiring import Token
 
+from raftfast.cluster.entries import NodeFail
 from raftfast.cluster.sessions import Sessions
 from raftfast.config import Config
 from raftfast.errors import (
@@ -341,3 +343,14 @@ def test_each_caller_is_answered_once_and_the_counts_return_to_zero() -> None:
         proposals.fail_all(lambda sent: Dropped("the end"))
         assert (proposals.intake.count, proposals.intake.nbytes) == (0, 0)
         assert all(token.answered or token.given_up for token in life.tokens)
+
+
+def test_entries_that_the_node_itself_proposes_are_not_refused_as_busy() -> None:
+    """The error would end the node's own heartbeat."""
+    member = alone()
+    for number in range(2):
+        member.propose_entry(NodeFail(f"{number:040x}"), object(), 0.0)
+    with pytest.raises(Busy):
+        member.propose_entry(NodeFail(FOUNDER), object(), 0.0)
+    member.changes.add_wanted(NodeFail(FOUNDER).encode(), 0.0)
+    assert member.proposals.intake.count == 3

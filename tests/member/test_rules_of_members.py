@@ -110,7 +110,7 @@ def test_restarted_node_with_commands_cannot_join_another_cluster() -> None:
 
 
 def test_slots_taken_in_the_turn_of_a_reset_belong_to_the_new_node() -> None:
-    """Seed 1047 of four nodes without a state machine: the new node's lines came before the old node's log."""
+    """Without a state machine, the new node's lines came before the old node's log."""
     world = Wiring("abc")
     world.form("abc")
     b = world["b"]
@@ -715,7 +715,7 @@ def test_leader_steps_down_for_a_higher_term_in_any_message(message: SnapshotAck
 
 @pytest.mark.parametrize("leads", ["a", "b"])
 def test_invited_node_is_served_even_if_members_dialled_it_too_early(leads: str) -> None:
-    """Those members never served it again (seed 2000169, seven nodes)."""
+    """Those members never served it again."""
     world = Wiring("abc")
     world.form("ab")
     world.held = lambda sender, to, message: isinstance(message, Welcome)
@@ -768,7 +768,7 @@ def test_new_leader_accepts_proposals_before_it_has_applied_anything() -> None:
 
 
 def test_forgotten_primary_can_be_restarted_and_reset() -> None:
-    """PROTOCOL 8, seed 8000455 of seven nodes: in its own outdated state it still has replicas."""
+    """PROTOCOL 8: in its own outdated state it still has replicas."""
     world = Wiring("abc")
     world.form("abc")
     a, b, c = world["a"], world["b"], world["c"]

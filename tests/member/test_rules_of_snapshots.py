@@ -6,10 +6,20 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from lone_member import ME, SHARD, address, alone
 from wiring import Wiring
 
+from raftfast.cluster.entries import NodeJoin
+from raftfast.cluster.sessions import Sessions
 from raftfast.cluster.snapshot import node_lines
-from raftfast.messages import AppendEntries, AppendEntriesAck, InstallSnapshot, SnapshotAck, SnapshotPiece
+from raftfast.cluster.state import ClusterState
+from raftfast.messages import (
+    AppendEntries,
+    AppendEntriesAck,
+    InstallSnapshot,
+    SnapshotAck,
+    SnapshotPiece,
+)
 
 
 def formed(**knobs: Any) -> Wiring:
@@ -183,3 +193,13 @@ def test_deposed_leader_keeps_its_written_snapshot_for_its_next_term() -> None:
     world.release()
     world.until(lambda: c.machine.applied == a.machine.applied)
     assert begun == ["a", "b"]
+
+
+def test_links_of_nodes_missing_in_a_snapshot_are_closed_in_sorted_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    member, ids = alone(), [f"{number * 7919 % 1009:040x}" for number in range(100, 120)]
+    for index, node_id in enumerate(ids, 1):
+        member.state.apply(index, NodeJoin(node_id, address(index, SHARD), False))
+    closed: list[str] = []
+    monkeypatch.setattr(member.links, "close_of", lambda node_id, reason: closed.append(node_id))
+    member.installed_state(ClusterState(), Sessions())
+    assert closed == sorted([*ids, ME])

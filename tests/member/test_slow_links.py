@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections import deque
 
 import pytest
+from lone_member import CLUSTER, FOUNDER, ME, address, alone
 from wiring import Host, Wiring
 
 from raftfast.config import Config
-from raftfast.messages import AppendEntries, ReadIndexNo
+from raftfast.messages import AppendEntries, Hi, PreVoteRequest, ReadIndexNo, Vote
 from raftfast.replica.snapshot_sender import OutgoingSnapshot, SnapshotTransfer
 
 T = 1.0
@@ -133,3 +134,20 @@ def test_pieces_follow_the_speed_of_the_link(megabits: int, round_trip: float) -
             answers.append((free_at + round_trip, read.offset + read.size))
     assert sent == total
     assert now <= 1.5 * total / rate + config.node_timeout
+
+
+def test_late_vote_does_not_count_as_an_answer_to_append_entries() -> None:
+    """Otherwise a link would stay forever on which AppendEntries is never answered, and so never sent again."""
+    member = alone()
+    links = member.links
+    links.opened(4, FOUNDER, "10.0.0.2", 0.0)
+    deliver = lambda info, message: None  # noqa: E731
+    links.take(4, Hi(FOUNDER, address(2, CLUSTER), CLUSTER), 0.0, deliver)
+    info = links.infos[4]
+    links.send(info, PreVoteRequest(ME, 1, 0, 0), 0.1)
+    links.send(info, AppendEntries(ME, 1, 0, 0, 0), 0.2)
+    links.take(4, Vote(1, True), 0.3, deliver)
+    links.tick(0.2 + T / 2)
+    assert 4 in links.infos
+    links.tick(0.3 + T / 2)
+    assert 4 not in links.infos

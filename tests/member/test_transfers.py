@@ -14,7 +14,7 @@ from raftfast.replica.snapshot_sender import OutgoingSnapshot, SnapshotTransfer
 
 @pytest.mark.parametrize("inflight", [1, 3])
 def test_repeated_answers_do_not_cause_repeated_pieces(inflight: int) -> None:
-    """Each piece was sent ten times, since each answer caused a piece, and the reverse (seed 2000161, seven nodes)."""
+    """Each piece was sent ten times, since each answer caused a piece, and the reverse."""
     config = Config(snapshot_piece_bytes=10, snapshot_inflight=inflight)
     transfer = SnapshotTransfer(OutgoingSnapshot(5, 1, frozenset(), 400, None), 0.0)
     ordered, pieces = 0, 0

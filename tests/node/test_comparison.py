@@ -138,10 +138,10 @@ def test_a_large_state_is_not_compared() -> None:
             await compare(cluster, lambda: state.pay(1))
             await state.fill()
             before = counted(cluster, "states_compared")
-            await asyncio.sleep(0.3)
-            await state.pay(1)
-            await asyncio.sleep(0.3)
-            assert counted(cluster, "states_compared") <= before + 2  # a comparison may have been under way
+            for _ in range(12):
+                await state.pay(1)
+                await asyncio.sleep(0.06)
+            assert counted(cluster, "states_compared") <= before + 4  # two rounds may have been under way
 
     asyncio.run(main())
 

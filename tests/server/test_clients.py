@@ -11,7 +11,10 @@ import redis.cluster
 import valkey
 import valkey.asyncio
 import valkey.cluster
-from server_site import ME, PATIENCE, open_site, record
+from server_site import ME, PATIENCE, Site, open_site, record, run
+
+from raftfast.errors import Busy
+from raftfast.server import Limits
 
 ALL_SLOTS = ((0, 16383),)
 PLAIN = {"redis": redis.Redis, "valkey": valkey.Valkey}
@@ -328,3 +331,34 @@ def test_asynchronous_cluster_subscribers_get_sharded_messages(protocol):
                 await pubsub.aclose()
 
     asyncio.run(main())
+
+
+def test_long_pipeline_succeeds_if_its_own_writes_fill_the_node():
+    """The later writes of a long pipeline must wait for the first ones. They must not get `-ERR busy`."""
+
+    async def body(site: Site) -> None:
+        submit, room = site.node.submit, 3
+
+        def bounded(command: bytes) -> asyncio.Future[bytes | None]:
+            if len(site.node.waiting) >= room:
+                raise Busy("full")
+            return submit(command)
+
+        site.node.submit = bounded
+        raw = await site.connect()
+        await raw.ask(b"INCR a\r\n" * 50, b"".join(b":%d\r\n" % number for number in range(1, 51)))
+        room = 0
+        await raw.ask(b"INCR a\r\n", b"-ERR busy: too many proposals are pending, try again later\r\n")
+
+    run(body)
+
+
+def test_client_info_has_all_fields_that_valkey_py_reads(threaded_site):
+    """valkey-py raises KeyError if a field is missing."""
+    site = threaded_site(limits=Limits(max_clients=10))
+    with valkey.Valkey(port=site.port.port) as client:
+        client.client_setname("me")
+        info = client.client_info()
+        assert (info["name"], info["cmd"], info["multi"], info["omem"]) == ("me", "client|info", -1, 0)
+        assert client.client_list()[0]["cmd"] == "client|list"
+    assert site.node.node_id == ME

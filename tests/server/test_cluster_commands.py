@@ -37,6 +37,10 @@ EXACT = [
     (b"CLUSTER\r\n", b"-ERR wrong number of arguments for 'cluster' command\r\n"),
     (b"CLUSTER FOO\r\n", b"-ERR unknown subcommand 'FOO'. Try CLUSTER HELP.\r\n"),
     (b"CLUSTER " + b"F" * 200 + b"\r\n", b"-ERR unknown subcommand '" + b"F" * 128 + b"'. Try CLUSTER HELP.\r\n"),
+    (
+        b"CLUSTER SLOT-STATS 1 2\r\n",
+        b"-ERR Cluster subcommand not implemented for the current protocol: SLOT-STATS\r\n",
+    ),
     (b"CLUSTER NODES x\r\n", b"-ERR wrong number of arguments for 'cluster|nodes' command\r\n"),
     (b"cluster myid\r\nCLUSTER MYSHARDID\r\n", b(ME) + b(SHARD)),
     (b"CLUSTER KEYSLOT foo{bar}\r\nCLUSTER KEYSLOT bar\r\n", b":5061\r\n:5061\r\n"),
@@ -519,3 +523,22 @@ def test_cluster_links_lists_links_to_known_nodes():
         await raw.ask(b"CLUSTER LINKS\r\n", b"*3\r\n" + expected)
 
     run(body, *THREE)
+
+
+def test_single_node_with_keys_refuses_cluster_reset():
+    """A new node has no slots, but its store can have keys that no other node has."""
+    refused = b"-ERR CLUSTER RESET can't be called with master nodes containing keys\r\n"
+
+    async def alone(site: Site) -> None:
+        raw = await site.connect()
+        await raw.ask(b"SET a 1\r\nCLUSTER RESET\r\nCLUSTER RESET HARD\r\n", b"+OK\r\n" + refused + refused)
+        assert site.node.calls == []
+        await raw.ask(b"FLUSHALL\r\nCLUSTER RESET\r\n", b"+OK\r\n+OK\r\n")
+        assert site.node.calls == [("reset", "soft")]
+
+    async def among_others(site: Site) -> None:
+        raw = await site.connect()
+        await raw.ask(b"SET a 1\r\nCLUSTER RESET\r\n", b"+OK\r\n+OK\r\n")
+
+    server_site.run(alone)
+    server_site.run(among_others, record(), record(OTHER, 7001))

@@ -1,17 +1,9 @@
-"""Regression tests of the client port. Each is for a bug that an outside review found."""
+"""What happens to a client that breaks the protocol: it gets the error, and its connection ends."""
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
-import valkey
-from server_site import ME, PATIENCE, Site, record, run
-
-from raftfast.errors import Busy
-from raftfast.server import Limits
-
-OTHER = "b" * 40
+from server_site import PATIENCE, Site, run
 
 
 def test_client_that_is_still_sending_a_too_long_value_gets_the_error(monkeypatch):
@@ -73,45 +65,6 @@ def test_web_page_cannot_make_a_browser_send_commands(head):
     run(body)
 
 
-def test_long_pipeline_succeeds_if_its_own_writes_fill_the_node():
-    """The later writes of a long pipeline must wait for the first ones. They must not get `-ERR busy`."""
-
-    async def body(site: Site) -> None:
-        submit, room = site.node.submit, 3
-
-        def bounded(command: bytes) -> asyncio.Future[bytes | None]:
-            if len(site.node.waiting) >= room:
-                raise Busy("full")
-            return submit(command)
-
-        site.node.submit = bounded
-        raw = await site.connect()
-        await raw.ask(b"INCR a\r\n" * 50, b"".join(b":%d\r\n" % number for number in range(1, 51)))
-        room = 0
-        await raw.ask(b"INCR a\r\n", b"-ERR busy: too many proposals are pending, try again later\r\n")
-
-    run(body)
-
-
-def test_single_node_with_keys_refuses_cluster_reset():
-    """A new node has no slots, but its store can have keys that no other node has."""
-    refused = b"-ERR CLUSTER RESET can't be called with master nodes containing keys\r\n"
-
-    async def alone(site: Site) -> None:
-        raw = await site.connect()
-        await raw.ask(b"SET a 1\r\nCLUSTER RESET\r\nCLUSTER RESET HARD\r\n", b"+OK\r\n" + refused + refused)
-        assert site.node.calls == []
-        await raw.ask(b"FLUSHALL\r\nCLUSTER RESET\r\n", b"+OK\r\n+OK\r\n")
-        assert site.node.calls == [("reset", "soft")]
-
-    async def among_others(site: Site) -> None:
-        raw = await site.connect()
-        await raw.ask(b"SET a 1\r\nCLUSTER RESET\r\n", b"+OK\r\n+OK\r\n")
-
-    run(alone)
-    run(among_others, record(), record(OTHER, 7001))
-
-
 @pytest.mark.parametrize(("first", "shown"), [(b"+", "+"), (b"!", "!"), (b" ", "?"), (b"\x1b", "?"), (b"\xff", "?")])
 def test_protocol_error_shows_the_unexpected_byte_if_printable(first, shown):
     async def body(site: Site) -> None:
@@ -120,14 +73,3 @@ def test_protocol_error_shows_the_unexpected_byte_if_printable(first, shown):
         assert await raw.rest() == f"-ERR Protocol error: expected '$', got '{shown}'\r\n".encode()
 
     run(body)
-
-
-def test_client_info_has_all_fields_that_valkey_py_reads(threaded_site):
-    """valkey-py raises KeyError if a field is missing."""
-    site = threaded_site(limits=Limits(max_clients=10))
-    with valkey.Valkey(port=site.port.port) as client:
-        client.client_setname("me")
-        info = client.client_info()
-        assert (info["name"], info["cmd"], info["multi"], info["omem"]) == ("me", "client|info", -1, 0)
-        assert client.client_list()[0]["cmd"] == "client|list"
-    assert site.node.node_id == ME

@@ -1,0 +1,41 @@
+"""The simulator's models of a cluster accept logs that are rare but right."""
+
+from __future__ import annotations
+
+from raftfast.cluster.entries import NodeForget, NodeJoin, SetReplicaOf
+from raftfast.cluster.state import ClusterState
+from raftfast.testing.invariants import ClusterTruth
+from raftfast.testing.oracles import ShardOracle
+
+ME, FOUNDER, SHARD, CLUSTER = (f"{number:040x}" for number in (1, 2, 11, 12))
+
+
+def address(number: int, shard: str) -> str:
+    return f"10.0.0.{number}:7000@17000,,tls-port=0,shard-id={shard}"
+
+
+def test_shard_oracle_accepts_a_new_primary_for_a_replica_within_its_shard() -> None:
+    """A shard can have two primaries if a node comes back with its old shard."""
+    one, other, replica = (f"{number:040x}" for number in (1, 2, 3))
+    oracle, state = ShardOracle(), ClusterState()
+    joins = [NodeJoin(one, address(1, SHARD), True), NodeJoin(other, address(2, SHARD), False)]
+    for index, join in enumerate([*joins, NodeJoin(replica, address(3, CLUSTER), False)], 1):
+        assert state.apply(index, join).success
+        oracle.learn(index, join, state)
+    for index, (source, primary) in enumerate(((CLUSTER, one), (SHARD, other)), 4):
+        epoch = state.shard_epoch(SHARD)
+        entry = SetReplicaOf(replica, source, state.shard_epoch(source), primary, SHARD, epoch)
+        assert state.apply(index, entry).success
+        oracle.learn(index, entry, state)
+    assert state.nodes[replica].primary_id == other
+
+
+def test_node_that_joins_again_with_its_old_id_no_longer_counts_as_forgotten() -> None:
+    """Otherwise the simulator would wipe it. A new node that was forgotten before it took part keeps its id."""
+    truth = ClusterTruth(max_sessions=3)
+    join = NodeJoin(ME, address(1, SHARD), False)
+    for index, entry in enumerate((NodeJoin(FOUNDER, address(2, CLUSTER), True), join, NodeForget(ME, 0)), 1):
+        truth.learn_committed(index, b"1 " + entry.encode(), 1)
+    assert truth.forgotten == {ME}
+    truth.learn_committed(4, b"1 " + join.encode(), 1)
+    assert truth.forgotten == set()
