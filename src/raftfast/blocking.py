@@ -695,6 +695,11 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
     events = _iterates(_node.Node[Any].events)
 
 
+def async_node_of(node: Node[Any]) -> _node.Node[Any]:
+    """Returns the node that runs in the thread of a blocking one. For `metrics`; not public."""
+    return node._inner
+
+
 _started: weakref.WeakSet[Node[Any]] = weakref.WeakSet()
 
 

@@ -19,6 +19,7 @@ from . import blocking
 from .errors import NodeClosed
 from .hot import batch
 from .node import Node
+from .node.internals import engine_of, tables_of
 from .typed.job_tables import JobTables, names_of
 from .version import VERSION
 
@@ -80,7 +81,7 @@ def look_at(node: Node[Any], look: Callable[[], _T]) -> _T:
     async def looks() -> _T:
         return look()
 
-    loop = node._running().loop
+    loop = engine_of(node).loop
     try:
         is_there = asyncio.get_running_loop() is loop
     except RuntimeError:
@@ -95,7 +96,7 @@ class NodeCollector(Collector):
     """
 
     def __init__(self, node: Node[Any] | blocking.Node[Any]) -> None:
-        self._node: Node[Any] = node._inner if isinstance(node, blocking.Node) else node
+        self._node: Node[Any] = blocking.async_node_of(node) if isinstance(node, blocking.Node) else node
 
     def collect(self) -> Iterator[Metric]:
         """Returns all metrics, taken at one moment. Raises TimeoutError if the node's event loop does not respond."""
@@ -107,7 +108,7 @@ class NodeCollector(Collector):
     def _read_metrics(self) -> list[Metric]:
         node = self._node
         status = node.status()
-        engine = node._running()
+        engine = engine_of(node)
         known = {
             "ready": node.ready,
             "leader": node.is_leader,
@@ -126,8 +127,9 @@ class NodeCollector(Collector):
                 if value is not None:
                     gauge.add_metric([peer.name], float(value))
             figures.append(gauge)
-        if node._machine.is_typed:
-            figures += _of_queues(node._machine.access().tables)
+        tables = tables_of(node)
+        if tables is not None:
+            figures += _of_queues(tables)
         times = engine.member.proposals.pending.times, engine.driver.apply_times, engine.driver.fsync_times
         for (name, text), histogram in zip(_TIMES.items(), times, strict=True):
             figures.append(_histogram(f"raftfast_{name}_seconds", text, histogram))

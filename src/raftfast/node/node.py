@@ -1,7 +1,7 @@
 """The node: its arguments, its life cycle, and its public calls.
 
-`engine` connects the node to the event loop, and `member` makes the decisions. This module turns calls into proposals
-and waits for the results.
+`engine` connects the node to the event loop, and `member` makes the decisions. `proposer` hands commands to the
+member.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import Any, Self, Unpack
 
 from ..cluster.view import ClusterView
 from ..config import BUS_PORT_OFFSET, Config
-from ..errors import Busy, ClusterReset, ConfigError, NodeClosed, NotLinearizable, StorageError
+from ..errors import ClusterReset, ConfigError, NodeClosed, NotLinearizable, StorageError
 from ..hot import COMPILED
 from ..member import Client, DataPlane, Event, Member
 from ..net import Listener, Trust, check_free, listen
@@ -40,7 +40,7 @@ from ..runtime.wait_uncancelled import wait_uncancelled
 from ..statemachine import StateMachine
 from ..status import Status
 from ..storage import refuse_if_in_use
-from ..typed.shared import Machine, N, S, Shared
+from ..typed.shared import Machine, N, NodeCalls, S, Shared
 from . import forked
 from .access import Access, Secret
 from .arguments import (
@@ -61,6 +61,7 @@ from .desk import Desk
 from .environment import with_environment
 from .lifespan import lifespan
 from .observe import digest_steps, leader_of, members_of, status_of, unjoined_at
+from .proposer import Proposer
 from .reload import wait_for_former_worker
 from .session import Session, gave_up
 from .signals import GracefulTerm
@@ -198,7 +199,9 @@ class Node(Changes, Shared[S]):
         self.port = self._place.port
         self._access.check(self.host, self._place.bus_port)
         self._ready_timeout = checked_seconds("ready_timeout", ready_timeout)
-        self._machine = Machine(state, state_machine, self)
+        proposer = self._proposer = Proposer(self._running)
+        calls = NodeCalls(self.config, proposer.submit_typed, proposer.propose_many, self.barrier, self._running)
+        self._machine = Machine(state, state_machine, calls)
         if mode != "member" and self._machine.machine is None:
             raise ConfigError(f'mode="{mode}" needs replicated data: do not pass state_machine=None')
         if mode == "client":
@@ -602,30 +605,9 @@ class Node(Changes, Shared[S]):
         `CommandFailed`, `Dropped`, `Rejected`, `UnknownOutcome` or `NodeClosed` (PROTOCOL 6).
         """
         try:
-            return self._submit(command)
+            return self._submit(command)  # `Intake.submit` in hot/batch while the node runs, else `_submit_nothing`
         except StorageError as error:
-            return self._make_room(command, error)
-
-    def _submit_typed(self, prefix: bytes, command: bytes) -> asyncio.Future[bytes | None]:
-        """Proposes a command of typed state, like `submit`. If too much is pending, the command waits for room."""
-        command = prefix + command
-        try:
-            try:
-                future: asyncio.Future[bytes | None] = self._running().member.proposals.intake.submit(command)
-                return future
-            except StorageError as error:
-                return self._make_room(command, error)
-        except Busy:
-            return self._take_in([command], as_list=False)[0]
-
-    def _make_room(self, command: bytes, error: StorageError) -> asyncio.Future[bytes | None]:
-        """Proposes a command although the disk is almost full, if the command frees space. Raises `error` otherwise."""
-        engine = self._running()
-        if not engine.member.frees_disk_space(command):
-            raise error
-        future: asyncio.Future[bytes | None] = engine.loop.create_future()
-        engine.member.proposals.enqueue_despite_low_disk(future, command)
-        return future
+            return self._proposer.submit_despite_low_disk(command, error)
 
     def _submit_nothing(self, command: bytes) -> asyncio.Future[bytes | None]:
         """Replaces the intake's `submit` while the node does not run, and on nodes with typed state. Always raises."""
@@ -646,7 +628,7 @@ class Node(Changes, Shared[S]):
         """
         if wait:
             self._machine.check_bytes()
-        future = self._take_in([command], as_list=False)[0] if wait else self.submit(command)
+        future = self._proposer.enqueue([command], as_list=False)[0] if wait else self.submit(command)
         if timeout is None:
             return await future
         try:
@@ -666,41 +648,7 @@ class Node(Changes, Shared[S]):
         all commands together.
         """
         self._machine.check_bytes()
-        return await self._propose_many(list(commands), timeout)
-
-    async def _propose_many(self, commands: list[bytes], timeout: float | None = None) -> list[bytes | None]:
-        futures = self._take_in(commands, as_list=True)
-        proposals = self._member().proposals
-        if timeout is None and len(futures) == 1:  # nearly always; `wait` would take one more step of the event loop
-            return _answers(await futures[0])
-        try:
-            async with asyncio.timeout(timeout):
-                await asyncio.wait(futures) if futures else None
-        except TimeoutError:
-            waited = [proposals.give_up_waiting(future) for future in futures]
-            raise gave_up(timeout, not all(waited)) from None
-        finally:
-            for future in futures:
-                if not future.done():
-                    future.cancel()
-                elif not future.cancelled():
-                    future.exception()
-        return [answer for future in futures for answer in _answers(future.result())]
-
-    def _take_in(self, commands: list[bytes], *, as_list: bool) -> list[asyncio.Future[Any]]:
-        """Queues commands until there is room.
-
-        Returns a future for each part that is proposed together. All or none.
-        """
-        engine = self._running()
-        proposals = engine.member.proposals
-        now = engine.loop.time()
-        futures = []
-        for part, size in proposals.intake.cut(commands):
-            future = engine.loop.create_future()
-            proposals.take_in(future, part, size, now, as_list=as_list)
-            futures.append(future)
-        return futures
+        return await self._proposer.propose_many(list(commands), timeout)
 
     def session(self) -> Session:
         """Returns a session, in which each command is applied exactly once, even if it has to be sent again."""
@@ -955,10 +903,3 @@ class Node(Changes, Shared[S]):
 
     def _member(self) -> Member:
         return self._known().member
-
-
-def _answers(results: list[Any]) -> list[bytes | None]:
-    """Returns the results of a list of commands, or raises the first one that is an error."""
-    if any(issubclass(kind, Exception) for kind in set(map(type, results))):  # faster than a look at each result
-        raise next(result for result in results if isinstance(result, Exception))
-    return results

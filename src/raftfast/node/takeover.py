@@ -21,7 +21,6 @@ from ..records import Address
 from ..runtime.engine import Engine
 from ..runtime.opening import Loading, give_up, load_folder, restore_member
 from ..storage import FolderInUse, Storage, refuse_if_in_use
-from ..typed.program import is_same
 from ..typed.router import Router
 
 __all__ = ["Takeover"]
@@ -105,9 +104,8 @@ class Takeover:
 
         The other program was withdrawn then, and only this one can bring the member back.
         """
-        own = client.state_machine.own if isinstance(client.state_machine, Router) else None
-        forms = None if own is None else own._inner.forms
-        if forms is None or forms.agreed is None or not is_same(forms.program, forms.agreed):
+        machine = client.state_machine
+        if not (isinstance(machine, Router) and machine.runs_agreed_program):
             return False
         try:
             await asyncio.wrap_future(self._submit(lambda: refuse_if_in_use(self._directory)))

@@ -106,6 +106,12 @@ class Router(typed.Dispatcher, LeveledMachine):
         """The program that the cluster has agreed on, or None if it has not agreed on one yet."""
         return _agreed_in(self.tables.table(PROGRAM))
 
+    @property
+    def runs_agreed_program(self) -> bool:
+        """Whether this node has a `State`, and its program is the one that the cluster has agreed on."""
+        forms = None if self.own is None else self.own._inner.forms
+        return forms is not None and forms.agreed is not None and is_same(forms.program, forms.agreed)
+
     def _agree(self) -> None:
         """Tells the user's own state on which program the cluster has agreed."""
         agreed = self.agreed

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Generic, Protocol
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
 from ..config import Config
 from ..errors import ConfigError
@@ -37,18 +37,19 @@ else:
     S = TypeVar("S", covariant=True)
     N = TypeVar("N")
 
-__all__ = ["Machine", "N", "S", "Shared"]
+__all__ = ["Machine", "N", "NodeCalls", "S", "Shared"]
 
 
-class Proposer(Protocol):
-    """The methods of a node that replicated state needs."""
+class NodeCalls(NamedTuple):
+    """The interface that a node gives to its replicated state. Nothing in `typed` reaches the node in another way."""
 
     config: Config
-
-    def _submit_typed(self, prefix: bytes, command: bytes) -> Awaitable[bytes | None]: ...
-    async def _propose_many(self, commands: list[bytes]) -> list[bytes | None]: ...
-    async def barrier(self) -> None: ...
-    def _running(self) -> Engine: ...
+    submit: Callable[[bytes, bytes], Awaitable[bytes | None]]
+    """Proposes one command, given as its prefix and the rest. It waits if too much is pending."""
+    propose_many: Callable[[list[bytes]], Awaitable[list[bytes | None]]]
+    barrier: Callable[[], Awaitable[None]]
+    running: Callable[[], Engine]
+    """Returns the node's engine. Raises NodeClosed if the node is not running."""
 
 
 class Shared(Generic[S]):
@@ -148,7 +149,7 @@ class Shared(Generic[S]):
 class Machine:
     """The state machine of a node: typed state, the user's own `state_machine`, or none."""
 
-    def __init__(self, state: State | None, state_machine: StateMachine | EllipsisType | None, node: Proposer) -> None:
+    def __init__(self, state: State | None, state_machine: StateMachine | EllipsisType | None, node: NodeCalls) -> None:
         """Raises TypeError for a wrong type, and ConfigError if both are given."""
         self._node = node
         self.state = state
@@ -240,12 +241,12 @@ class Machine:
         """Returns access to the ready-made types. Raises ConfigError if the node has a `state_machine`."""
         if self._router is None:
             raise ConfigError("a node with state_machine= has no ready-made types: pass state= instead, or neither")
-        return TableAccess(self._router.tables, self._node._running, self._node.barrier)
+        return TableAccess(self._router.tables, self._node.running, self._node.barrier)
 
 
-def _links(node: Proposer, name: bytes) -> tuple[Link, LinkMany]:
+def _links(node: NodeCalls, name: bytes) -> tuple[Link, LinkMany]:
     """Returns the functions that propose one command and many commands with the prefix `name`."""
-    return partial(node._submit_typed, name), lambda commands: node._propose_many([name + each for each in commands])
+    return partial(node.submit, name), lambda commands: node.propose_many([name + each for each in commands])
 
 
 def checked_state_machine(machine: StateMachine | None) -> StateMachine | None:

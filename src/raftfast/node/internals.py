@@ -1,0 +1,27 @@
+"""The parts of a `Node` that raftfast's own metrics and client port need, and that are not public."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from typing import Any
+
+from ..runtime.engine import Engine
+from ..typed.job_tables import JobTables
+from .node import Node
+
+__all__ = ["engine_of", "read_index", "tables_of"]
+
+
+def engine_of(node: Node[Any]) -> Engine:
+    """Returns the node's engine. Raises NodeClosed if the node is not running."""
+    return node._running()
+
+
+def tables_of(node: Node[Any]) -> JobTables | None:
+    """Returns the tables of the ready-made types, or None if the node has a `state_machine`."""
+    return node._machine.access().tables if node._machine.is_typed else None
+
+
+def read_index(node: Node[Any]) -> Awaitable[int]:
+    """Waits as `Node.barrier` does. The result is the log index up to which the reads had to wait."""
+    return node._read_index()
