@@ -40,6 +40,12 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_auto_num_workers() -> int:
+    """Gives `-n auto` one more worker than there are processors, because many tests wait for a timer or a disk."""
+    return int(os.environ.get("PYTEST_XDIST_AUTO_NUM_WORKERS") or len(os.sched_getaffinity(0)) + 1)
+
+
 @pytest.fixture
 def shown_seed() -> int:
     """Returns the seed of this run, which is printed with a failure. RAFTFAST_SEED=N repeats a run."""

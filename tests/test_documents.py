@@ -82,6 +82,7 @@ def test_the_python_of_a_page_runs(page: str, folder: Path, raft_sim: Any, monke
             function(raft_sim)
 
 
+@pytest.mark.slow
 def test_type_checkers_accept_the_pages_and_the_examples(tmp_path: Path) -> None:
     for page, blocks in PAGES.items():
         if page == "store":  # redis-py lacks some types

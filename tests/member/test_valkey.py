@@ -412,6 +412,7 @@ def test_raftfast_and_valkey_primaries_report_the_offset_at_which_they_paused() 
 # ---------------------------------------------------------------------- all together
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_five_members_survive_kills_restarts_and_moving_replicas(seed: int) -> None:
     names = "abcVW"

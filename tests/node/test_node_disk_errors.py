@@ -98,6 +98,7 @@ def test_no_acknowledged_command_is_lost_whichever_disk_call_fails(run, tmp_path
     run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 def test_cluster_goes_on_if_a_disk_call_of_its_leader_fails(
     run, tmp_path: Path, rng: random.Random, fault: str

@@ -196,6 +196,7 @@ def test_a_node_without_a_free_descriptor_goes_on_without_lending(run, tmp_path,
     run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_all_logs_are_equal_after_links_were_cut_while_they_were_lent(run_on_both, tmp_path, seed):
     async def main() -> None:

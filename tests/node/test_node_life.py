@@ -65,6 +65,7 @@ def opened_in(folder: Path) -> list[str]:
 # ---------------------------------------------------------------------- starts and ends that are cancelled
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", ["start", "close", "abort"])
 def test_node_leaves_nothing_open_if_the_loop_ends_during_its_start_or_end(tmp_path: Path, new_loop, what: str) -> None:
     """`asyncio.run` cancels all tasks when it ends. The folder must be free then, because the next round uses it."""
@@ -326,6 +327,7 @@ async def main():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["asyncio", "uvloop"])
 @pytest.mark.parametrize(
     ("main", "code"),

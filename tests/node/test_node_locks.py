@@ -120,6 +120,7 @@ def test_body_is_cancelled_as_soon_as_a_renewal_finds_the_lease_gone(run, tmp_pa
     run(main())
 
 
+@pytest.mark.slow
 def test_a_lease_is_renewed_for_as_long_as_it_is_held(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:

@@ -414,6 +414,7 @@ def test_invalid_peers_addresses_and_names_are_refused(tmp_path: Path, options: 
             kind(tmp_path, **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [10, 60, 130, 250])
 def test_all_accepted_peers_fit_into_a_greeting(length: int) -> None:
     """The node adds its ip, its name, its shard's id and that of an abandoned founding to its address."""

@@ -132,6 +132,7 @@ def test_a_worker_that_is_cut_off_is_cancelled_before_another_one_begins(run, tm
     run(main())
 
 
+@pytest.mark.slow
 def test_a_job_is_renewed_for_as_long_as_its_worker_works(run, tmp_path: Path, config: Config) -> None:
     async def main() -> None:
         async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:

@@ -172,6 +172,7 @@ def test_node_without_disk_space_accepts_commands_that_free_space(run, tmp_path:
     run(main())
 
 
+@pytest.mark.slow
 def test_leader_without_disk_space_accepts_followers_commands_that_free_space(run, tmp_path: Path, room: Room) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 2, disk_reserve_bytes=RESERVE) as cluster:
@@ -216,6 +217,7 @@ def test_follower_short_of_disk_space_still_stores_what_its_leader_sends(run, tm
     run(main())
 
 
+@pytest.mark.slow
 def test_snapshot_waits_until_its_receiver_has_disk_space(run, tmp_path: Path, room: Room, caplog) -> None:
     """If it were refused, it would be sent again and again. Heartbeats are answered meanwhile, so the node counts as
     live."""

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
 from node_cluster import CONFIG, error_of
 
 from raftfast import Rejected
@@ -72,6 +73,7 @@ def test_new_fields_and_arguments_are_rejected_until_all_members_have_them(run, 
     run(main())
 
 
+@pytest.mark.slow
 def test_rolling_updates_and_a_rollback_of_each_work_under_load(run, tmp_path: Path) -> None:
     async def main() -> None:
         rolling = rollout(tmp_path, 0, 0, 0)

@@ -20,6 +20,7 @@ def test_lock_never_has_two_holders_under_faults(raft_seed: int) -> None:
     assert callers.entered > 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("where", "name", "value", "first", "reason"),
     [

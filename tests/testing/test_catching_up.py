@@ -77,6 +77,7 @@ def ready_by_own_commit_index(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", [0.002, 0.05])
 @pytest.mark.parametrize("megabits", [1, 4])
 def test_snapshot_arrives_in_the_time_of_its_bytes(megabits: int, delay: float) -> None:

@@ -118,6 +118,7 @@ def test_warning_tells_why_the_second_process_cannot_create_a_state() -> None:
         Simulation(1, 3, state=new).run()
 
 
+@pytest.mark.slow
 def test_script_without_a_main_guard_is_compared_once(tmp_path) -> None:
     script = tmp_path / "script.py"
     script.write_text(

@@ -39,6 +39,7 @@ def test_cluster_that_is_founded_by_names_breaks_no_invariant() -> None:
     assert simulation.workload.counts["done"] > 0
 
 
+@pytest.mark.slow
 def test_equal_seeds_give_equal_runs_in_any_process() -> None:
     """Neither the length of the kept trace nor the hash seed of the process matters. Both differ here."""
     code = f"from raftfast.testing.__main__ import run_seed; print(run_seed(({BASE}, 3, 1000)))"
@@ -120,6 +121,7 @@ def test_cluster_without_a_state_machine_sends_a_snapshot_in_one_message() -> No
         _ = lagging.state_machine
 
 
+@pytest.mark.slow
 def test_one_seed_of_eight_of_the_command_line_has_no_state_machine() -> None:
     assert [seed for seed in range(24) if drawn_machine(seed, 3) is None] == [7, 15, 23]
     assert drawn_machine(7, 1) is Registers
@@ -258,6 +260,7 @@ def test_leader_that_stops_gracefully_hands_over_leadership() -> None:
     simulation.converge()
 
 
+@pytest.mark.slow
 def test_command_line_works_with_processes_that_are_not_forked() -> None:
     """Python 3.14 starts processes in this way by default."""
     code = """

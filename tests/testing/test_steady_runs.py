@@ -13,6 +13,7 @@ from raftfast.testing import CALM, Simulation
 from steady_events import count_steady_events
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("whole_turns", [False, True])
 def test_simulation_uses_the_steady_path_unless_it_is_turned_off(
     whole_turns: bool, monkeypatch: pytest.MonkeyPatch

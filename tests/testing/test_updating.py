@@ -41,6 +41,7 @@ def test_cluster_can_be_updated_while_some_members_go_back(raft_sim) -> None:
     raft_sim(3, state=release(4).Flags, updated_from=release(0).Flags).run()
 
 
+@pytest.mark.slow
 @pytest.mark.raft_seeds(1)
 def test_a_changed_command_needs_a_version(raft_sim) -> None:
     raft_sim(3, state=CarefulShop, updated_from=Shop, faults=CALM).run()
