@@ -155,7 +155,7 @@ def _answer(batch: ModuleType) -> Call:
     def answer() -> None:
         for _ in range(1000):
             intake.submit(LINE).add_done_callback(id)
-        for made in intake.take():
+        for made in intake.take_batches():
             made.set_result(None)
         loop.call_soon(loop.stop)
         loop.run_forever()
@@ -165,7 +165,7 @@ def _answer(batch: ModuleType) -> Call:
 
 def _propose(batch: ModuleType) -> Call:
     client = batch.ClientSession(ID)
-    pending = batch.Pending(batch.Intake(lambda count, nbytes: None, 1 << 30, 1 << 40, 1 << 30), id, 1024, 5.0)
+    pending = batch.PendingProposals(batch.Intake(lambda count, nbytes: None, 1 << 30, 1 << 40, 1 << 30), id, 1024, 5.0)
 
     def propose() -> None:
         for _ in range(100):
@@ -184,8 +184,8 @@ def _propose(batch: ModuleType) -> Call:
 def _lead(lead: ModuleType) -> Call:
     """Returns a task that sends entries to two members, and counts their answers until each entry is committed."""
     log = importlib.import_module(lead.__name__.replace("lead", "log")).RaftLog()
-    made = lead.Leading(ID, 7, log, 8, 1 << 20, 0.0, 0.0)
-    peers = [made.peers.setdefault(peer, lead.Follower(1, 0.0)) for peer in ("b2" * 20, "c3" * 20)]
+    made = lead.LeadershipBase(ID, 7, log, 8, 1 << 20, 0.0, 0.0)
+    peers = [made.peers.setdefault(peer, lead.ProgressBase(1, 0.0)) for peer in ("b2" * 20, "c3" * 20)]
     for peer in peers:
         peer.linked = True
         peer.acknowledged(0)
@@ -195,11 +195,11 @@ def _lead(lead: ModuleType) -> Call:
     def replicate() -> None:
         for _ in range(100):
             before = log.last_index
-            made.lead([entry], before)
+            made.replicate([entry], before)
             ack = messages.AppendEntriesAck(7, True, before + 1, 0, 0)
             for peer in peers:
-                made.answered(peer, ack, 0.0)
-                made.committed(voters, before, before, 0.0)
+                made.record_ack(peer, ack, 0.0)
+                made.maybe_commit(voters, before, before, 0.0)
         log.trim_to(log.last_index)
 
     return replicate

@@ -314,7 +314,7 @@ def _batch(commands: list[bytes], waiter: Any) -> batch_c.Batch:
     intake.submit(commands[0], waiter)
     for part, size in intake.cut(commands[1:]):
         intake.take_in(waiter, part, size, True)
-    return intake.take()[0]
+    return intake.take_batches()[0]
 
 
 def _answered(answers: list[Any] | None) -> None:
@@ -326,7 +326,7 @@ def _answered(answers: list[Any] | None) -> None:
         future.add_done_callback(futures.append)
         future.add_done_callback(lambda future: future.exception())
     futures[3].cancel()
-    intake.take()[0].set_result(answers)
+    intake.take_batches()[0].set_result(answers)
     futures[2].exception()
     LOOP.call_soon(LOOP.stop)
     LOOP.run_forever()
@@ -337,7 +337,7 @@ def _refusing() -> batch_c.Intake:
 
 
 def _proposed(commands: list[bytes]) -> None:
-    pending, client = batch_c.Pending(_refusing(), print, 9, float), batch_c.ClientSession(ID)
+    pending, client = batch_c.PendingProposals(_refusing(), print, 9, float), batch_c.ClientSession(ID)
     for _ in range(3):
         proposal = client.propose(_batch(commands, None), 0.0, 0.0)
         pending.add(proposal)
@@ -349,19 +349,19 @@ def lead() -> Iterable[tuple[str, list[Call], int]]:
     answers = [messages.AppendEntriesAck(7, True, index, 0, index) for index in (0, 5, 9)]
     peer = leading.peers[ID]
     yield "a leader", [_leading], CALLS // 8
-    yield "answered", calling(lambda given: leading.answered(peer, given, 0.0), [*answers, None]), CALLS
+    yield "answered", calling(lambda given: leading.record_ack(peer, given, 0.0), [*answers, None]), CALLS
     voters = [frozenset(), frozenset([ID]), frozenset([ID, "me"]), None]
-    yield "committed", calling(lambda given: leading.committed(given, 3, 0, 0.0), voters), CALLS
+    yield "committed", calling(lambda given: leading.maybe_commit(given, 3, 0, 0.0), voters), CALLS
 
 
-def _leading() -> lead_c.Leading:
+def _leading() -> lead_c.LeadershipBase:
     """Returns a leader whose only member has more messages in flight than a fresh ring holds."""
-    made = lead_c.Leading("me", 7, log_c.RaftLog(), 100, 1 << 20, 0.0, 0.0)
-    peer = made.peers[ID] = lead_c.Follower(1, 0.0)
+    made = lead_c.LeadershipBase("me", 7, log_c.RaftLog(), 100, 1 << 20, 0.0, 0.0)
+    peer = made.peers[ID] = lead_c.ProgressBase(1, 0.0)
     peer.is_streamed = True
     peer.acknowledged(0)
     for _ in range(20):
-        made.lead([b"APP - x"], 0)
+        made.replicate([b"APP - x"], 0)
         made.enter_round(made.round + 1, 0.0, 0, 0.0)
     return made
 

@@ -48,8 +48,8 @@ def refuse(count: int, nbytes: int) -> None:
     raise Busy(f"{count} of {nbytes}")
 
 
-def intake_of(batch: ModuleType, most_count: int = 100, most_bytes: int = 1000, most_entry_bytes: int = 500) -> Any:
-    intake = batch.Intake(refuse, most_count, most_bytes, most_entry_bytes)
+def intake_of(batch: ModuleType, max_count: int = 100, max_bytes: int = 1000, max_entry_bytes: int = 500) -> Any:
+    intake = batch.Intake(refuse, max_count, max_bytes, max_entry_bytes)
     intake.serve(Waiter, lambda: None)
     return intake
 
@@ -161,7 +161,7 @@ def test_entry_can_hold_4096_commands(batch: ModuleType) -> None:
 def test_longest_command_fits_in_a_line_with_any_term_and_sequence(batch: ModuleType) -> None:
     """Escapes count towards the limit. Otherwise building the entry would fail later, which stops the node."""
     head = b"%d " % TOP
-    for command in (b"x" * batch.MOST_COMMAND_BYTES, b"\n" * (batch.MOST_COMMAND_BYTES // 2)):
+    for command in (b"x" * batch.MAX_COMMAND_BYTES, b"\n" * (batch.MAX_COMMAND_BYTES // 2)):
         line = head + entry_of(batch, [command], b"%b:%d" % (KEY[:40], TOP))
         assert MAX_ENTRY_BYTES - 1 <= len(line) <= MAX_ENTRY_BYTES
         with pytest.raises(EntryError, match="the limit is"):
@@ -302,7 +302,7 @@ def test_twins_agree_over_long_random_sequences_of_calls() -> None:
                         intake.take_in(Waiter(), part, size, True)
                     said.append(parts)
                 elif kind == 6:
-                    taken = intake.take()
+                    taken = intake.take_batches()
                     batches += taken
                     said.append([(each.count, each.nbytes, each.entry(KEY)) for each in taken])
                 elif batches:
@@ -330,7 +330,7 @@ def test_submitted_commands_form_one_batch_until_it_is_taken(batch: ModuleType) 
     intake.serve(Waiter, lambda: woken.append(None))
     first, second = intake.submit(b"a"), intake.submit(b"b\n")
     assert (intake.count, intake.nbytes, len(intake), len(woken)) == (2, 1 + 3 + 16, 1, 1)
-    (made,) = intake.take()
+    (made,) = intake.take_batches()
     assert (made.count, made.nbytes, len(intake)) == (2, 20, 0)
     assert made.entry(KEY) == b"BATCH %b 1,2 ab\\n" % KEY
     assert (intake.count, intake.nbytes) == (2, 20)  # outstanding until the owner subtracts it
@@ -376,12 +376,12 @@ def test_batch_exceeds_the_size_limit_only_for_a_single_command(batch: ModuleTyp
     intake = intake_of(batch, 5000, 1 << 20, 40)
     for command in (b"x" * 12, b"\n" * 6, b"y", b"z" * 100, b""):
         intake.submit(command)
-    taken = intake.take()
+    taken = intake.take_batches()
     assert [(made.count, made.nbytes) for made in taken] == [(2, 40), (1, 9), (1, 108), (1, 8)]
     for _ in range(4097):
-        intake.most_entry_bytes = 1 << 20
+        intake.max_entry_bytes = 1 << 20
         intake.submit(b"")
-    assert [made.count for made in intake.take()] == [4096, 1]
+    assert [made.count for made in intake.take_batches()] == [4096, 1]
 
 
 def test_cut_returns_parts_that_fit_into_an_entry_and_the_intake(batch: ModuleType) -> None:
@@ -398,9 +398,9 @@ def test_cut_returns_parts_that_fit_into_an_entry_and_the_intake(batch: ModuleTy
 def test_callback_for_new_commands_can_take_them_immediately(batch: ModuleType) -> None:
     """The next command must not go into a batch that was taken out already."""
     intake = intake_of(batch)
-    intake.serve(Waiter, intake.take)
+    intake.serve(Waiter, intake.take_batches)
     intake.submit(b"x")
-    assert [made.count for made in intake.take()] == [1]
+    assert [made.count for made in intake.take_batches()] == [1]
 
 
 class Submitter:
@@ -436,7 +436,7 @@ def test_finalizer_can_submit_a_command_while_others_are_added() -> None:
             for waiter, commands in zip(waiters, mine, strict=True):
                 intake.take_in(waiter, commands, 12 * len(commands), True)
             gc.disable()
-            taken = intake.take()
+            taken = intake.take_batches()
             assert all(made.count <= 3 for made in taken)
             for made in taken:
                 made.set_result(batch.unpack(b"1 " + made.entry(KEY))[3])
@@ -459,7 +459,7 @@ def batch_of(batch: ModuleType, *counts: int) -> tuple[Any, list[Waiter]]:
     for waiter, count in zip(waiters, counts, strict=True):
         ((part, size),) = intake.cut([b"x"] * (count or 1))
         intake.take_in(waiter, part, size, count > 0)
-    (made,) = intake.take()
+    (made,) = intake.take_batches()
     return made, waiters
 
 

@@ -42,13 +42,13 @@ COUNTED = (
 )
 
 
-def leading(impl: str, held: int = 3, most: int = 4, most_bytes: int = 1000) -> Any:
+def leading(impl: str, held: int = 3, max_count: int = 4, max_bytes: int = 1000) -> Any:
     """Returns a leader of term 7, whose log has `held` entries of an earlier term."""
     log = leaf(impl, "log").RaftLog()
     log.extend([5] * held, [b"5 APP - x"] * held)
-    made = leaf(impl, "lead").Leading(ME, 7, log, most, most_bytes, 0.5, 1.0)
+    made = leaf(impl, "lead").LeadershipBase(ME, 7, log, max_count, max_bytes, 0.5, 1.0)
     for peer in PEERS:
-        made.peers[peer] = leaf(impl, "lead").Follower(held + 1, 1.0)
+        made.peers[peer] = leaf(impl, "lead").ProgressBase(held + 1, 1.0)
     return made
 
 
@@ -64,7 +64,7 @@ def test_leader_commits_an_index_of_its_term_that_a_majority_has(impl: str, size
         most = max((index for index in range(4) if 2 * sum(each >= index for each in has) > len(voters)), default=0)
         for before in range(4):
             expected = max(before, most) if most >= made.first_index else before
-            assert made.committed(voters, durable, before, 2.0) == expected
+            assert made.maybe_commit(voters, durable, before, 2.0) == expected
 
 
 def test_member_that_lost_its_log_does_not_count_towards_the_majority(impl: str) -> None:
@@ -72,15 +72,15 @@ def test_member_that_lost_its_log_does_not_count_towards_the_majority(impl: str)
     for peer in PEERS[:2]:
         made.peers[peer].match_index = 5
     voters = frozenset([ME, *PEERS[:2]])
-    assert made.committed(voters, 0, 0, 2.0) == 5
+    assert made.maybe_commit(voters, 0, 0, 2.0) == 5
     made.peers[PEERS[0]].lost_log = True
-    assert made.committed(voters, 0, 0, 2.0) == 0
+    assert made.maybe_commit(voters, 0, 0, 2.0) == 0
 
 
 def test_entries_reach_the_log_and_all_streamed_members(impl: str) -> None:
     made = leading(impl)
     made.peers[PEERS[0]].is_streamed = True
-    message = made.lead([b"APP - x", b"APP - yy"], 2)
+    message = made.replicate([b"APP - x", b"APP - yy"], 2)
     assert message == AppendEntries(ME, 7, 3, 5, 2, (7, 7), (b"7 APP - x", b"7 APP - yy"), 0)
     assert [made.peers[peer].sent_index for peer in PEERS[:2]] == [5, 0]
 
@@ -89,7 +89,7 @@ def test_nothing_is_counted_if_the_log_refuses_the_entries(impl: str) -> None:
     made = leading(impl)
     made.peers[PEERS[0]].is_streamed = True
     with pytest.raises(TypeError):
-        made.lead([None], 0)
+        made.replicate([None], 0)
     assert made.peers[PEERS[0]].sent_index == 0
 
 
@@ -114,10 +114,10 @@ def test_twins_agree_after_the_same_random_calls(seed: int) -> None:
             of_peer = twin.peers[peer]
             result: Any = None
             if kind == "lead":
-                result = twin.lead([b"APP - " + b"x" * number] * (number % 3), last // 2)
+                result = twin.replicate([b"APP - " + b"x" * number] * (number % 3), last // 2)
             elif kind == "ack":
                 round_ = None if number == 0 else twin.round + number - 9 if twin.round + number >= 9 else 0
-                result = twin.answered(of_peer, AppendEntriesAck(7, flag, index, number - 5, round_), now)
+                result = twin.record_ack(of_peer, AppendEntriesAck(7, flag, index, number - 5, round_), now)
             elif kind == "round":
                 result = twin.enter_round(twin.round + 1, now, last // 2, now - 4)
             elif kind == "link":
@@ -131,7 +131,7 @@ def test_twins_agree_after_the_same_random_calls(seed: int) -> None:
                 twin.newest_change = last
                 of_peer.newest_end, of_peer.sent_round, of_peer.takes_pieces = last, twin.round, flag
             else:
-                result = twin.committed(frozenset([ME, *PEERS[:number]]), last, last // 3, now)
+                result = twin.maybe_commit(frozenset([ME, *PEERS[:number]]), last, last // 3, now)
             counted = [[getattr(each, name) for name in COUNTED] for each in twin.peers.values()]
             known = [getattr(twin, name) for name in ("round", "first_index", "notice_at", "committed_at")]
             windows = twin.has_window(), [each.has_window(number, 50) for each in twin.peers.values()]
@@ -160,10 +160,10 @@ def steady(impl: str, next_entry: Any = None) -> Any:
         made.peers[peer].state = leaf_of.ProgressState.REPLICATE
 
     class Steady(leaf_of.SteadyLeader):  # type: ignore[misc, name-defined]
-        def batches_came(self, *args: object) -> object:
+        def on_batches(self, *args: object) -> object:
             return args
 
-        def request_came(self, *args: object) -> object:
+        def on_request(self, *args: object) -> object:
             return args
 
         def notices(self) -> object:
@@ -217,9 +217,9 @@ def test_finished_write_does_not_count_entries_that_were_dropped(impl: str) -> N
     writes = leaf(impl, "lead").Writes(3)
     assert [writes.begin(index, float(index)) for index in (5, 9, 10)] == [1, 2, 3]
     writes.fall_to(7)
-    assert (writes.index, writes.handed_index, writes.last_ticket) == (3, 10, 3)
+    assert (writes.index, writes.issued_index, writes.last_ticket) == (3, 10, 3)
     writes.end(2, 20.0)
-    assert (writes.index, len(writes), writes.moved_at) == (7, 1, 20.0)
+    assert (writes.index, len(writes), writes.progressed_at) == (7, 1, 20.0)
     assert [writes.is_slow(15.0, limit) for limit in (4.0, 5.0)] == [True, False]
     assert [writes.is_stalled(25.0, limit) for limit in (4.0, 5.0)] == [True, False]
     with pytest.raises(InvariantViolation):

@@ -35,14 +35,14 @@ def port_of(wire: ModuleType) -> tuple[Any, Transport, list[Any]]:
     """Returns a port, its transport, and a list of all calls of its owner and its hooks."""
     told: list[Any] = []
 
-    class Port(wire.Port):  # type: ignore[misc, name-defined]
-        def overflowed(self) -> None:
+    class Port(wire.LinkBase):  # type: ignore[misc, name-defined]
+        def on_overflow(self) -> None:
             told.append("overflow")
 
-        def owner_failed(self, error: Exception) -> None:
+        def on_owner_error(self, error: Exception) -> None:
             told.append(error)
 
-        def fault_found(self, data: bytes, fault: ProtocolError) -> None:
+        def on_protocol_error(self, data: bytes, fault: ProtocolError) -> None:
             told.append((data, str(fault)))
 
     owner = SimpleNamespace(link_messages=lambda port, messages: told.append(messages))

@@ -42,7 +42,7 @@ def pending_of(batch: ModuleType, window: int = 4) -> tuple[Any, Any, list[Any]]
     """Returns a table, its intake, and the answers that it gives."""
     answers: list[Any] = []
     intake = batch.Intake(lambda *size: None, 100, 1 << 20, 1 << 20)
-    return batch.Pending(intake, answers.append, window, lambda: 5.0), intake, answers
+    return batch.PendingProposals(intake, answers.append, window, lambda: 5.0), intake, answers
 
 
 def test_pending_proposals_keep_their_order(batch: ModuleType) -> None:
@@ -65,7 +65,7 @@ def test_pending_proposals_keep_their_order(batch: ModuleType) -> None:
         assert list(table) == model
         assert (intake.count, intake.nbytes) == (len(model), sum(each.nbytes for each in model))
         for key in (b"0", b"3", b"no such key"):
-            assert list(table.under(key)) == [each for each in model if each.key == key]
+            assert list(table.with_key(key)) == [each for each in model if each.key == key]
 
 
 def test_waiting_commands_are_proposed_while_a_client_has_room(batch: ModuleType) -> None:
@@ -105,7 +105,7 @@ def table_of(batch: ModuleType, window: int, result_bytes: int) -> Any:
     """Returns a session table that refuses every entry which is not the next one of an open session."""
 
     class Table(batch.SessionTable):  # type: ignore[misc, name-defined]
-        def known_of(self, client_id: str, sequence: int) -> Any:
+        def skip_reason(self, client_id: str, sequence: int) -> Any:
             return client_id, sequence
 
         def mark(self, session: Any, client_id: str, sequence: int) -> None:
@@ -115,7 +115,7 @@ def table_of(batch: ModuleType, window: int, result_bytes: int) -> Any:
             session.result_bytes = 0
 
     table = Table(window, result_bytes)
-    table._sessions[ID] = batch.Session(1)
+    table._sessions[ID] = batch.SessionRecord(1)
     return table
 
 

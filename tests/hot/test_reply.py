@@ -281,7 +281,7 @@ def filled(batch: ModuleType, count: int) -> tuple[Any, list[Any]]:
     intake = batch.Intake(lambda count, nbytes: None, 100, 1000, 500)
     intake.serve(batch.future_factory(asyncio.get_running_loop()), lambda: None)
     futures = [intake.submit(b"x") for _ in range(count)]
-    (made,) = intake.take()
+    (made,) = intake.take_batches()
     return made, futures
 
 

@@ -48,7 +48,7 @@ def test_twins_export_the_same_names() -> None:
     assert wire_c.__all__ == wire_py.__all__ == sorted(wire_py.__all__, key=_case_groups)
     for name in wire_py.__all__:
         compiled, pure = getattr(wire_c, name), getattr(wire_py, name)
-        if name not in ("FrameDecoder", "Port", "decode", "encode"):
+        if name not in ("FrameDecoder", "LinkBase", "decode", "encode"):
             assert compiled is pure or compiled == pure == wire_py.MAX_FRAME
     public = [name for name in dir(wire_py.FrameDecoder) if not name.startswith("_")]
     assert [name for name in dir(wire_c.FrameDecoder) if not name.startswith("_")] == public == ["buffered", "feed"]

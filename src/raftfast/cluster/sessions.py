@@ -20,7 +20,7 @@ from ..hot import batch as hot_batch
 
 __all__ = ["CLOSING", "CLOSING_LEVEL", "Duplicate", "EntryStatus", "Sessions", "stamped_id"]
 
-Session = hot_batch.Session
+SessionRecord = hot_batch.SessionRecord
 
 _MAX_U64: Final = (1 << 64) - 1
 _MAX_WINDOW: Final = 1 << 20
@@ -53,7 +53,7 @@ def _stamp_of(client_id: str, index: int) -> int:
 
 
 class EntryStatus(enum.Enum):
-    """What the table says about an entry that it has not recorded as applied."""
+    """The status of an entry that the table has not recorded as applied."""
 
     FRESH = "fresh"
     """The entry must be applied now."""
@@ -151,7 +151,7 @@ class Sessions(hot_batch.SessionTable):
             return EntryStatus.FRESH
         return Duplicate(session.results[sequence], kept=True) if sequence in session.results else _RESULT_DROPPED
 
-    def known_of(self, client_id: str, sequence: int) -> EntryStatus | Duplicate | None:
+    def skip_reason(self, client_id: str, sequence: int) -> EntryStatus | Duplicate | None:
         known = self.status_of(client_id, sequence)
         return None if known is EntryStatus.FRESH else known
 
@@ -182,7 +182,7 @@ class Sessions(hot_batch.SessionTable):
             self.floor = index
         if self.is_closed_for_good(client_id, index):
             return False
-        self._sessions[client_id] = Session(index)
+        self._sessions[client_id] = SessionRecord(index)
         if len(self._sessions) > self._max_sessions and level >= CLOSING_LEVEL:
             self.close(next(iter(self._sessions)))
         elif len(self._sessions) > self._max_sessions:
@@ -208,7 +208,7 @@ class Sessions(hot_batch.SessionTable):
             session.last_index = index
             self._sessions.move_to_end(client_id)
 
-    def mark(self, session: Session, client_id: str, sequence: int) -> None:
+    def mark(self, session: SessionRecord, client_id: str, sequence: int) -> None:
         ahead = sequence - session.greatest
         if ahead > 0:
             self._advance(session, ahead)
@@ -217,7 +217,7 @@ class Sessions(hot_batch.SessionTable):
         else:
             session.applied |= 1 << -ahead
 
-    def _advance(self, session: Session, ahead: int) -> None:
+    def _advance(self, session: SessionRecord, ahead: int) -> None:
         """Moves the window up by `ahead` and drops the results that leave it."""
         window = self._window
         results = session.results
@@ -232,7 +232,7 @@ class Sessions(hot_batch.SessionTable):
                 session.result_bytes -= len(results.pop(sequence, None) or b"")
         session.greatest += ahead
 
-    def make_room(self, session: Session) -> None:
+    def evict_results(self, session: SessionRecord) -> None:
         results = session.results
         while session.result_bytes > self._max_result_bytes:
             oldest = next(iter(results))
@@ -242,7 +242,7 @@ class Sessions(hot_batch.SessionTable):
         """Returns a table that opens and closes the same sessions as this one, but knows nothing of their commands."""
         other = Sessions(self._window, self._max_result_bytes, self._max_sessions)
         for client_id, session in self._sessions.items():
-            other._sessions[client_id] = Session(session.last_index)
+            other._sessions[client_id] = SessionRecord(session.last_index)
         other._closed = self._closed.copy()
         other.floor = self.floor
         return other
@@ -323,13 +323,13 @@ class Sessions(hot_batch.SessionTable):
             table._close_oldest()
         return table
 
-    def _apply_limits(self, session: Session) -> None:
+    def _apply_limits(self, session: SessionRecord) -> None:
         """Cuts a decoded session down to this table's limits."""
         session.applied &= self._mask
         for sequence, result in list(session.results.items()):
             if session.greatest - sequence >= self._window or len(result or b"") > self._max_result_bytes:
                 session.result_bytes -= len(session.results.pop(sequence) or b"")
-        self.make_room(session)
+        self.evict_results(session)
 
     def verify(self) -> None:
         """Raises InvariantViolation for the first numbered invariant that is broken. Tests call it."""
@@ -385,13 +385,13 @@ class _Cursor:
             raise SnapshotError(f"the session table ends at byte {self._at} of {len(self._data)}")
 
 
-def _read_session(cursor: _Cursor) -> tuple[str, Session]:
+def _read_session(cursor: _Cursor) -> tuple[str, SessionRecord]:
     row = cursor.line(_ROW)
     client_id = row[1].decode("ascii")
     last_index, greatest = int(row[2]), int(row[3])
     if max(last_index, greatest) > _MAX_U64:
         raise SnapshotError(f"session {client_id} has a number above 2^64 - 1")
-    session = Session(last_index)
+    session = SessionRecord(last_index)
     session.greatest = greatest
     session.applied = int(row[4], 16)
     if not session.applied & 1 or session.applied.bit_length() > min(session.greatest + 1, _MAX_WINDOW):

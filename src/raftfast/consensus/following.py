@@ -1,4 +1,4 @@
-"""What a follower does with its log: figure 3.1, "AppendEntries RPC"; figure 5.3, "InstallSnapshot RPC".
+"""The rules for a follower's log: figure 3.1, "AppendEntries RPC"; figure 5.3, "InstallSnapshot RPC".
 
 Every change that another node makes to our log is in this file. A leader's own appends are not.
 """
@@ -47,7 +47,7 @@ class FollowerRules(Elections):
             raise InvariantViolation(f"snapshot {index} was installed although {self.last_applied} is already applied")
         if self.log.matches(index, term):
             self.log.trim_to(index)
-            self._durability.handed_index = max(self._durability.handed_index, index)
+            self._durability.issued_index = max(self._durability.issued_index, index)
             self._update.snapshot = InstalledSnapshot(index, term, self._file_kept_above(index))
         else:
             self._drop_log(index, term)
@@ -78,7 +78,7 @@ class FollowerRules(Elections):
         # `index`.
         self._durability.fall_to(min(self.commit_index, index))
         self.log.reset(index, term)
-        self._durability.handed_index = index
+        self._durability.issued_index = index
         self._update.truncate_from = None
         self._update.snapshot = InstalledSnapshot(index, term, None)
 
@@ -229,8 +229,8 @@ class FollowerRules(Elections):
         self._durability.fall_to(index - 1)
         self._voters.on_truncated(index)
         self.verified_index = min(self.verified_index, index - 1)
-        if index <= self._durability.handed_index:
-            self._durability.handed_index = index - 1
+        if index <= self._durability.issued_index:
+            self._durability.issued_index = index - 1
             if self._update.truncate_from is None or index < self._update.truncate_from:
                 self._update.truncate_from = index
 

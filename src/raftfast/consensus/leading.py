@@ -1,4 +1,4 @@
-"""What a node holds only while it leads: the progress of each member, heartbeat rounds, reads and a transfer.
+"""The state that only a leader has: the progress of each member, heartbeat rounds, reads and a transfer.
 
 A `Leadership` lives from an election to the step-down, so nothing from an earlier term can be counted. Changes of role,
 term, commit index and log are made in `raft`. The classes here extend those of `hot/lead`, which do what each command
@@ -31,7 +31,7 @@ _MAX_PROBE_BYTES = 16 << 10
 know its leader until they have arrived."""
 
 
-class Progress(lead.Follower):
+class Progress(lead.ProgressBase):
     """The progress of one member, with what only links, snapshots and notices need."""
 
     __slots__ = ("awaited_index", "begun_after", "hold_index", "snapshot_index")
@@ -124,7 +124,7 @@ def majority_value(reached: list[float], default: float) -> float:
     return reached[(len(reached) - 1) // 2] if reached else default
 
 
-class Leadership(lead.Leading):
+class Leadership(lead.LeadershipBase):
     """A leader's view of its members.
 
     Invariants:
@@ -171,7 +171,7 @@ class Leadership(lead.Leading):
             return None
         first_on_link = not progress.answered_link
         was_unanswered = progress.unanswered
-        self.answered(progress, ack, now)
+        self.record_ack(progress, ack, now)
         if ack.success:
             return None
         if first_on_link and ack.index < progress.match_index:
@@ -234,7 +234,7 @@ class Leadership(lead.Leading):
         return all(progress.is_steady(last) for progress in self.peers.values() if self._may_send(progress))
 
     def choose_streamed(self) -> list[str]:
-        """Returns the members that can take entries now, and has `lead` send to them. Call it if `is_steady`."""
+        """Returns the members that can take entries now, and has `replicate` send to them. Call it if `is_steady`."""
         for progress in self.peers.values():
             progress.is_streamed = self._may_send(progress)
         return [peer for peer, progress in self.peers.items() if progress.is_streamed]

@@ -94,7 +94,7 @@ class Raft(FollowerRules):
             if leadership.all_have(self.log.last_index):  # from now on majorities decide
                 leadership.first_index = self._append([b"NOOP"])
             return
-        index = leadership.committed(self._voters.current, self._durability.index, self.commit_index, self.now)
+        index = leadership.maybe_commit(self._voters.current, self._durability.index, self.commit_index, self.now)
         if index != self.commit_index:
             self.commit_to(index)
 
@@ -382,9 +382,9 @@ class Raft(FollowerRules):
         last = self.log.last_index
         if self._issued_hard_state != (self.current_term, self.voted_for):
             update.hard_state = self._issued_hard_state = self.hard_state
-        update.store_from = self._durability.handed_index + 1
+        update.store_from = self._durability.issued_index + 1
         update.store_to = last + 1
-        has_entries = self._durability.handed_index < last
+        has_entries = self._durability.issued_index < last
         if has_entries or update.hard_state or update.snapshot or update.truncate_from is not None:
             # A rewrite always contains the hard state, so its ticket covers that too.
             carried = self._issued_hard_state if update.hard_state or update.snapshot else None
@@ -500,7 +500,7 @@ class Raft(FollowerRules):
             "commit_index <= last_index": self.commit_index <= last,
             "boundary <= last_applied": self.log.boundary_index <= self.last_applied,
             "durable <= last_index": self._durability.index <= last,
-            "handed <= last_index": self._durability.handed_index <= last,
+            "handed <= last_index": self._durability.issued_index <= last,
             "verified <= last_index": self.verified_index <= max(last, self.log.boundary_index),
             "leadership only of a leader": self.leadership is None or self.role is Role.LEADER,
         }

@@ -4,21 +4,21 @@ from asyncio import Future
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, final
 
-from .batch_py import BOUNDS, LONG_ANSWER_BYTES, MOST_ANSWER_BYTES, MOST_COMMAND_BYTES, MOST_COMMANDS, unpack_results
+from .batch_py import BOUNDS, LONG_ANSWER_BYTES, MAX_ANSWER_BYTES, MAX_COMMAND_BYTES, MOST_COMMANDS, unpack_results
 
 __all__ = [
     "BOUNDS",
     "LONG_ANSWER_BYTES",
-    "MOST_ANSWER_BYTES",
+    "MAX_ANSWER_BYTES",
+    "MAX_COMMAND_BYTES",
     "MOST_COMMANDS",
-    "MOST_COMMAND_BYTES",
     "Batch",
     "ClientSession",
     "Histogram",
     "Intake",
-    "Pending",
+    "PendingProposals",
     "Proposal",
-    "Session",
+    "SessionRecord",
     "SessionTable",
     "future_factory",
     "measure",
@@ -47,19 +47,19 @@ class Intake:
     count: int
     nbytes: int
     is_held: bool
-    most_count: int
-    most_bytes: int
-    most_entry_bytes: int
+    max_count: int
+    max_bytes: int
+    max_entry_bytes: int
     most_entry_commands: int
     def __init__(
-        self, refuse: Callable[[int, int], object], most_count: int, most_bytes: int, most_entry_bytes: int
+        self, refuse: Callable[[int, int], object], max_count: int, max_bytes: int, max_entry_bytes: int
     ) -> None: ...
     def __len__(self) -> int: ...
     def serve(self, new_future: Callable[[], Any], wake: Callable[[], object]) -> None: ...
     def submit(self, command: bytes, waiter: Any = None) -> Any: ...
     def cut(self, commands: Sequence[bytes]) -> list[tuple[list[bytes], int]]: ...
     def take_in(self, waiter: Any, commands: Sequence[bytes], size: int, as_list: bool = False) -> None: ...
-    def take(self) -> list[Batch]: ...
+    def take_batches(self) -> list[Batch]: ...
 
 @final
 class ClientSession:
@@ -110,7 +110,7 @@ class Histogram:
     def add(self, seconds: float) -> None: ...
 
 @final
-class Pending:
+class PendingProposals:
     clients: list[ClientSession]
     @property
     def times(self) -> Histogram: ...
@@ -126,10 +126,10 @@ class Pending:
     def take_next(self, term: int, now: float) -> bytes | None: ...
     def end(self, proposal: Proposal) -> None: ...
     def succeed(self, key: bytes, result: Any, now: float) -> None: ...
-    def under(self, key: bytes) -> Sequence[Proposal]: ...
+    def with_key(self, key: bytes) -> Sequence[Proposal]: ...
 
 @final
-class Session:
+class SessionRecord:
     last_index: int
     greatest: int
     applied: int
@@ -151,9 +151,9 @@ class SessionTable:
     ) -> Any: ...
     def begin(self, client_id: str | None, sequence: int, index: int, count: int) -> Any: ...
     def record(self, client_id: str, sequence: int, index: int, result: bytes | None) -> None: ...
-    def known_of(self, client_id: str, sequence: int) -> Any: ...
-    def mark(self, session: Session, client_id: str, sequence: int) -> None: ...
-    def make_room(self, session: Session) -> None: ...
+    def skip_reason(self, client_id: str, sequence: int) -> Any: ...
+    def mark(self, session: SessionRecord, client_id: str, sequence: int) -> None: ...
+    def evict_results(self, session: SessionRecord) -> None: ...
 
 def future_factory(loop: Any) -> Callable[[], Future[Any]]: ...
 def unpack(line: bytes) -> tuple[bytes, str | None, int, list[bytes]] | None: ...

@@ -21,8 +21,8 @@ from .batch_py import (
     _LOST,
     BOUNDS,
     LONG_ANSWER_BYTES,
-    MOST_ANSWER_BYTES,
-    MOST_COMMAND_BYTES,
+    MAX_ANSWER_BYTES,
+    MAX_COMMAND_BYTES,
     MOST_COMMANDS,
     unpack_results,
 )
@@ -30,16 +30,16 @@ from .batch_py import (
 __all__ = [
     "BOUNDS",
     "LONG_ANSWER_BYTES",
-    "MOST_ANSWER_BYTES",
+    "MAX_ANSWER_BYTES",
     "MOST_COMMANDS",
-    "MOST_COMMAND_BYTES",
+    "MAX_COMMAND_BYTES",
     "Batch",
     "ClientSession",
     "Histogram",
     "Intake",
-    "Pending",
+    "PendingProposals",
     "Proposal",
-    "Session",
+    "SessionRecord",
     "SessionTable",
     "future_factory",
     "measure",
@@ -50,9 +50,9 @@ __all__ = [
 ]
 
 cdef Py_ssize_t _LONG_ANSWER_BYTES = LONG_ANSWER_BYTES
-cdef Py_ssize_t _MOST_ANSWER_BYTES = MOST_ANSWER_BYTES
-cdef Py_ssize_t _MOST_COMMANDS = MOST_COMMANDS
-cdef Py_ssize_t _MOST_COMMAND_BYTES = MOST_COMMAND_BYTES
+cdef Py_ssize_t _MAX_ANSWER_BYTES = MAX_ANSWER_BYTES
+cdef Py_ssize_t _MAX_ENTRY_COMMANDS = MOST_COMMANDS
+cdef Py_ssize_t _MAX_COMMAND_BYTES = MAX_COMMAND_BYTES
 cdef tuple _FATAL = (MemoryError, RecursionError, OSError, ImportError, InvariantViolation)
 
 cdef enum:
@@ -76,8 +76,8 @@ cdef Py_ssize_t measured(object command) except -1:
     if not PyBytes_Check(command):
         raise TypeError(f"a command must be bytes, not {type(command).__name__}")
     size = PyBytes_GET_SIZE(command) + escapes_in(PyBytes_AS_STRING(command), PyBytes_GET_SIZE(command))
-    if size > _MOST_COMMAND_BYTES:
-        raise EntryError(f"a command has {size} bytes after escaping; the limit is {_MOST_COMMAND_BYTES}")
+    if size > _MAX_COMMAND_BYTES:
+        raise EntryError(f"a command has {size} bytes after escaping; the limit is {_MAX_COMMAND_BYTES}")
     return size + LENGTH_BYTES
 
 
@@ -205,7 +205,7 @@ cdef class Intake:
     """The queue in which commands are grouped into batches until the node takes them out.
 
     `count` and `nbytes` are the commands that are outstanding, whether queued here or on their way. The owner subtracts
-    a command once its outcome is known. If `count` has reached `most_count`, if `nbytes` would exceed `most_bytes`, or
+    a command once its outcome is known. If `count` has reached `max_count`, if `nbytes` would exceed `max_bytes`, or
     if `is_held` is set, `submit` calls `refuse(count, nbytes)`. That function raises the error for the caller; if it
     returns, the command is accepted.
     """
@@ -213,9 +213,9 @@ cdef class Intake:
     cdef public Py_ssize_t count
     cdef public Py_ssize_t nbytes
     cdef public bint is_held
-    cdef public Py_ssize_t most_count
-    cdef public Py_ssize_t most_bytes
-    cdef public Py_ssize_t most_entry_bytes
+    cdef public Py_ssize_t max_count
+    cdef public Py_ssize_t max_bytes
+    cdef public Py_ssize_t max_entry_bytes
     cdef public Py_ssize_t most_entry_commands
     cdef list _batches
     cdef object _refuse
@@ -223,14 +223,14 @@ cdef class Intake:
     cdef object _loop  # creates replies without a call if it is not None
     cdef object _wake
 
-    def __init__(self, refuse, Py_ssize_t most_count, Py_ssize_t most_bytes, Py_ssize_t most_entry_bytes):
+    def __init__(self, refuse, Py_ssize_t max_count, Py_ssize_t max_bytes, Py_ssize_t max_entry_bytes):
         self.count = 0
         self.nbytes = 0
         self.is_held = False
-        self.most_count = most_count
-        self.most_bytes = most_bytes
-        self.most_entry_bytes = most_entry_bytes
-        self.most_entry_commands = _MOST_COMMANDS
+        self.max_count = max_count
+        self.max_bytes = max_bytes
+        self.max_entry_bytes = max_entry_bytes
+        self.most_entry_commands = _MAX_ENTRY_COMMANDS
         self._batches = []
         self._refuse = refuse
         self._new_future = _nobody
@@ -241,7 +241,7 @@ cdef class Intake:
         return len(self._batches)
 
     def serve(self, new_future, wake):
-        """Sets how `submit` creates futures, and what is called for the first command after a `take`."""
+        """Sets how `submit` creates futures, and what is called for the first command after a `take_batches`."""
         self._new_future = new_future
         self._loop = (<_NewReply>new_future).loop if type(new_future) is _NewReply else None
         self._wake = wake
@@ -253,7 +253,7 @@ cdef class Intake:
         """
         cdef Py_ssize_t size = measured(command)
         cdef Batch batch
-        if self.is_held or self.count >= self.most_count or size > self.most_bytes - self.nbytes:
+        if self.is_held or self.count >= self.max_count or size > self.max_bytes - self.nbytes:
             self._refuse(1, size)
         if waiter is None:
             waiter = self._new_future() if self._loop is None else new_reply(self._loop)
@@ -271,11 +271,11 @@ cdef class Intake:
         """
         cdef list parts = [], part = []
         cdef Py_ssize_t size, nbytes = 0
-        cdef Py_ssize_t most_count = min(self.most_entry_commands, self.most_count)
-        cdef Py_ssize_t most_bytes = min(self.most_entry_bytes, self.most_bytes)
+        cdef Py_ssize_t max_count = min(self.most_entry_commands, self.max_count)
+        cdef Py_ssize_t max_bytes = min(self.max_entry_bytes, self.max_bytes)
         for command in commands:
             size = measured(command)
-            if part and (len(part) >= most_count or nbytes + size > most_bytes):
+            if part and (len(part) >= max_count or nbytes + size > max_bytes):
                 parts.append((part, nbytes))
                 part = []
                 nbytes = 0
@@ -307,7 +307,7 @@ cdef class Intake:
         if (
             batch is None
             or batch.count + count > self.most_entry_commands
-            or batch.nbytes + size > self.most_entry_bytes
+            or batch.nbytes + size > self.max_entry_bytes
         ):
             batch = Batch()
             self._batches.append(batch)
@@ -315,7 +315,7 @@ cdef class Intake:
         self.nbytes += size
         return batch
 
-    def take(self):
+    def take_batches(self):
         """Removes all batches from the queue and returns them in order."""
         cdef list batches = self._batches
         self._batches = []
@@ -425,7 +425,7 @@ cdef list cut_batch(const char *at, const char *end):
         if comma == NULL:
             comma = stop
         count += 1
-        if count > _MOST_COMMANDS or comma - at > 7 or not take_number(at, comma, &length):
+        if count > _MAX_ENTRY_COMMANDS or comma - at > 7 or not take_number(at, comma, &length):
             raise EntryError("a BATCH entry must list the lengths of 2 to 4096 commands")
         total += length  # can't overflow: at most 4,096 numbers of 7 digits
         if comma == stop:
@@ -457,7 +457,7 @@ def run(apply, number, commands):
     The commands are numbered consecutively, beginning with `number`. If a command raises an exception, that exception
     becomes its answer, and is the same on every member. Errors that may affect a single member are raised to the
     caller, and the node must stop: MemoryError, RecursionError, OSError, ImportError, InvariantViolation, and anything
-    that is not an Exception. Once the long answers have reached `MOST_ANSWER_BYTES`, each further long answer is
+    that is not an Exception. Once the long answers have reached `MAX_ANSWER_BYTES`, each further long answer is
     replaced by a CommandFailed.
     """
     return answers_of(apply, number, commands)
@@ -473,7 +473,7 @@ cdef list answers_of(object apply, object number, object commands):
                 raise TypeError(f"the answer of a command must be bytes or None, not {type(result).__name__}")
             if result is not None and PyBytes_GET_SIZE(result) >= _LONG_ANSWER_BYTES:
                 nbytes += PyBytes_GET_SIZE(result)
-                if nbytes - PyBytes_GET_SIZE(result) >= _MOST_ANSWER_BYTES:
+                if nbytes - PyBytes_GET_SIZE(result) >= _MAX_ANSWER_BYTES:
                     result = CommandFailed(_LOST)
         except _FATAL:
             raise

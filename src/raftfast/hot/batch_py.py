@@ -21,16 +21,16 @@ from ..messages import MAX_ENTRY_BYTES
 __all__ = [
     "BOUNDS",
     "LONG_ANSWER_BYTES",
-    "MOST_ANSWER_BYTES",
+    "MAX_ANSWER_BYTES",
+    "MAX_COMMAND_BYTES",
     "MOST_COMMANDS",
-    "MOST_COMMAND_BYTES",
     "Batch",
     "ClientSession",
     "Histogram",
     "Intake",
-    "Pending",
+    "PendingProposals",
     "Proposal",
-    "Session",
+    "SessionRecord",
     "SessionTable",
     "future_factory",
     "measure",
@@ -40,7 +40,7 @@ __all__ = [
     "unpack_results",
 ]
 
-MOST_ANSWER_BYTES = 128 << 20
+MAX_ANSWER_BYTES = 128 << 20
 """Limit for the long answers of one entry. Every member computes the answers, so short commands with long answers could
 otherwise exhaust the memory of all members at once.
 """
@@ -51,14 +51,14 @@ LONG_ANSWER_BYTES = 4096
 MOST_COMMANDS = 4096
 """Maximum number of commands in one entry."""
 
-MOST_COMMAND_BYTES = MAX_ENTRY_BYTES - 21 - 66
+MAX_COMMAND_BYTES = MAX_ENTRY_BYTES - 21 - 66
 """Maximum length of a command after escaping. The rest of the line holds the term, client id and sequence number."""
 
 BOUNDS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """Upper ends of the buckets of a `Histogram` in seconds. One more bucket counts longer times."""
 
 _LOST = "the command was applied, but its answer was dropped: the answers of its entry were too long"
-_MOST = (1 << 64) - 1
+_MAX_U64 = (1 << 64) - 1
 _LENGTH_BYTES = 8  # the digits of a command's length in an entry, and a comma
 _ID = frozenset(b"0123456789abcdef")
 _SWAP = bytes.maketrans(b"\\\n", b"\n\\")
@@ -73,8 +73,8 @@ def measure(command: bytes) -> int:
     if not isinstance(command, bytes):
         raise TypeError(f"a command must be bytes, not {type(command).__name__}")
     size = len(command) + command.count(b"\n") + command.count(b"\\")
-    if size > MOST_COMMAND_BYTES:
-        raise EntryError(f"a command has {size} bytes after escaping; the limit is {MOST_COMMAND_BYTES}")
+    if size > MAX_COMMAND_BYTES:
+        raise EntryError(f"a command has {size} bytes after escaping; the limit is {MAX_COMMAND_BYTES}")
     return size + _LENGTH_BYTES
 
 
@@ -156,7 +156,7 @@ class Intake:
     """The queue in which commands are grouped into batches until the node takes them out.
 
     `count` and `nbytes` are the commands that are outstanding, whether queued here or on their way. The owner subtracts
-    a command once its outcome is known. If `count` has reached `most_count`, if `nbytes` would exceed `most_bytes`, or
+    a command once its outcome is known. If `count` has reached `max_count`, if `nbytes` would exceed `max_bytes`, or
     if `is_held` is set, `submit` calls `refuse(count, nbytes)`. That function raises the error for the caller; if it
     returns, the command is accepted.
     """
@@ -168,22 +168,22 @@ class Intake:
         "_wake",
         "count",
         "is_held",
-        "most_bytes",
-        "most_count",
-        "most_entry_bytes",
+        "max_bytes",
+        "max_count",
+        "max_entry_bytes",
         "most_entry_commands",
         "nbytes",
     )
 
     def __init__(
-        self, refuse: Callable[[int, int], object], most_count: int, most_bytes: int, most_entry_bytes: int
+        self, refuse: Callable[[int, int], object], max_count: int, max_bytes: int, max_entry_bytes: int
     ) -> None:
         self.count = 0
         self.nbytes = 0
         self.is_held = False
-        self.most_count = most_count
-        self.most_bytes = most_bytes
-        self.most_entry_bytes = most_entry_bytes
+        self.max_count = max_count
+        self.max_bytes = max_bytes
+        self.max_entry_bytes = max_entry_bytes
         self.most_entry_commands = MOST_COMMANDS
         self._batches: list[Batch] = []
         self._refuse = refuse
@@ -195,7 +195,7 @@ class Intake:
         return len(self._batches)
 
     def serve(self, new_future: Callable[[], Any], wake: Callable[[], object]) -> None:
-        """Sets how `submit` creates futures, and what is called for the first command after a `take`."""
+        """Sets how `submit` creates futures, and what is called for the first command after a `take_batches`."""
         self._new_future = new_future
         self._wake = wake
 
@@ -205,7 +205,7 @@ class Intake:
         Raises TypeError, EntryError, or whatever `refuse` raises.
         """
         size = measure(command)
-        if self.is_held or self.count >= self.most_count or size > self.most_bytes - self.nbytes:
+        if self.is_held or self.count >= self.max_count or size > self.max_bytes - self.nbytes:
             self._refuse(1, size)
         if waiter is None:
             waiter = self._new_future()
@@ -218,13 +218,13 @@ class Intake:
         Raises TypeError or EntryError if `measure` refuses one of the commands.
         """
         parts: list[tuple[list[bytes], int]] = []
-        most_count = min(self.most_entry_commands, self.most_count)
-        most_bytes = min(self.most_entry_bytes, self.most_bytes)
+        max_count = min(self.most_entry_commands, self.max_count)
+        max_bytes = min(self.max_entry_bytes, self.max_bytes)
         part: list[bytes] = []
         nbytes = 0
         for command in commands:
             size = measure(command)
-            if part and (len(part) >= most_count or nbytes + size > most_bytes):
+            if part and (len(part) >= max_count or nbytes + size > max_bytes):
                 parts.append((part, nbytes))
                 part = []
                 nbytes = 0
@@ -248,14 +248,14 @@ class Intake:
         if (
             not batches
             or batches[-1].count + count > self.most_entry_commands
-            or batches[-1].nbytes + size > self.most_entry_bytes
+            or batches[-1].nbytes + size > self.max_entry_bytes
         ):
             batches.append(Batch())
         self.count += count
         self.nbytes += size
         batches[-1].add(waiter, commands, size)
 
-    def take(self) -> list[Batch]:
+    def take_batches(self) -> list[Batch]:
         """Removes all batches from the queue and returns them in order."""
         batches = self._batches
         self._batches = []
@@ -377,7 +377,7 @@ class Histogram:
         self.seconds += seconds
 
 
-class Pending:
+class PendingProposals:
     """The proposals whose outcome is open, in the order in which they were made. Several may have the same key."""
 
     __slots__ = ("_answer", "_by_key", "_intake", "_open", "_timeout", "_window", "clients", "times")
@@ -419,7 +419,7 @@ class Pending:
         """
         if len(self._intake) != 1 or not self.clients or not self.clients[0].has_room(self._window):
             return None
-        proposal = self.clients[0].propose(self._intake.take()[0], now, now + self._timeout())
+        proposal = self.clients[0].propose(self._intake.take_batches()[0], now, now + self._timeout())
         proposal.sent_term = term
         proposal.sent_count = 1
         self.add(proposal)
@@ -450,12 +450,12 @@ class Pending:
         if proposal.token is not None:
             self._answer((proposal.token, result, None))
 
-    def under(self, key: bytes) -> Sequence[Proposal]:
+    def with_key(self, key: bytes) -> Sequence[Proposal]:
         """Returns the proposals with this key, the oldest first."""
         return self._by_key.get(key, ())
 
 
-class Session:
+class SessionRecord:
     """The session of one client.
 
     Bit *i* of `applied` stands for the sequence `greatest - i`. `results` are in the order of the log. If `shared` is
@@ -482,7 +482,7 @@ class SessionTable:
         self._window = window
         self._mask = (1 << window) - 1
         self._max_result_bytes = result_bytes
-        self._sessions: OrderedDict[str, Session] = OrderedDict()
+        self._sessions: OrderedDict[str, SessionRecord] = OrderedDict()
         self.revision = 0
         """The number of the last applied command."""
 
@@ -516,7 +516,7 @@ class SessionTable:
         if client_id is not None:
             session = self._sessions.get(client_id)
             if session is None or sequence != session.greatest + 1:
-                known = self.known_of(client_id, sequence)
+                known = self.skip_reason(client_id, sequence)
                 if known is not None:
                     return known
         first = max(self.revision, index - 1) + 1
@@ -549,17 +549,17 @@ class SessionTable:
             session.results[sequence] = result
             session.result_bytes += size
             if session.result_bytes > self._max_result_bytes:
-                self.make_room(session)
+                self.evict_results(session)
 
-    def known_of(self, client_id: str, sequence: int) -> Any:
+    def skip_reason(self, client_id: str, sequence: int) -> Any:
         """Returns what is known of an entry that must not be applied; None if it must be."""
         raise NotImplementedError
 
-    def mark(self, session: Session, client_id: str, sequence: int) -> None:
+    def mark(self, session: SessionRecord, client_id: str, sequence: int) -> None:
         """Marks a sequence as applied that does not follow the greatest one."""
         raise NotImplementedError
 
-    def make_room(self, session: Session) -> None:
+    def evict_results(self, session: SessionRecord) -> None:
         """Drops the oldest results until the others fit."""
         raise NotImplementedError
 
@@ -605,7 +605,7 @@ def _identity(key: bytes) -> tuple[str | None, int]:
         return None, 0
     digits = key[41:]
     sequence = _number(digits) if len(digits) <= 20 else None
-    if key[40:41] != b":" or not _ID.issuperset(key[:40]) or sequence is None or sequence > _MOST:
+    if key[40:41] != b":" or not _ID.issuperset(key[:40]) or sequence is None or sequence > _MAX_U64:
         raise EntryError("an entry with commands must have a client id and a sequence number")
     return key[:40].decode("ascii"), sequence
 
@@ -645,7 +645,7 @@ def run(apply: Callable[[int, bytes], Any], number: int, commands: Sequence[byte
     The commands are numbered consecutively, beginning with `number`. If a command raises an exception, that exception
     becomes its answer, and is the same on every member. Errors that may affect a single member are raised to the
     caller, and the node must stop: MemoryError, RecursionError, OSError, ImportError, InvariantViolation, and anything
-    that is not an Exception. Once the long answers have reached `MOST_ANSWER_BYTES`, each further long answer is
+    that is not an Exception. Once the long answers have reached `MAX_ANSWER_BYTES`, each further long answer is
     replaced by a CommandFailed.
     """
     results: list[Any] = []
@@ -657,7 +657,7 @@ def run(apply: Callable[[int, bytes], Any], number: int, commands: Sequence[byte
                 raise TypeError(f"the answer of a command must be bytes or None, not {type(result).__name__}")
             if result is not None and len(result) >= LONG_ANSWER_BYTES:
                 nbytes += len(result)
-                if nbytes - len(result) >= MOST_ANSWER_BYTES:
+                if nbytes - len(result) >= MAX_ANSWER_BYTES:
                     result = CommandFailed(_LOST)
         except _FATAL:
             raise

@@ -100,8 +100,8 @@ cdef uint64_t power_of_x(int exponent) noexcept:
 
 
 cdef bint CAN_FOLD = can_fold()
-# What moves the two halves of a block by one block, and by four. The product of two reversed numbers is one bit short,
-# so each exponent is smaller by one.
+# These factors move the two halves of a block by one block, and by four. The product of two reversed numbers is one bit
+# short, so each exponent is smaller by one.
 cdef uint64_t POWERS[4]
 POWERS[:] = [power_of_x(128 + 63), power_of_x(128 - 1), power_of_x(512 + 63), power_of_x(512 - 1)]
 

@@ -71,14 +71,14 @@ cdef extern from "time.h" nogil:
 
 cdef enum:
     READ_BYTES = 1 << 18
-    MOST_STORED_BYTES = 4 << 20  # what may wait for the event loop
+    MAX_STORED_BYTES = 4 << 20  # what may wait for the event loop
 
 include "log_line.pxi"
 include "durable_write.pxi"
 include "lane.pxi"
 include "lane_cipher.pxi"
 
-cdef double TELL_AFTER = 0.005
+cdef double WAKE_DELAY = 0.005
 """Seconds after which the event loop hears of messages. It applies several commands together, which takes less time."""
 
 
@@ -108,7 +108,7 @@ cdef class _Job:
                 if lane != NULL:
                     self.lane = NULL
                     begun = serve(lane)
-                    leave(lane)
+                    release_lane(lane)
                     continue
                 if self.data == NULL:
                     break
@@ -138,7 +138,7 @@ cdef Py_ssize_t serve(_Lane *lane) noexcept nogil:
     while not lane.is_back:
         now = seconds()
         # If the event loop stands still, the leader must notice.
-        if lane.stored.size > MOST_STORED_BYTES or (lane.is_told and now > lane.due_at + lane.patience):
+        if lane.stored.size > MAX_STORED_BYTES or (lane.is_told and now > lane.due_at + lane.patience):
             lane.has_ended = True
         if not lane.is_told and (lane.has_ended or (lane.has_news and now >= lane.due_at)):
             lane.is_told = True
@@ -153,14 +153,14 @@ cdef Py_ssize_t serve(_Lane *lane) noexcept nogil:
         if must_stop(lane):
             lane.has_ended = True
         elif watched[0].revents:
-            go_on(lane)
+            serve_link(lane)
     pthread_mutex_unlock(&lane.lock)
     return lane.result if lane.is_writing else 0
 
 
-cdef void go_on(_Lane *lane) noexcept nogil:
+cdef void serve_link(_Lane *lane) noexcept nogil:
     """Takes what has come on the link, stores it, and acknowledges it unless the event loop has taken the link back."""
-    cdef char *to = more(&lane.unread, READ_BYTES)
+    cdef char *to = reserve_bytes(&lane.unread, READ_BYTES)
     cdef double began
     cdef Py_ssize_t count = -1 if to == NULL else recv(lane.link, to, READ_BYTES, MSG_DONTWAIT)
     if count <= 0:
@@ -184,11 +184,11 @@ cdef void go_on(_Lane *lane) noexcept nogil:
             return
         lane.is_writing = False
         lane.target.offset += count
-        if lane.writes < MOST_TIMES:
+        if lane.writes < MAX_TIMES:
             lane.times[lane.writes] = seconds() - began
             lane.writes += 1
     if not lane.has_news:
-        lane.due_at = seconds() + TELL_AFTER
+        lane.due_at = seconds() + WAKE_DELAY
     if not keep_stored(lane):
         lane.has_ended = True
         return
@@ -197,7 +197,7 @@ cdef void go_on(_Lane *lane) noexcept nogil:
 
 cdef void acknowledge(_Lane *lane) noexcept nogil:
     """Sends the acknowledgement of everything that is stored. The caller has checked `must_stop` under the lock."""
-    cdef char frame[MOST_ACK_BYTES]
+    cdef char frame[MAX_ACK_BYTES]
     cdef const char *data = frame
     cdef Py_ssize_t count, length = put_ack(lane, frame)
     if lane.cipher != NULL:
@@ -353,7 +353,7 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
         lane.is_back = True
         close(lane.link)
         write(lane.control, &count, sizeof(count))
-        calm(lane)
+        clear_wakeup(lane)
         pthread_mutex_unlock(&lane.lock)
         ENCRYPTED_LOANS.pop(self._lane, None)
         self._lane = None

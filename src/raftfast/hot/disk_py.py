@@ -26,7 +26,7 @@ __all__ = ["Lane", "Writer"]
 
 _HEADER_BYTES = 8
 _ID_BYTES = 40
-_MOST_FRAME_BYTES = 4 << 20
+_MAX_FRAME_BYTES = 4 << 20
 """The event loop takes longer frames."""
 
 
@@ -94,11 +94,11 @@ class Lane:
         is_taken = False
         while len(unread) >= _HEADER_BYTES and not self.has_ended:
             length = int.from_bytes(unread[4:8])
-            if unread[:4] != b"RAFT" or not _HEADER_BYTES <= length <= _MOST_FRAME_BYTES:
+            if unread[:4] != b"RAFT" or not _HEADER_BYTES <= length <= _MAX_FRAME_BYTES:
                 self.has_ended = True
             elif len(unread) < length:
                 break
-            elif self._takes(bytes(unread[:length])):
+            elif self._accept_frame(bytes(unread[:length])):
                 del unread[:length]
                 is_taken = True
                 self._counts[0] += 1
@@ -107,7 +107,7 @@ class Lane:
                 self.has_ended = True
         return _nodesconf.log_lines(self._taken[0] + before + 1, self._lines[before:]) if is_taken else None
 
-    def _takes(self, frame: bytes) -> bool:
+    def _accept_frame(self, frame: bytes) -> bool:
         """Takes one frame. Returns False if it is not the leader's next message."""
         try:
             message = _wire.decode(frame[_HEADER_BYTES:])

@@ -21,35 +21,35 @@ cdef extern from "pthread.h" nogil:
     int pthread_mutex_destroy(pthread_mutex_t *lock)
 
 cdef enum:
-    MOST_TIMES = 64
+    MAX_TIMES = 64
     HEADER_BYTES = 8
     ID_BYTES = 40
-    MOST_DIGITS = 20
-    MOST_ACK_BYTES = 128
-    MOST_FRAME_BYTES = 4 << 20  # the event loop takes longer ones
+    MAX_DIGITS = 20
+    MAX_ACK_BYTES = 128
+    MAX_FRAME_BYTES = 4 << 20  # the event loop takes longer ones
 
 
 cdef struct Text:
     char *at
     size_t size
-    size_t room
+    size_t capacity
 
 
-cdef char *more(Text *text, size_t size) noexcept nogil:
+cdef char *reserve_bytes(Text *text, size_t size) noexcept nogil:
     """Returns where `size` more bytes can be written, or NULL if there is no memory."""
-    cdef size_t room = 2 * (text.size + size) + 256
+    cdef size_t capacity = 2 * (text.size + size) + 256
     cdef char *grown
-    if text.at == NULL or text.room - text.size < size:
-        grown = <char *>realloc(text.at, room)
+    if text.at == NULL or text.capacity - text.size < size:
+        grown = <char *>realloc(text.at, capacity)
         if grown == NULL:
             return NULL
         text.at = grown
-        text.room = room
+        text.capacity = capacity
     return text.at + text.size
 
 
 cdef int add_bytes(Text *text, bytes data) except -1:
-    cdef char *to = more(text, len(data))
+    cdef char *to = reserve_bytes(text, len(data))
     if to == NULL:
         raise MemoryError()
     memcpy(to, PyBytes_AS_STRING(data), len(data))
@@ -94,13 +94,13 @@ cdef struct _Lane:
     double due_at          # when the event loop must be woken
     bint is_told           # whether it was woken
     bint is_back           # whether the event loop does everything again
-    double times[MOST_TIMES]  # how long the writes took since the last `counts`
+    double times[MAX_TIMES]  # how long the writes took since the last `counts`
     int writes
     bint is_writing
     Py_ssize_t result      # of the last write, if `is_writing` stayed true
 
 
-cdef void leave(_Lane *lane) noexcept nogil:
+cdef void release_lane(_Lane *lane) noexcept nogil:
     """Ends the share of one owner."""
     cdef int owners
     if lane.process != getpid():
@@ -128,7 +128,7 @@ cdef void lock_with_gil(_Lane *lane) noexcept:
             pthread_mutex_lock(&lane.lock)
 
 
-cdef void calm(_Lane *lane) noexcept nogil:
+cdef void clear_wakeup(_Lane *lane) noexcept nogil:
     """Takes back that the event loop was woken."""
     cdef uint64_t count
     if lane.is_told:
@@ -192,7 +192,7 @@ cdef bint take_payload(_Lane *lane, const char *at, const char *end) noexcept no
         line_end = <const char *>memchr(at, c"\n", end - at)
         if line_end == NULL:
             line_end = end
-        to = more(&lane.text, LOG_LINE_BYTES + MOST_DIGITS + (line_end - at))
+        to = reserve_bytes(&lane.text, LOG_LINE_BYTES + MAX_DIGITS + (line_end - at))
         if to == NULL or not is_command(lane, at, line_end):
             return False
         index += 1
@@ -217,7 +217,7 @@ cdef int read_frames(_Lane *lane) noexcept nogil:
     while left >= HEADER_BYTES and not lane.has_ended:
         head = <const uint8_t *>at
         length = <size_t>head[4] << 24 | <size_t>head[5] << 16 | <size_t>head[6] << 8 | head[7]
-        if memcmp(at, b"RAFT", 4) != 0 or not HEADER_BYTES <= length <= MOST_FRAME_BYTES:
+        if memcmp(at, b"RAFT", 4) != 0 or not HEADER_BYTES <= length <= MAX_FRAME_BYTES:
             lane.has_ended = True
         elif left < length:
             break
@@ -241,7 +241,7 @@ cdef int read_frames(_Lane *lane) noexcept nogil:
 cdef bint keep_stored(_Lane *lane) noexcept nogil:
     """Records that `text` is durable. Returns False if there is no memory."""
     cdef size_t sealed = seal_bytes(&lane.target)
-    cdef char *to = more(&lane.stored, lane.text.size + sealed)
+    cdef char *to = reserve_bytes(&lane.stored, lane.text.size + sealed)
     if lane.text.size:
         if to == NULL:
             return False
@@ -257,7 +257,7 @@ cdef bint keep_stored(_Lane *lane) noexcept nogil:
 cdef size_t put_ack(_Lane *lane, char *to) noexcept nogil:
     """Writes the frame of the acknowledgement of everything that is stored. Returns its size."""
     cdef int length = HEADER_BYTES + snprintf(
-        to + HEADER_BYTES, MOST_ACK_BYTES - HEADER_BYTES, "AE_ACK %llu 1 %llu %lld %llu",
+        to + HEADER_BYTES, MAX_ACK_BYTES - HEADER_BYTES, "AE_ACK %llu 1 %llu %lld %llu",
         <unsigned long long>lane.term, <unsigned long long>lane.stored_index, <long long>lane.repl_offset,
         <unsigned long long>lane.round,
     )
@@ -308,7 +308,7 @@ A follower's intake for the next commands of its leader, from the bytes of the l
 
     def __dealloc__(self):
         if self._lane != NULL:
-            leave(self._lane)
+            release_lane(self._lane)
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a Lane can't be pickled or copied")
@@ -333,7 +333,7 @@ A follower's intake for the next commands of its leader, from the bytes of the l
 
     def stored(self) -> bytes:
         """Records that the text is durable. Returns the frame that acknowledges it to the leader."""
-        cdef char ack[MOST_ACK_BYTES]
+        cdef char ack[MAX_ACK_BYTES]
         if not keep_stored(self._lane):
             raise MemoryError()
         return ack[:put_ack(self._lane, ack)]
@@ -349,7 +349,7 @@ A follower's intake for the next commands of its leader, from the bytes of the l
             message = self._message(&lane.stored, lane.stored_index)
             lane.has_news = False
             lane.stored.size = 0
-            calm(lane)
+            clear_wakeup(lane)
             return message
         finally:
             pthread_mutex_unlock(&lane.lock)

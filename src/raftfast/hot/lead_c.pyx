@@ -17,7 +17,7 @@ from ..errors import InvariantViolation
 from ..messages import AppendEntries, AppendEntriesAck
 from .lead_py import QUIET, ProgressState
 
-__all__ = ["QUIET", "Follower", "Leading", "ProgressState", "SteadyLeader", "Writes", "extend"]
+__all__ = ["QUIET", "LeadershipBase", "ProgressBase", "ProgressState", "SteadyLeader", "Writes", "extend"]
 
 include "fields.pxi"
 
@@ -32,7 +32,7 @@ cdef Py_ssize_t _lines = field_place(AppendEntries, "lines")
 cdef Py_ssize_t _message_round = field_place(AppendEntries, "round")
 
 cdef type _Ack = AppendEntriesAck
-cdef object _QUIET = QUIET
+cdef object _NO_ORDERS = QUIET
 cdef double NEVER = float("inf")
 cdef object PROBE = ProgressState.PROBE
 cdef object REPLICATE = ProgressState.REPLICATE
@@ -44,7 +44,7 @@ cdef struct Flight:
     uint64_t nbytes
 
 
-cdef class Follower:
+cdef class ProgressBase:
     """The progress of one member: how much of the log it has, which messages are in flight to it, and its answers.
 
     Invariants:
@@ -77,9 +77,9 @@ cdef class Follower:
     cdef public object heard_at
     cdef public double silent_since
     cdef public uint64_t inflight_bytes
-    # A ring of `room` places, a power of two. The oldest message in flight is at `first`.
+    # A ring of `capacity` places, a power of two. The oldest message in flight is at `first`.
     cdef Flight *_inflight
-    cdef size_t _room
+    cdef size_t _capacity
     cdef size_t _first
     cdef size_t _count
 
@@ -94,12 +94,12 @@ cdef class Follower:
     def __dealloc__(self):
         PyMem_Free(self._inflight)
 
-    cdef bint _has_window(self, uint64_t most, uint64_t most_bytes) noexcept:
-        return self._count < most and self.inflight_bytes < most_bytes
+    cdef bint _has_window(self, uint64_t max_count, uint64_t max_bytes) noexcept:
+        return self._count < max_count and self.inflight_bytes < max_bytes
 
-    def has_window(self, uint64_t most, uint64_t most_bytes):
+    def has_window(self, uint64_t max_count, uint64_t max_bytes):
         """Returns whether another AppendEntries with entries may be in flight."""
-        return self._has_window(most, most_bytes)
+        return self._has_window(max_count, max_bytes)
 
     def drop_inflight(self):
         """Forgets what is in flight."""
@@ -116,23 +116,23 @@ cdef class Follower:
         self.sent_commit = max(self.sent_commit, min(commit_index, end))
         self.sent_index = max(self.sent_index, end)
         if count and self.state is REPLICATE:
-            if self._count == self._room:
+            if self._count == self._capacity:
                 self._grow()
-            self._inflight[(self._first + self._count) & (self._room - 1)] = Flight(end, nbytes)
+            self._inflight[(self._first + self._count) & (self._capacity - 1)] = Flight(end, nbytes)
             self._count += 1
             self.next_index = end + 1
             self.inflight_bytes += nbytes
         return 0
 
     cdef int _grow(self) except -1:
-        cdef size_t room = max(<size_t>8, self._room * 2)
-        cdef Flight *grown = <Flight *>PyMem_Realloc(self._inflight, room * sizeof(Flight))
+        cdef size_t capacity = max(<size_t>8, self._capacity * 2)
+        cdef Flight *grown = <Flight *>PyMem_Realloc(self._inflight, capacity * sizeof(Flight))
         if grown == NULL:
             raise MemoryError()
         # The ring was full, so what stood before `first` comes after what stood behind it.
-        memcpy(grown + self._room, grown, self._first * sizeof(Flight))
+        memcpy(grown + self._capacity, grown, self._first * sizeof(Flight))
         self._inflight = grown
-        self._room = room
+        self._capacity = capacity
         return 0
 
     cdef void _acknowledged(self, uint64_t index) noexcept:
@@ -140,7 +140,7 @@ cdef class Follower:
         self.next_index = max(self.next_index, self.match_index + 1)
         while self._count and self._inflight[self._first].end <= self.match_index:
             self.inflight_bytes -= self._inflight[self._first].nbytes
-            self._first = (self._first + 1) & (self._room - 1)
+            self._first = (self._first + 1) & (self._capacity - 1)
             self._count -= 1
         self.refusals = 0
         if self.state is PROBE:
@@ -158,16 +158,16 @@ cdef class Writes:
     """
 
     cdef public uint64_t index
-    cdef public uint64_t handed_index
+    cdef public uint64_t issued_index
     cdef public uint64_t last_ticket
-    cdef public double moved_at
+    cdef public double progressed_at
     cdef object _jobs
 
     def __init__(self, uint64_t index):
         self.index = index
-        self.handed_index = index
+        self.issued_index = index
         self.last_ticket = 0
-        self.moved_at = 0
+        self.progressed_at = 0
         self._jobs = deque()
 
     def __len__(self):
@@ -177,9 +177,9 @@ cdef class Writes:
     def begin(self, uint64_t last_index, double now):
         """Returns the ticket of a new job that makes the entries up to `last_index` durable."""
         if not self._jobs:
-            self.moved_at = now
+            self.progressed_at = now
         self._jobs.append((last_index, now))
-        self.handed_index = last_index
+        self.issued_index = last_index
         self.last_ticket += 1
         return self.last_ticket
 
@@ -197,7 +197,7 @@ cdef class Writes:
         while self._jobs and self.last_ticket - <uint64_t>len(self._jobs) < ticket:
             last_index = self._jobs.popleft()[0]
             self.index = max(self.index, last_index)
-            self.moved_at = now
+            self.progressed_at = now
         return 0
 
     def fall_to(self, uint64_t index):
@@ -211,17 +211,17 @@ cdef class Writes:
 
     def is_stalled(self, double now, double limit):
         """Returns whether jobs are in flight and the disk has completed none for more than `limit` seconds."""
-        return len(self._jobs) > 0 and now - self.moved_at > limit
+        return len(self._jobs) > 0 and now - self.progressed_at > limit
 
 
-cdef class Leading:
+cdef class LeadershipBase:
     """The members of a leader, the entries that it appends, and the index that it may commit."""
 
     cdef readonly str _node_id
     cdef readonly object _term
     cdef readonly object _log
-    cdef uint64_t _most
-    cdef uint64_t _most_bytes
+    cdef uint64_t _max_inflight
+    cdef uint64_t _max_inflight_bytes
     cdef double _late_notice
     cdef public uint64_t first_index
     cdef public dict peers
@@ -247,8 +247,8 @@ cdef class Leading:
         self._node_id = node_id
         self._term = term
         self._log = log
-        self._most = max_inflight
-        self._most_bytes = max_inflight_bytes
+        self._max_inflight = max_inflight
+        self._max_inflight_bytes = max_inflight_bytes
         self._late_notice = late_notice
         self.first_index = log.last_index + 1
         self.peers = {}
@@ -260,18 +260,18 @@ cdef class Leading:
 
     def has_window(self):
         """Returns whether the window of every streamed member has room for another AppendEntries."""
-        cdef Follower peer
+        cdef ProgressBase peer
         for peer in self.peers.values():
-            if peer.is_streamed and not peer._has_window(self._most, self._most_bytes):
+            if peer.is_streamed and not peer._has_window(self._max_inflight, self._max_inflight_bytes):
                 return False
         return True
 
-    def lead(self, entries, commit_index):
+    def replicate(self, entries, commit_index):
         """Appends entries to the log, and returns the AppendEntries that brings them to all streamed members.
 
         That message has the commit index, so no notice is due any more.
         """
-        cdef Follower peer
+        cdef ProgressBase peer
         cdef bytes line
         cdef uint64_t nbytes = 0, commit = commit_index, prev
         prev_index = self._log.last_index
@@ -312,7 +312,7 @@ cdef class Leading:
         while self._rounds[0][1] < oldest:
             self._rounds.popleft()
 
-    def answered(self, Follower peer not None, ack, double now):
+    def record_ack(self, ProgressBase peer not None, ack, double now):
         """Counts what an answer of this term says about a member's log, and when the member was reached."""
         cdef object of_round = ack.round
         cdef bint has_round = of_round is not None
@@ -336,7 +336,7 @@ cdef class Leading:
         if peer.acked_round < answered <= self.round:
             self._reached(peer, answered)
 
-    cdef int _reached(self, Follower peer, uint64_t answered) except -1:
+    cdef int _reached(self, ProgressBase peer, uint64_t answered) except -1:
         """Records the first answer to a round."""
         # If the round is not known any more, the time of the election and 0 are safe bounds.
         cdef double began_at = self.elected_at
@@ -353,7 +353,7 @@ cdef class Leading:
             peer.told_commit = max(peer.told_commit, min(told, peer.match_index))
         return 0
 
-    def committed(self, voters, uint64_t own_durable, uint64_t commit_index, double now):
+    def maybe_commit(self, voters, uint64_t own_durable, uint64_t commit_index, double now):
         """Returns the commit index: the highest index that is durable on a majority of `voters`, this node's own disk
         included, if the entry is of the leader's own term (figure 3.1, "Leaders", last rule; 3.6.2). Otherwise returns
         `commit_index`, which never falls.
@@ -361,7 +361,7 @@ cdef class Leading:
         If the index has advanced, a notice to the members is due. Plain commands may be announced a little later than
         other entries (PROTOCOL 5.4).
         """
-        cdef Follower peer
+        cdef ProgressBase peer
         cdef list reached = []
         cdef uint64_t index = 0
         cdef Py_ssize_t above = 0, count = len(voters)
@@ -397,7 +397,7 @@ cdef class SteadyLeader:
 
     cdef object _raft
     cdef object _term
-    cdef Leading _leading
+    cdef LeadershipBase _leading
     cdef Writes _writes
     cdef object _voters
     cdef dict _answering
@@ -407,7 +407,7 @@ cdef class SteadyLeader:
     def __init__(
         self,
         raft,
-        Leading leading not None,
+        LeadershipBase leading not None,
         Writes writes not None,
         voters,
         dict answering not None,
@@ -417,7 +417,7 @@ cdef class SteadyLeader:
         """`raft` has the attributes `now`, `current_term`, `commit_index` and `commit_to`.
 
         `answering` has the link of each streamed member, with what waits for an answer on it. `next_entry` is that of
-        `batch.Pending`. `new_job` gets a ticket, the first index and the lines to store.
+        `batch.PendingProposals`. `new_job` gets a ticket, the first index and the lines to store.
         """
         self._raft = raft
         self._term = raft.current_term
@@ -438,15 +438,15 @@ cdef class SteadyLeader:
         if not self._leading.has_window():
             return None
         entry = self._next_entry(self._term, now)
-        return self.batches_came(now) if entry is None else self.append((entry,), now)
+        return self.on_batches(now) if entry is None else self.append((entry,), now)
 
     def append(self, entries, now):
-        """Appends commands. Call it only while `Leading.has_window` is true."""
+        """Appends commands. Call it only while `LeadershipBase.has_window` is true."""
         cdef list sends = []
         raft = self._raft
         raft.now = now
-        message = self._leading.lead(entries, raft.commit_index)
-        first = self._writes.handed_index + 1
+        message = self._leading.replicate(entries, raft.commit_index)
+        first = self._writes.issued_index + 1
         ticket = self._writes.begin(self._leading._log.last_index, now)
         for link, (waits, _) in self._answering.items():
             (<dict>waits).setdefault("log", now)
@@ -454,18 +454,18 @@ cdef class SteadyLeader:
         return self._new_job(ticket, first, message.lines), sends
 
     def message_came(self, link, message, now):
-        """Counts an acknowledgement of a member. Passes any other message to `request_came`."""
+        """Counts an acknowledgement of a member. Passes any other message to `on_request`."""
         cdef dict waits
-        cdef Follower peer
+        cdef ProgressBase peer
         if type(message) is not _Ack:
-            return self.request_came(link, message, now)
+            return self.on_request(link, message, now)
         answering = self._answering.get(link)
         if answering is None or not message.success or message.term != self._term:
             return None
         waits, peer = answering
         waits.pop("log", None)
         waits.pop("snapshot", None)
-        self._leading.answered(peer, message, now)
+        self._leading.record_ack(peer, message, now)
         return self._commit(now)
 
     def stored(self, ticket, now):
@@ -479,18 +479,18 @@ cdef class SteadyLeader:
         raft = self._raft
         raft.now = now
         commit_index = raft.commit_index
-        index = self._leading.committed(self._voters, self._writes.index, commit_index, now)
+        index = self._leading.maybe_commit(self._voters, self._writes.index, commit_index, now)
         if index == commit_index:
-            return _QUIET
+            return _NO_ORDERS
         raft.commit_to(index)
         before = commit_index
         return (None, []) if self._leading.newest_awaited <= before else self.notices()
 
-    def batches_came(self, now):
+    def on_batches(self, now):
         """Sends commands that do not fit into one entry of a known client."""
         raise NotImplementedError
 
-    def request_came(self, link, message, now):
+    def on_request(self, link, message, now):
         """Takes a message that is no answer."""
         raise NotImplementedError
 

@@ -17,7 +17,7 @@ from ..messages import AppendEntries, AppendEntriesAck
 if TYPE_CHECKING:
     from ..messages import Message
 
-__all__ = ["QUIET", "Follower", "Leading", "ProgressState", "SteadyLeader", "Writes", "extend"]
+__all__ = ["QUIET", "LeadershipBase", "ProgressBase", "ProgressState", "SteadyLeader", "Writes", "extend"]
 
 QUIET: tuple[None, list[tuple[int, Message]]] = (None, [])
 """The result of an event that needs no further action: there is nothing to store, send or apply."""
@@ -37,7 +37,7 @@ class ProgressState(enum.Enum):
     snapshot."""
 
 
-class Follower:
+class ProgressBase:
     """The progress of one member: how much of the log it has, which messages are in flight to it, and its answers.
 
     Invariants:
@@ -80,7 +80,7 @@ class Follower:
         self.state = ProgressState.PROBE
         self.linked = False
         self.is_streamed = False
-        """Whether `Leading.lead` sends new entries to the peer."""
+        """Whether `LeadershipBase.replicate` sends new entries to the peer."""
         self.sent_index = 0
         """The highest index that a message on this link covered, be it an AppendEntries or a snapshot."""
         self.sent_commit = 0
@@ -120,9 +120,9 @@ class Follower:
         self.inflight_bytes = 0
         self._inflight: deque[tuple[int, int]] = deque()  # the last index and the size of each message with entries
 
-    def has_window(self, most: int, most_bytes: int) -> bool:
+    def has_window(self, max_count: int, max_bytes: int) -> bool:
         """Returns whether another AppendEntries with entries may be in flight."""
-        return len(self._inflight) < most and self.inflight_bytes < most_bytes
+        return len(self._inflight) < max_count and self.inflight_bytes < max_bytes
 
     def drop_inflight(self) -> None:
         """Forgets what is in flight."""
@@ -157,15 +157,15 @@ class Writes:
     Jobs end in the order of their tickets, which are numbered from 1 on.
     """
 
-    __slots__ = ("_jobs", "handed_index", "index", "last_ticket", "moved_at")
+    __slots__ = ("_jobs", "index", "issued_index", "last_ticket", "progressed_at")
 
     def __init__(self, index: int) -> None:
         self.index = index
-        self.handed_index = index
+        self.issued_index = index
         """The last index that was given to a job."""
         self.last_ticket = 0
         """The newest ticket issued, whether its job is in flight or done; 0 if none."""
-        self.moved_at = 0.0
+        self.progressed_at = 0.0
         """When the disk last completed a job, or received one while it was idle."""
         self._jobs: deque[tuple[int, float]] = deque()  # the last index of each job, and when it was issued
 
@@ -176,9 +176,9 @@ class Writes:
     def begin(self, last_index: int, now: float) -> int:
         """Returns the ticket of a new job that makes the entries up to `last_index` durable."""
         if not self._jobs:
-            self.moved_at = now
+            self.progressed_at = now
         self._jobs.append((last_index, now))
-        self.handed_index = last_index
+        self.issued_index = last_index
         self.last_ticket += 1
         return self.last_ticket
 
@@ -190,7 +190,7 @@ class Writes:
         if ticket > self.last_ticket:
             raise InvariantViolation(f"ticket {ticket} was never issued")
         while self._jobs and self.last_ticket - len(self._jobs) < ticket:
-            self.moved_at = now
+            self.progressed_at = now
             self.index = max(self.index, self._jobs.popleft()[0])
 
     def fall_to(self, index: int) -> None:
@@ -204,17 +204,17 @@ class Writes:
 
     def is_stalled(self, now: float, limit: float) -> bool:
         """Returns whether jobs are in flight and the disk has completed none for more than `limit` seconds."""
-        return bool(self._jobs) and now - self.moved_at > limit
+        return bool(self._jobs) and now - self.progressed_at > limit
 
 
-class Leading:
+class LeadershipBase:
     """The members of a leader, the entries that it appends, and the index that it may commit."""
 
     __slots__ = (
         "_late_notice",
         "_log",
-        "_most",
-        "_most_bytes",
+        "_max_inflight",
+        "_max_inflight_bytes",
         "_node_id",
         "_rounds",
         "_term",
@@ -242,8 +242,8 @@ class Leading:
         self._node_id = node_id
         self._term = term
         self._log = log
-        self._most = max_inflight
-        self._most_bytes = max_inflight_bytes
+        self._max_inflight = max_inflight
+        self._max_inflight_bytes = max_inflight_bytes
         self._late_notice = late_notice
         self.first_index: int = log.last_index + 1
         """The index of the first entry of this term."""
@@ -256,7 +256,7 @@ class Leading:
         self.committed_at = now
         """When the commit index last advanced."""
         self.peers: dict[str, Any] = {}
-        """A `Follower` for each member except the leader itself."""
+        """A `ProgressBase` for each member except the leader itself."""
         self.round = 0
         """The number of the newest round, which each AppendEntries has."""
         self.elected_at = now
@@ -265,11 +265,11 @@ class Leading:
     def has_window(self) -> bool:
         """Returns whether the window of every streamed member has room for another AppendEntries."""
         for peer in self.peers.values():
-            if peer.is_streamed and not peer.has_window(self._most, self._most_bytes):
+            if peer.is_streamed and not peer.has_window(self._max_inflight, self._max_inflight_bytes):
                 return False
         return True
 
-    def lead(self, entries: Sequence[bytes], commit_index: int) -> AppendEntries:
+    def replicate(self, entries: Sequence[bytes], commit_index: int) -> AppendEntries:
         """Appends entries to the log, and returns the AppendEntries that brings them to all streamed members.
 
         That message has the commit index, so no notice is due any more.
@@ -301,7 +301,7 @@ class Leading:
         while self._rounds[0][1] < oldest:
             self._rounds.popleft()
 
-    def answered(self, peer: Follower, ack: AppendEntriesAck, now: float) -> None:
+    def record_ack(self, peer: ProgressBase, ack: AppendEntriesAck, now: float) -> None:
         """Counts what an answer of this term says about a member's log, and when the member was reached."""
         answered = ack.round
         covered = peer.sent_index
@@ -334,7 +334,7 @@ class Leading:
                 peer.knew_commit = peer.told_commit
                 peer.told_commit = max(peer.told_commit, min(told, peer.match_index))
 
-    def committed(self, voters: Set[str], own_durable: int, commit_index: int, now: float) -> int:
+    def maybe_commit(self, voters: Set[str], own_durable: int, commit_index: int, now: float) -> int:
         """Returns the commit index: the highest index that is durable on a majority of `voters`, this node's own disk
         included, if the entry is of the leader's own term (figure 3.1, "Leaders", last rule; 3.6.2). Otherwise returns
         `commit_index`, which never falls.
@@ -372,7 +372,7 @@ class SteadyLeader:
     def __init__(
         self,
         raft: Any,
-        leading: Leading,
+        leading: LeadershipBase,
         writes: Writes,
         voters: Set[str],
         answering: dict[int, tuple[dict[str, float], Any]],
@@ -382,7 +382,7 @@ class SteadyLeader:
         """`raft` has the attributes `now`, `current_term`, `commit_index` and `commit_to`.
 
         `answering` has the link of each streamed member, with what waits for an answer on it. `next_entry` is that of
-        `batch.Pending`. `new_job` gets a ticket, the first index and the lines to store.
+        `batch.PendingProposals`. `new_job` gets a ticket, the first index and the lines to store.
         """
         self._raft = raft
         self._term: int = raft.current_term
@@ -403,14 +403,14 @@ class SteadyLeader:
         if not self._leading.has_window():
             return None
         entry = self._next_entry(self._term, now)
-        return self.batches_came(now) if entry is None else self.append((entry,), now)
+        return self.on_batches(now) if entry is None else self.append((entry,), now)
 
     def append(self, entries: Sequence[bytes], now: float) -> Any:
-        """Appends commands. Call it only while `Leading.has_window` is true."""
+        """Appends commands. Call it only while `LeadershipBase.has_window` is true."""
         raft = self._raft
         raft.now = now
-        message = self._leading.lead(entries, raft.commit_index)
-        first = self._writes.handed_index + 1
+        message = self._leading.replicate(entries, raft.commit_index)
+        first = self._writes.issued_index + 1
         ticket = self._writes.begin(message.prev_log_index + len(message.lines), now)
         sends = []
         for link, (waits, _) in self._answering.items():
@@ -419,16 +419,16 @@ class SteadyLeader:
         return self._new_job(ticket, first, message.lines), sends
 
     def message_came(self, link: int, message: Message, now: float) -> Any:
-        """Counts an acknowledgement of a member. Passes any other message to `request_came`."""
+        """Counts an acknowledgement of a member. Passes any other message to `on_request`."""
         if type(message) is not AppendEntriesAck:
-            return self.request_came(link, message, now)
+            return self.on_request(link, message, now)
         answering = self._answering.get(link)
         if answering is None or not message.success or message.term != self._term:
             return None
         waits, peer = answering
         waits.pop("log", None)
         waits.pop("snapshot", None)
-        self._leading.answered(peer, message, now)
+        self._leading.record_ack(peer, message, now)
         return self._commit(now)
 
     def stored(self, ticket: int, now: float) -> Any:
@@ -441,17 +441,17 @@ class SteadyLeader:
         raft = self._raft
         raft.now = now
         before = raft.commit_index
-        index = self._leading.committed(self._voters, self._writes.index, before, now)
+        index = self._leading.maybe_commit(self._voters, self._writes.index, before, now)
         if index == before:
             return QUIET
         raft.commit_to(index)
         return (None, []) if self._leading.newest_awaited <= before else self.notices()
 
-    def batches_came(self, now: float) -> Any:
+    def on_batches(self, now: float) -> Any:
         """Sends commands that do not fit into one entry of a known client."""
         raise NotImplementedError
 
-    def request_came(self, link: int, message: Message, now: float) -> Any:
+    def on_request(self, link: int, message: Message, now: float) -> Any:
         """Takes a message that is no answer."""
         raise NotImplementedError
 

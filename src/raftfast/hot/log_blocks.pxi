@@ -32,7 +32,7 @@ cdef enum:
     SHIFT = 7
     BLOCK = 1 << SHIFT
     MASK = BLOCK - 1
-    LEAST_RING = 4
+    MIN_RING = 4
 
 cdef struct Block:
     PyObject *lines[BLOCK]
@@ -114,7 +114,7 @@ cdef inline void put(Entries *entries, uint64_t *terms, PyObject **lines, size_t
     entries.count += n
 
 
-cdef inline void refer(Entries *entries, size_t i, size_t n, PyObject **target) noexcept:
+cdef inline void copy_references(Entries *entries, size_t i, size_t n, PyObject **target) noexcept:
     """Copies the lines of `n` entries, beginning at `i`, into `target`. Takes a new reference to each."""
     cdef size_t position = entries.offset + i
     cdef size_t end = position + n
@@ -134,7 +134,7 @@ cdef void drop_last(Entries *entries, size_t n) noexcept:
     """Releases the last `n` entries. There must be at least `n`. Their blocks stay until `give_back`."""
     cdef size_t i
     for i in range(entries.count - n, entries.count):
-        let_go(entries, i)
+        release_line(entries, i)
     entries.count -= n
     entries.changes += 1
 
@@ -144,7 +144,7 @@ cdef void drop_first(Entries *entries, size_t n) noexcept:
     cdef size_t i
     cdef size_t end = entries.offset + n
     for i in range(n):
-        let_go(entries, i)
+        release_line(entries, i)
     for i in range(end >> SHIFT):
         free_block(block_at(entries, 0))
         entries.ring_first = (entries.ring_first + 1) & (entries.ring_size - 1)
@@ -166,7 +166,7 @@ cdef void give_back(Entries *entries) noexcept:
         free_block(block_at(entries, entries.blocks))
     if entries.count == 0:
         entries.offset = 0
-    while size > LEAST_RING and entries.blocks * 4 < size:
+    while size > MIN_RING and entries.blocks * 4 < size:
         size //= 2
     if size < entries.ring_size:
         # If there is no memory even for the smaller ring, the larger one stays in use.
@@ -195,7 +195,7 @@ cdef size_t size_of(Entries *entries) noexcept:
     return total
 
 
-cdef inline void let_go(Entries *entries, size_t i) noexcept:
+cdef inline void release_line(Entries *entries, size_t i) noexcept:
     cdef PyObject *line = line_of(entries, i)
     entries.nbytes -= bytes_size(line)
     Py_DECREF(line)
@@ -204,7 +204,7 @@ cdef inline void let_go(Entries *entries, size_t i) noexcept:
 cdef bint add_block(Entries *entries) noexcept:
     cdef Block *block
     if entries.blocks == entries.ring_size:
-        if not resize_ring(entries, entries.ring_size * 2 if entries.ring_size else LEAST_RING):
+        if not resize_ring(entries, entries.ring_size * 2 if entries.ring_size else MIN_RING):
             return False
     # Zeroed, so that `widen` can copy slots that were never written.
     block = <Block *>PyMem_Calloc(1, sizeof(Block))

@@ -140,9 +140,9 @@ The log entries after the boundary, in memory. Each entry has a term and a line.
         if not PyBytes_CheckExact(line):
             raise _not_bytes(line, "line")
         if value < self._last_term():
-            raise _falling(value, self._last_term())
+            raise _term_error(value, self._last_term())
         if self._last_index() == UINT64_MAX:
-            raise _full()
+            raise _overflow_error()
         if not reserve(&self._entries, self._entries.count, &value, 1):
             raise MemoryError()
         put(&self._entries, &value, &item, 1)
@@ -160,7 +160,7 @@ The log entries after the boundary, in memory. Each entry has a term and a line.
         cdef uint64_t *values = _check_entries(given_terms, given_lines, n, self._last_term())
         try:
             if n > UINT64_MAX - self._last_index():
-                raise _full()
+                raise _overflow_error()
             if not reserve(&self._entries, self._entries.count, values, n):
                 raise MemoryError()
             put(&self._entries, values, PySequence_Fast_ITEMS(given_lines), n)
@@ -204,7 +204,7 @@ The log entries after the boundary, in memory. Each entry has a term and a line.
         found = PyList_New(n)
         if changes != self._entries.changes:
             return self.lines(lo, hi, max_bytes)
-        refer(&self._entries, start, n, PySequence_Fast_ITEMS(found))
+        copy_references(&self._entries, start, n, PySequence_Fast_ITEMS(found))
         return found
 
     def entries(self, lo: int, hi: int, max_bytes: int | None = None) -> tuple[tuple[int, ...], tuple[bytes, ...]]:
@@ -226,7 +226,7 @@ The log entries after the boundary, in memory. Each entry has a term and a line.
                 before = value
             Py_INCREF(<PyObject *>term)
             PyTuple_SET_ITEM(terms, i, <PyObject *>term)
-        refer(&self._entries, start, n, PySequence_Fast_ITEMS(lines))
+        copy_references(&self._entries, start, n, PySequence_Fast_ITEMS(lines))
         return terms, lines
 
     def cluster_lines(self, lo: int, hi: int) -> list[tuple[int, bytes]]:
@@ -345,7 +345,7 @@ The log entries after the boundary, in memory. Each entry has a term and a line.
         values = _check_entries(given_terms, given_lines, n, self._term_before(prev))
         try:
             if n > UINT64_MAX - prev:
-                raise _full()
+                raise _overflow_error()
             held = self._agreement(prev, values, PySequence_Fast_ITEMS(given_lines), n, commit)
             if held == n:
                 return _next(self._last_index()), 0
@@ -402,7 +402,7 @@ The log entries after the boundary, in memory. Each entry has a term and a line.
             raise InvariantViolation("RaftLog 1: entries and indexes disagree")
         if entries.offset >= <size_t>(BLOCK if entries.count else 1):
             raise InvariantViolation("RaftLog 1: entries and indexes disagree")
-        if entries.blocks != blocks_needed(entries) or entries.ring_size > max(<size_t>LEAST_RING, entries.blocks * 4):
+        if entries.blocks != blocks_needed(entries) or entries.ring_size > max(<size_t>MIN_RING, entries.blocks * 4):
             raise InvariantViolation("RaftLog 4: there are too many unused slots, or unused lines")
         for i in range(entries.count):
             if term_of(entries, i) < before:
@@ -542,7 +542,7 @@ cdef Py_ssize_t _pair(object terms, object lines) except -1:
     return PySequence_Fast_GET_SIZE(terms)
 
 
-cdef uint64_t *_check_entries(object terms, object lines, size_t n, uint64_t least) except NULL:
+cdef uint64_t *_check_entries(object terms, object lines, size_t n, uint64_t min_term) except NULL:
     """Returns the terms as numbers, in memory that the caller must free. Runs no foreign code unless it raises."""
     cdef PyObject **items = PySequence_Fast_ITEMS(terms)
     cdef size_t i
@@ -554,9 +554,9 @@ cdef uint64_t *_check_entries(object terms, object lines, size_t n, uint64_t lea
     try:
         for i in range(n):
             _term_item(<object>items[i], i, &values[i])
-            if values[i] < least:
-                raise _falling(values[i], least)
-            least = values[i]
+            if values[i] < min_term:
+                raise _term_error(values[i], min_term)
+            min_term = values[i]
         items = PySequence_Fast_ITEMS(lines)
         for i in range(n):
             if not is_bytes(items[i]):
@@ -586,9 +586,9 @@ cdef object _not_bytes(object value, str name):
     return TypeError(f"{name} must be bytes, not {type(value).__name__}")
 
 
-cdef object _falling(uint64_t term, uint64_t least):
-    return ValueError(f"term {term} is below the previous term, {least}")
+cdef object _term_error(uint64_t term, uint64_t min_term):
+    return ValueError(f"term {term} is below the previous term, {min_term}")
 
 
-cdef object _full():
+cdef object _overflow_error():
     return OverflowError("the last index would exceed 2**64 - 1")

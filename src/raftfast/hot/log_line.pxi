@@ -26,7 +26,7 @@ cdef void put_hex16(char *to, uint64_t number) noexcept nogil:
 
 
 cdef enum:
-    LOG_LINE_BYTES = 23  # what a log line has besides the digits of its index and the entry's line
+    LOG_LINE_BYTES = 23  # the size of a log line without the digits of its index and the entry's line
     SEAL_BYTES = 40
 
 

@@ -116,8 +116,8 @@ class RaftLog:
         if type(line) is not bytes:
             raise _not_bytes(line, "line")
         if term < self.last_term:
-            raise _falling(term, self.last_term)
-        self._room_for(1)
+            raise _term_error(term, self.last_term)
+        self._check_capacity(1)
         self._lines.append(line)
         self._terms.append(term)
         self._nbytes += len(line)
@@ -131,8 +131,8 @@ class RaftLog:
         """
         terms, lines = _pair(terms, lines)
         _check_entries(terms, lines, self.last_term)
-        self._room_for(len(terms))
-        self._take(terms, lines)
+        self._check_capacity(len(terms))
+        self._store(terms, lines)
         return self.last_index
 
     def line(self, index: int) -> bytes:
@@ -194,7 +194,7 @@ class RaftLog:
         self._nbytes -= sum(map(len, self._lines[position:]))
         del self._lines[position:]
         del self._terms[position:]
-        self._close_up()
+        self._drop_dead_slots()
         return dropped
 
     def trim_to(self, index: int) -> int:
@@ -218,7 +218,7 @@ class RaftLog:
         self._boundary_index = index
         self._boundary_term = self._terms[stop - 1]
         self._dead = stop
-        self._close_up()
+        self._drop_dead_slots()
         return dropped
 
     def reset(self, boundary_index: int, boundary_term: int) -> None:
@@ -270,13 +270,13 @@ class RaftLog:
             raise self._outside(prev_index)
         _check_entries(terms, lines, 0 if prev_index < self._boundary_index else self.term_at(prev_index))
         if len(terms) > _MAX - prev_index:
-            raise _full()
+            raise _overflow_error()
         held = self._agreement(prev_index, terms, lines, commit_index)
         if held == len(terms):
             return self.last_index + 1, 0
         first = prev_index + 1 + held
         dropped = self.truncate_from(first)
-        self._take(terms[held:], lines[held:])
+        self._store(terms[held:], lines[held:])
         return first, dropped
 
     def hint(self, prev_index: int, prev_term: int) -> int:
@@ -342,11 +342,11 @@ class RaftLog:
                     return start, position
         return start, stop
 
-    def _room_for(self, count: int) -> None:
+    def _check_capacity(self, count: int) -> None:
         if count > _MAX - self.last_index:
-            raise _full()
+            raise _overflow_error()
 
-    def _take(self, terms: Sequence[int], lines: Sequence[bytes]) -> None:
+    def _store(self, terms: Sequence[int], lines: Sequence[bytes]) -> None:
         self._lines.extend(lines)
         self._terms.extend(terms)
         self._nbytes += sum(map(len, lines))
@@ -377,7 +377,7 @@ class RaftLog:
                 raise InvariantViolation(f"entry {index} of term {term} has different bytes than the leader sent")
         return stop
 
-    def _close_up(self) -> None:
+    def _drop_dead_slots(self) -> None:
         """Removes the dropped slots at the front once they outnumber the entries. On average, trimming stays O(1)."""
         if self._dead == len(self._lines) or self._dead > len(self) + _DEAD_SLOTS:
             del self._lines[: self._dead]
@@ -402,13 +402,13 @@ def _pair(terms: Sequence[int], lines: Sequence[bytes]) -> tuple[Sequence[int], 
     return terms, lines
 
 
-def _check_entries(terms: Sequence[int], lines: Sequence[bytes], least: int) -> None:
+def _check_entries(terms: Sequence[int], lines: Sequence[bytes], min_term: int) -> None:
     for i, term in enumerate(terms):
         if type(term) is not int or not 0 <= term <= _MAX:
             _number(term, f"terms[{i}]")
-        if term < least:
-            raise _falling(term, least)
-        least = term
+        if term < min_term:
+            raise _term_error(term, min_term)
+        min_term = term
     for i, line in enumerate(lines):
         if type(line) is not bytes:
             raise _not_bytes(line, f"lines[{i}]")
@@ -425,9 +425,9 @@ def _not_bytes(value: object, name: str) -> TypeError:
     return TypeError(f"{name} must be bytes, not {type(value).__name__}")
 
 
-def _falling(term: int, least: int) -> ValueError:
-    return ValueError(f"term {term} is below the previous term, {least}")
+def _term_error(term: int, min_term: int) -> ValueError:
+    return ValueError(f"term {term} is below the previous term, {min_term}")
 
 
-def _full() -> OverflowError:
+def _overflow_error() -> OverflowError:
     return OverflowError("the last index would exceed 2**64 - 1")

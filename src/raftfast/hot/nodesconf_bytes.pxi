@@ -61,7 +61,7 @@ cdef void fill_kinds() noexcept:
 fill_kinds()
 
 
-cdef inline bint take(Cursor *c, unsigned char byte) noexcept nogil:
+cdef inline bint take_byte(Cursor *c, unsigned char byte) noexcept nogil:
     if c.at >= c.end or c.at[0] != byte:
         return False
     c.at += 1

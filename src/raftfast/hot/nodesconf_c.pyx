@@ -24,7 +24,7 @@ from ..config import BUS_PORT_OFFSET as _BUS_PORT_OFFSET
 from ..errors import ParseError
 from ..messages import ENTRY_TYPES as _ENTRY_TYPES, RAW_TYPES as _RAW_TYPES
 from ..records import Address, NodeRecord, NodesConf
-from .nodesconf_file import Reader, written
+from .nodesconf_file import ConfReader, file_bytes
 from .nodesconf_lines import check_u64, format_address, parse_address, vars_line
 from .nodesconf_lines import flags_column as _flags_column
 from .nodesconf_lines import flags_of as _flags_of
@@ -193,7 +193,7 @@ cdef bint take_data(Cursor *c) noexcept nogil:
             return False
         if c.at == c.end:
             return True
-        if not take(c, c" "):
+        if not take_byte(c, c" "):
             return False
 
 
@@ -206,16 +206,16 @@ cdef bint take_entry(Cursor c, Entry *entry) noexcept nogil:
     if c.end - c.at < 4 or memcmp(c.at, b"log ", 4) != 0:
         return False
     c.at += 4
-    if not take_hex16(&c, &checksum) or checksum == 0 or not take(&c, c" "):
+    if not take_hex16(&c, &checksum) or checksum == 0 or not take_byte(&c, c" "):
         return False
     payload = c.at
-    if not take_number(&c, UINT64_MAX, &entry.index) or not take(&c, c" "):
+    if not take_number(&c, UINT64_MAX, &entry.index) or not take_byte(&c, c" "):
         return False
     entry.line = c
-    if not take_number(&c, UINT64_MAX, &entry.term) or not take(&c, c" ") or not take_type(&c, &is_raw):
+    if not take_number(&c, UINT64_MAX, &entry.term) or not take_byte(&c, c" ") or not take_type(&c, &is_raw):
         return False
     if c.at != c.end:
-        if not take(&c, c" ") or c.at == c.end:
+        if not take_byte(&c, c" ") or c.at == c.end:
             return False
         if not is_raw and not take_data(&c):
             return False
@@ -301,8 +301,9 @@ def appended_vars(current_term: int, voted_for: str | None, crc: int) -> bytes:
 
 @cython.final
 @cython.internal
-cdef class _Progress:
-    """The progress of reading a file, in C. `Reader` holds the same values. `give` and `fetch` keep both in step.
+cdef class _ParseState:
+    """The progress of reading a file, in C. `ConfReader` holds the same values. `save_to_reader` and `load_from_reader`
+    keep both in step.
 
     While every node line is usual, the ids of the nodes are in `ids`. `hand_over` moves them to the reader.
     """
@@ -331,12 +332,12 @@ cdef class _Progress:
         PyObject_GC_UnTrack(<void *>self.nodes)
         self.owned = reader.owned
         self.has_ids = ids_begin(&self.ids, file_bytes)
-        self.fetch()
+        self.load_from_reader()
 
     def __dealloc__(self):
         ids_free(&self.ids)
 
-    cdef int fetch(self) except -1:
+    cdef int load_from_reader(self) except -1:
         current_term = self.reader.current_term
         self.plain = self.reader.pending is None
         self.salt = self.reader.salt
@@ -348,7 +349,7 @@ cdef class _Progress:
         self.moved = False
         return 0
 
-    cdef int give(self) except -1:
+    cdef int save_to_reader(self) except -1:
         if self.moved:
             self.reader.next_index = self.entries[len(self.entries) - 1][0] + 1
             self.reader.last_term = self.last_term
@@ -372,14 +373,14 @@ cdef class _Progress:
         return True
 
     cdef bint add_node(self, NodeLine *node, Py_ssize_t lineno) except -1:
-        """Adds a node. Returns False if its line is unusual, or invalid by the rules of `Reader.add_node`."""
+        """Adds a node. Returns False if its line is unusual, or invalid by the rules of `ConfReader.add_node`."""
         cdef Column *column = column_of(node)
         cdef Id *own = NULL
         cdef Id *referred = NULL
         cdef bint by_reader
         if column == NULL:
             return False
-        by_reader = not self.has_ids or not ids_room(&self.ids)
+        by_reader = not self.has_ids or not ids_reserve(&self.ids)
         primary = None
         if not by_reader and node.primary.at != node.primary.end:
             referred = id_search(&self.ids, node.primary.at)
@@ -429,7 +430,7 @@ cdef class _Progress:
 
     cdef object finish(self):
         cdef bint settled = self.has_ids and self.ids.absent == 0  # a usual line refers only to its primary
-        self.give()
+        self.save_to_reader()
         if settled:
             self.reader.has_myself = self.has_myself
         else:
@@ -448,7 +449,7 @@ cdef object read_file(object data, object reader):  # bytes, or a subclass
     cdef const unsigned char *base = <const unsigned char *>PyBytes_AS_STRING(data)
     cdef const unsigned char *found
     cdef Py_ssize_t size = PyBytes_GET_SIZE(data), start = 0, end, lineno = 0
-    cdef _Progress progress = _Progress(reader, size)
+    cdef _ParseState progress = _ParseState(reader, size)
     cdef Cursor c
     cdef Entry entry
     cdef NodeLine node
@@ -472,11 +473,11 @@ cdef object read_file(object data, object reader):  # bytes, or a subclass
             continue
         if not is_no_node(c):
             progress.hand_over()
-        progress.give()
+        progress.save_to_reader()
         reader.line(c.at - base, end, lineno)
         if reader.has_ended:
             break
-        progress.fetch()
+        progress.load_from_reader()
     return progress.finish()
 
 
@@ -498,7 +499,7 @@ def parse(data: bytes) -> NodesConf:
         raise TypeError(f"parse needs bytes, not {type(data).__name__}")
     if not data:
         return NodesConf()
-    return read_file(data, Reader(data, crc64))
+    return read_file(data, ConfReader(data, crc64))
 
 
 def dump(conf: NodesConf) -> bytes:
@@ -517,4 +518,4 @@ def dump(conf: NodesConf) -> bytes:
     Source: NODESCONF A, 1.1 and 1.9.
     """
     checked = nodes_text(conf.nodes) if isinstance(conf, NodesConf) else None
-    return written(conf, crc64, format_node_line, log_lines, checked)
+    return file_bytes(conf, crc64, format_node_line, log_lines, checked)

@@ -1,4 +1,4 @@
-"""Reads and writes `nodes.conf` as a whole: `Reader` takes its lines one by one, `written` puts a file together.
+"""Reads and writes `nodes.conf` as a whole: `ConfReader` takes its lines one by one, `file_bytes` puts a file together.
 
 Both twins share this module and pass in their own CRC-64. It has the rules about the order of lines, checksums, torn
 tails, and lines that may appear only once (NODESCONF A, 1.5 to 1.8; PROTOCOL 11). It opens no files and does not know
@@ -16,7 +16,7 @@ from ..records import SLOTS, NodeRecord, NodesConf
 from .nodesconf_filled import BLANK, SEAL, is_interrupted, is_seal
 from .nodesconf_lines import U64_MAX, check_u64, decimal, entry_line, node_of, vars_line, vars_of
 
-__all__ = ["Reader", "written"]
+__all__ = ["ConfReader", "file_bytes"]
 
 Crc64 = Callable[[bytes, int], int]
 NodeLine = Callable[[NodeRecord], bytes]
@@ -39,7 +39,7 @@ def _kind(line: bytes) -> str:
     return word.decode() if word in (b"log", b"vars") else "node"
 
 
-class Reader:
+class ConfReader:
     """The state of reading one file, line by line and in order.
 
     Invariants:
@@ -370,7 +370,7 @@ def _opened_by_myself(nodes: tuple[NodeRecord, ...]) -> tuple[NodeRecord, ...]:
     )
 
 
-def written(
+def file_bytes(
     conf: NodesConf, crc64: Crc64, node_line: NodeLine, log_lines: LogLines, checked: bytes | None = None
 ) -> bytes:
     """Returns the file for `conf`. See `dump`. `checked` has its node lines if the caller has made and checked them."""
@@ -378,7 +378,7 @@ def written(
         raise TypeError(f"dump needs a NodesConf, not {type(conf).__name__}")
     if (conf.nodes, conf.vars, conf.entries) == ((), {}, ()):
         return b""  # the file of a new node, which `parse` reads as an empty NodesConf
-    check = Reader(b"", crc64)
+    check = ConfReader(b"", crc64)
     check.has_myself = checked is not None
     text = checked or _node_lines(conf.nodes, node_line, check)
     if conf.vars:
@@ -395,7 +395,7 @@ def written(
     return text + log_lines(conf.entries[0][0], [line for _, _, line in conf.entries])
 
 
-def _node_lines(nodes: tuple[NodeRecord, ...], node_line: NodeLine, check: Reader) -> bytes:
+def _node_lines(nodes: tuple[NodeRecord, ...], node_line: NodeLine, check: ConfReader) -> bytes:
     by_id = {node.id: node for node in nodes}
     lines = []
     for node in sorted(_opened_by_myself(nodes), key=lambda node: node.id):
@@ -411,7 +411,7 @@ def _node_lines(nodes: tuple[NodeRecord, ...], node_line: NodeLine, check: Reade
     return b"".join(line + b"\n" for line in lines)
 
 
-def _check_entry(check: Reader, index: int, term: int, line: bytes) -> None:
+def _check_entry(check: ConfReader, index: int, term: int, line: bytes) -> None:
     check_u64(index, "index")
     check_u64(term, "term")
     if not isinstance(line, bytes):

@@ -5,10 +5,10 @@
 # of `Reader` takes over from there.
 
 cdef enum:
-    LEAST_PLACES = 64
-    MOST_PLACES_AT_FIRST = 1 << 16
+    MIN_PLACES = 64
+    MAX_INITIAL_PLACES = 1 << 16
     USUAL_LINE_BYTES = 192
-    MOST_STEPS = 64  # steps of one search: limits the cost if ids were chosen to collide
+    MAX_STEPS = 64  # steps of one search: limits the cost if ids were chosen to collide
 
 cdef struct Id:
     PyObject *text  # an owned reference; NULL if the place is free
@@ -36,7 +36,7 @@ cdef inline Id *id_search(Ids *ids, const unsigned char *at) noexcept:
     cdef size_t place = id_hash(at)
     cdef Id *found
     cdef int step
-    for step in range(MOST_STEPS):
+    for step in range(MAX_STEPS):
         found = &ids.places[(place + step) & (ids.size - 1)]
         if found.text == NULL or memcmp(PyUnicode_DATA(found.text), at, ID_BYTES) == 0:
             return found
@@ -67,13 +67,13 @@ cdef bint ids_grow(Ids *ids, size_t size) noexcept:
 
 cdef bint ids_begin(Ids *ids, size_t file_bytes) noexcept:
     """Makes room for about as many nodes as a file of this size can have."""
-    cdef size_t size = LEAST_PLACES
-    while size < MOST_PLACES_AT_FIRST and size < file_bytes // (USUAL_LINE_BYTES // 2):
+    cdef size_t size = MIN_PLACES
+    while size < MAX_INITIAL_PLACES and size < file_bytes // (USUAL_LINE_BYTES // 2):
         size *= 2
     return ids_grow(ids, size)
 
 
-cdef inline bint ids_room(Ids *ids) noexcept:
+cdef inline bint ids_reserve(Ids *ids) noexcept:
     """Makes room for the two ids that a line can add. Returns False if it can't."""
     # Can't overflow: the sizes are those of memory in use.
     return (ids.count + 2) * 2 <= ids.size or ids_grow(ids, ids.size * 2)

@@ -58,7 +58,7 @@ cdef inline bint take_ports(Cursor c, uint64_t *port, uint64_t *cport) noexcept 
     """Reads `port` or `port@cport`, which must be all that the cursor has left."""
     if not take_number(&c, LAST_PORT, port):
         return False
-    if take(&c, c"@"):
+    if take_byte(&c, c"@"):
         if not take_number(&c, LAST_PORT, cport):
             return False
     else:
@@ -94,7 +94,7 @@ cdef inline bint take_aux_field(Cursor *c, Aux *aux) noexcept nogil:
 
 cdef inline bint take_aux(Cursor *c, NodeLine *node) noexcept nogil:
     """Takes the aux fields, each after a comma, if they are usual. The caller must check that a blank follows."""
-    while take(c, c","):
+    while take_byte(c, c","):
         if node.aux_count == MAX_AUX or not take_aux_field(c, &node.aux[node.aux_count]):
             return False
         node.aux_count += 1
@@ -139,7 +139,7 @@ cdef inline bint take_address(Cursor *c, NodeLine *node) noexcept nogil:
         return False
     node.hostname.at = node.hostname.end = c.at
     node.aux_count = 0
-    if not take(c, c","):
+    if not take_byte(c, c","):
         return True
     take_run(c, FIELD, &node.hostname)
     return take_aux(c, node)
@@ -150,10 +150,10 @@ cdef inline bint take_slots(Cursor *c, NodeLine *node) noexcept nogil:
     cdef uint64_t first, last, least = 0
     node.range_count = 0
     while c.at < c.end:
-        if not take(c, c" ") or not take_number(c, LAST_SLOT, &first):
+        if not take_byte(c, c" ") or not take_number(c, LAST_SLOT, &first):
             return False
         last = first
-        if take(c, c"-") and not take_number(c, LAST_SLOT, &last):
+        if take_byte(c, c"-") and not take_number(c, LAST_SLOT, &last):
             return False
         if first < least or last < first or node.range_count == MAX_RANGES:
             return False
@@ -177,7 +177,7 @@ cdef inline bint take_flags(Cursor *c, NodeLine *node) noexcept nogil:
             node.column = &COLUMNS[place]
             return True
     node.column = NULL
-    return take_run(c, WORD, &node.flags) > 0 and take(c, c" ")
+    return take_run(c, WORD, &node.flags) > 0 and take_byte(c, c" ")
 
 
 cdef inline bint take_link(Cursor *c, NodeLine *node) noexcept nogil:
@@ -193,18 +193,18 @@ cdef inline bint take_link(Cursor *c, NodeLine *node) noexcept nogil:
 
 cdef bint take_node(Cursor c, NodeLine *node) noexcept nogil:
     """Takes a node line that has the usual form. Returns False for any other line, valid or not."""
-    if c.end - c.at > MAX_LINE_BYTES or not take_id(&c, &node.id) or not take(&c, c" "):
+    if c.end - c.at > MAX_LINE_BYTES or not take_id(&c, &node.id) or not take_byte(&c, c" "):
         return False
-    if not take_address(&c, node) or not take(&c, c" ") or not take_flags(&c, node):
+    if not take_address(&c, node) or not take_byte(&c, c" ") or not take_flags(&c, node):
         return False
     node.primary.at = node.primary.end = c.at
-    if not take(&c, c"-") and not take_id(&c, &node.primary):
+    if not take_byte(&c, c"-") and not take_id(&c, &node.primary):
         return False
     return (
-        take(&c, c" ") and take_number(&c, UINT64_MAX, &node.ping)
-        and take(&c, c" ") and take_number(&c, UINT64_MAX, &node.pong)
-        and take(&c, c" ") and take_number(&c, UINT64_MAX, &node.epoch)
-        and take(&c, c" ") and take_link(&c, node) and take_slots(&c, node)
+        take_byte(&c, c" ") and take_number(&c, UINT64_MAX, &node.ping)
+        and take_byte(&c, c" ") and take_number(&c, UINT64_MAX, &node.pong)
+        and take_byte(&c, c" ") and take_number(&c, UINT64_MAX, &node.epoch)
+        and take_byte(&c, c" ") and take_link(&c, node) and take_slots(&c, node)
     )
 
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from ..errors import ParseError
 from ..records import Address, NodeRecord, NodesConf
-from .nodesconf_file import Reader, written
+from .nodesconf_file import ConfReader, file_bytes
 from .nodesconf_lines import (
     check_u64,
     format_address,
@@ -138,7 +138,7 @@ def parse(data: bytes) -> NodesConf:
         raise TypeError(f"parse needs bytes, not {type(data).__name__}")
     if not data:
         return NodesConf()
-    reader = Reader(data, crc64)
+    reader = ConfReader(data, crc64)
     start = lineno = 0
     while start < len(data) and not reader.has_ended:
         end = data.find(b"\n", start)
@@ -165,4 +165,4 @@ def dump(conf: NodesConf) -> bytes:
     Cost: linear in the file.
     Source: NODESCONF A, 1.1 and 1.9.
     """
-    return written(conf, crc64, format_node_line, log_lines)
+    return file_bytes(conf, crc64, format_node_line, log_lines)

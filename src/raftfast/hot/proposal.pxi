@@ -88,9 +88,9 @@ cdef class Proposal:
 
 
 cdef enum:
-    MOST_BOUNDS = 32
+    MAX_BOUNDS = 32
 
-cdef double[MOST_BOUNDS] _bounds
+cdef double[MAX_BOUNDS] _bounds
 cdef int _bound_count = len(BOUNDS)
 for _at, _bound in enumerate(BOUNDS):
     _bounds[_at] = _bound
@@ -100,7 +100,7 @@ for _at, _bound in enumerate(BOUNDS):
 cdef class Histogram:
     """The number of times in each bucket, and the sum of all times. It tells `metrics` how long something took."""
 
-    cdef uint64_t[MOST_BOUNDS + 1] _counts
+    cdef uint64_t[MAX_BOUNDS + 1] _counts
     cdef readonly double seconds
 
     @property
@@ -117,7 +117,7 @@ cdef class Histogram:
 
 
 @cython.final
-cdef class Pending:
+cdef class PendingProposals:
     """The proposals whose outcome is open, in the order in which they were made. Several may have the same key."""
 
     cdef public list clients
@@ -167,7 +167,7 @@ cdef class Pending:
         client = self.clients[0]
         if not client.has_room(self._window):
             return None
-        proposal = client.propose(self._intake.take()[0], now, now + self._timeout())
+        proposal = client.propose(self._intake.take_batches()[0], now, now + self._timeout())
         proposal.sent_term = term
         proposal.sent_count = 1
         self.add(proposal)
@@ -200,6 +200,6 @@ cdef class Pending:
         if proposal.token is not None:
             self._answer((proposal.token, result, None))
 
-    def under(self, bytes key not None):
+    def with_key(self, bytes key not None):
         """Returns the proposals with this key, the oldest first."""
         return self._by_key.get(key, ())

@@ -214,7 +214,7 @@ cdef class _Awaiting:
 
 @cython.final
 cdef class _NewReply:
-    """What `future_factory` returns."""
+    """The callable that `future_factory` returns. Each call creates a reply."""
 
     cdef object loop
 
@@ -253,7 +253,7 @@ def _wake(list replies):
                 context = reply.context
                 reply.callback, reply.context = reply.more.pop(0) if reply.more else (None, None)
                 call_back(reply, callback, context)
-    except BaseException:  # ends the loop; if it runs again, the others go on
+    except BaseException:  # This stops the event loop. Wake the remaining callers if it restarts.
         reply.loop.call_soon(_wake, replies[at:])
         raise
 

@@ -2,7 +2,7 @@
 
 
 @cython.final
-cdef class Session:
+cdef class SessionRecord:
     """The session of one client.
 
     Bit *i* of `applied` stands for the sequence `greatest - i`. `results` are in the order of the log. If `shared` is
@@ -65,12 +65,12 @@ cdef class SessionTable:
         The numbers grow from one command to the next. As long as every entry has one command, they are the entries'
         indexes. They depend only on what is applied, so they are equal on every member (PROTOCOL 6.3).
         """
-        cdef Session session
+        cdef SessionRecord session
         cdef uint64_t first
         if client_id is not None:
             session = self._sessions.get(client_id)
             if session is None or not session.is_followed_by(sequence):
-                known = self.known_of(client_id, sequence)
+                known = self.skip_reason(client_id, sequence)
                 if known is not None:
                     return known
         first = max(self.revision, index - 1 if index else 0) + 1
@@ -83,7 +83,7 @@ cdef class SessionTable:
         A result that is larger than `result_bytes` is not stored. Otherwise the session's oldest results make room for
         it. Raises ValueError if the entry is not fresh. The cost is constant on average if the sequences have no gaps.
         """
-        cdef Session session = self._sessions.get(client_id)
+        cdef SessionRecord session = self._sessions.get(client_id)
         cdef Py_ssize_t size = 0 if result is None else PyBytes_GET_SIZE(result)
         if session is None or sequence < 1:
             raise ValueError(f"entry {client_id}:{sequence} is not fresh")
@@ -104,9 +104,9 @@ cdef class SessionTable:
             session.results[sequence] = result
             session.result_bytes += size
             if session.result_bytes > self._max_result_bytes:
-                self.make_room(session)
+                self.evict_results(session)
 
-    def known_of(self, client_id, sequence):
+    def skip_reason(self, client_id, sequence):
         """Returns what is known of an entry that must not be applied; None if it must be."""
         raise NotImplementedError
 
@@ -114,6 +114,6 @@ cdef class SessionTable:
         """Marks a sequence as applied that does not follow the greatest one."""
         raise NotImplementedError
 
-    def make_room(self, session):
+    def evict_results(self, session):
         """Drops the oldest results until the others fit."""
         raise NotImplementedError

@@ -1,6 +1,6 @@
 # cython: language_level=3, binding=True, boundscheck=False, wraparound=False, cdivision=True, auto_pickle=False
 # cython: embedsignature=True, embedsignature.format=clinic, annotation_typing=False
-"""What runs for each typed command: its way to a method, and the changes of tables. The compiled twin of `typed_py`.
+"""Dispatches typed commands to their methods, and changes tables. The compiled twin of `typed_py`.
 
 `Dispatcher`, `Executor` and `Spec` handle the usual command. They are base classes of those in `typed/`, whose methods
 handle what is rare, and make all errors.

@@ -1,4 +1,4 @@
-"""What runs for each typed command: its way to a method, and the changes of tables. The pure twin of `typed_c`.
+"""Dispatches typed commands to their methods, and changes tables. The pure twin of `typed_c`.
 
 `Dispatcher`, `Executor` and `Spec` handle the usual command. They are base classes of those in `typed/`, whose methods
 handle what is rare, and make all errors.

@@ -4,7 +4,7 @@
 
 The codec checks only the form of messages (PROTOCOL 1 and 2). It does not know what an entry's data means, who sent a
 message, or what follows from it. It uses no sockets and no clock. Its only state is the bytes of an incomplete frame.
-`Port` passes frames and messages between a transport and the owner of a link, and counts them.
+`LinkBase` passes frames and messages between a transport and the owner of a link, and counts them.
 
 Change `wire_py` together with this module: both have the same surface, and refuse the same bytes with the same errors.
 
@@ -77,11 +77,11 @@ __all__ = [
     "Hello",
     "Hi",
     "InstallSnapshot",
+    "LinkBase",
     "Meet",
     "MeetRejected",
     "Message",
     "Module",
-    "Port",
     "PreVote",
     "PreVoteRequest",
     "Propose",
@@ -127,22 +127,22 @@ MAX_FRAME = 16 << 20
 cdef enum:
     HEADER_BYTES = 8
     HEADING_BYTES = 4096  # longer than any first line: a verb, an address, ids, numbers
-    MOST_FIELDS = 8
-    MOST_VERB_BYTES = 16
-    MOST_UNKNOWN_VERB_BYTES = 64
-    MOST_ADDRESS_BYTES = 2048
-    MOST_IP_BYTES = 45
-    MOST_PORT = 65535
-    MOST_NUMBER_DIGITS = 20
-    LEAST_ENTRY_BYTES = 5  # b"0 APP"
-    MOST_TYPE_BYTES = 14
+    MAX_FIELDS = 8
+    MAX_VERB_BYTES = 16
+    MAX_UNKNOWN_VERB_BYTES = 64
+    MAX_ADDRESS_BYTES = 2048
+    MAX_IP_BYTES = 45
+    MAX_PORT = 65535
+    MAX_NUMBER_DIGITS = 20
+    MIN_ENTRY_BYTES = 5  # b"0 APP"
+    MAX_TYPE_BYTES = 14
     ID_BYTES = 40
     HEAD_BYTES = 16
     COUNTED_AT_ONCE = 240  # below 256, so that their count fits in a byte
 
-cdef uint64_t MOST_FRAME_BYTES = 0xFFFFFFFF
+cdef uint64_t MAX_FRAME_LENGTH = 0xFFFFFFFF
 cdef Py_ssize_t MAX_ENTRY_BYTES = _MAX_ENTRY_BYTES
-cdef uint64_t LAST_PORT_THAT_LEAVES_ONE = MOST_PORT - _BUS_PORT_OFFSET
+cdef uint64_t MAX_CLIENT_PORT = MAX_PORT - _BUS_PORT_OFFSET
 cdef bytes MAGIC = b"RAFT"
 cdef str BROKEN_OFF = "an earlier call was interrupted"
 
@@ -231,8 +231,8 @@ A decoder that turns the bytes of one connection into messages, however they are
     def __init__(self, max_frame=MAX_FRAME):
         if not PyLong_CheckExact(max_frame):
             raise TypeError(f"max_frame must be an int, not {type(max_frame).__name__}")
-        if not HEADER_BYTES <= max_frame <= MOST_FRAME_BYTES:
-            raise ValueError(f"max_frame must be from {HEADER_BYTES} to {MOST_FRAME_BYTES}")
+        if not HEADER_BYTES <= max_frame <= MAX_FRAME_LENGTH:
+            raise ValueError(f"max_frame must be from {HEADER_BYTES} to {MAX_FRAME_LENGTH}")
         self._max_frame = max_frame
         self._pending = bytearray()
         self._failure = None
@@ -265,7 +265,7 @@ A decoder that turns the bytes of one connection into messages, however they are
         try:
             span.at = <const uint8_t *>view.buf
             span.end = span.at + view.len
-            self._take(span, messages)
+            self._read_frames(span, messages)
         except ProtocolError as error:
             self._failure = str(error)
             self._pending = bytearray()
@@ -280,7 +280,7 @@ A decoder that turns the bytes of one connection into messages, however they are
             PyBuffer_Release(&view)
         return messages
 
-    cdef int _take(self, Span data, list messages) except -1:
+    cdef int _read_frames(self, Span data, list messages) except -1:
         cdef Span payload
         cdef Py_ssize_t length
         self._complete(&data, messages)
@@ -369,7 +369,7 @@ A decoder that turns the bytes of one connection into messages, however they are
 cdef tuple _newest = (None, b"")
 
 
-cdef class Port:
+cdef class LinkBase:
     """The part of a link that runs for each message: it encodes, decodes and counts. Its transport has the socket.
 
     Invariant: never more than `max_buffer` bytes wait to be sent.
@@ -420,7 +420,7 @@ cdef class Port:
             return False
         if PyBytes_GET_SIZE(data) > self.max_buffer - <Py_ssize_t>transport.get_write_buffer_size():
             stats.unsent += len(messages)
-            self.overflowed()
+            self.on_overflow()
             return False
         transport.write(data)
         stats.bytes_out += PyBytes_GET_SIZE(data)
@@ -451,23 +451,23 @@ cdef class Port:
             try:
                 self._owner.link_messages(self, messages)
             except Exception as error:
-                self.owner_failed(error)
+                self.on_owner_error(error)
         if fault is not None:
-            self.fault_found(data, fault)
+            self.on_protocol_error(data, fault)
 
     def refuse(self, length):
         """Raises ProtocolError for a frame that is longer than `max_frame`."""
         raise ProtocolError(f"a frame of {length} bytes is longer than max_frame ({self.max_frame})")
 
-    def overflowed(self):
+    def on_overflow(self):
         """Cuts the link, because a message does not fit into the send buffer."""
         raise NotImplementedError
 
-    def owner_failed(self, error):
+    def on_owner_error(self, error):
         """Cuts the link, because its owner has raised an error."""
         raise NotImplementedError
 
-    def fault_found(self, data, fault):
+    def on_protocol_error(self, data, fault):
         """Closes the link, because the peer has sent invalid data."""
         raise NotImplementedError
 

@@ -81,7 +81,7 @@ cdef object read_fields(_Form form, Span line, uint64_t *numbers):
 
 cdef object decode_span(Span payload):
     cdef Span line = payload, verb, body
-    cdef uint64_t numbers[MOST_FIELDS]
+    cdef uint64_t numbers[MAX_FIELDS]
     cdef const uint8_t *newline = find(payload, 10)
     cdef const uint8_t *blank
     cdef _Form form
@@ -95,8 +95,8 @@ cdef object decode_span(Span payload):
         raise ProtocolError("the payload has no verb")
     form = form_of(verb)
     if form is None:
-        if size_of(verb) > MOST_UNKNOWN_VERB_BYTES:
-            verb.end = verb.at + MOST_UNKNOWN_VERB_BYTES
+        if size_of(verb) > MAX_UNKNOWN_VERB_BYTES:
+            verb.end = verb.at + MAX_UNKNOWN_VERB_BYTES
         return Unknown(text_of(verb))
     body.at = payload.end if newline == NULL else newline + 1  # in bounds: newline < payload.end
     body.end = payload.end
@@ -193,7 +193,7 @@ cdef object decode_entry(_Form form, Span line, const uint8_t *blank, bint secon
     if size_of(entry) > MAX_ENTRY_BYTES:
         raise form.error(f"entry is longer than {MAX_ENTRY_BYTES} bytes")
     kind = type_span(entry)
-    kept = kept_line(entry.at, entry, kind)
+    kept = canonical_line(entry.at, entry, kind)
     if kept is None:
         raise form.error("entry has an unknown type")
     if is_stray(entry, kind):
@@ -217,7 +217,7 @@ cdef int decode_entries(_Form form, object message, Span body, bint has_body, ui
         return 0
     # Limits how much memory a body that has only newlines can make us allocate. The sums can't overflow: they are sizes
     # in memory.
-    if there > <uint64_t>((size_of(body) + 1) // (LEAST_ENTRY_BYTES + 1)):
+    if there > <uint64_t>((size_of(body) + 1) // (MIN_ENTRY_BYTES + 1)):
         raise form.error("an entry line has no term and type")
     return read_lines(form, message, body, <Py_ssize_t>there, numbers[3], numbers[1])
 
@@ -244,7 +244,7 @@ cdef int read_lines(
         body.at = body.end if newline == NULL else newline + 1
         if size_of(line) > MAX_ENTRY_BYTES:
             raise form.error(f"entry {position} is longer than {MAX_ENTRY_BYTES} bytes")
-        if is_like(&head, line.at, size_of(line)):
+        if has_head(&head, line.at, size_of(line)):
             tuple_give(lines, position, new_bytes(<const char *>line.at, size_of(line)))
         else:
             least = term
@@ -275,12 +275,12 @@ cdef bytes read_line(
     entry.end = line.end
     kind = type_span(entry)
     set_head(head, line.at, 0)  # the old head may have an earlier term, so no further line may match it
-    if is_kept(entry, kind):
+    if is_canonical(entry, kind):
         if is_raw(kind):
             set_head(head, line.at, kind.end - line.at)
         kept = bytes_of(line)
     else:
-        kept = kept_line(line.at, entry, kind)
+        kept = canonical_line(line.at, entry, kind)
         if kept is None:
             raise form.error(f"entry {position} has an unknown type")
     if is_stray(entry, kind):

@@ -15,7 +15,7 @@ cdef inline int write(Heading *heading, const void *data, Py_ssize_t size) excep
 
 cdef Py_ssize_t digits_of(uint64_t number, uint8_t *digits) noexcept nogil:
     """Writes the decimal digits and returns how many. `digits` must have room for MOST_NUMBER_DIGITS."""
-    cdef uint8_t reversed_digits[MOST_NUMBER_DIGITS]
+    cdef uint8_t reversed_digits[MAX_NUMBER_DIGITS]
     cdef Py_ssize_t size = 0, i
     while True:
         reversed_digits[size] = 48 + <uint8_t>(number % 10)
@@ -29,7 +29,7 @@ cdef Py_ssize_t digits_of(uint64_t number, uint8_t *digits) noexcept nogil:
 
 
 cdef inline int write_number(Heading *heading, uint64_t number) except -1:
-    cdef uint8_t digits[MOST_NUMBER_DIGITS]
+    cdef uint8_t digits[MAX_NUMBER_DIGITS]
     return write(heading, digits, digits_of(number, digits))
 
 
@@ -149,7 +149,7 @@ cdef bytes frame(_Form form, const uint8_t *start, Heading *heading, Span first,
     cdef uint64_t length = <uint64_t>(heading.at - start) + <uint64_t>size_of(first) + <uint64_t>size_of(second)
     cdef bytes whole
     cdef uint8_t *at
-    if length > MOST_FRAME_BYTES:
+    if length > MAX_FRAME_LENGTH:
         raise form.error("the frame would be longer than 2^32-1 bytes")
     whole = PyBytes_FromStringAndSize(NULL, <Py_ssize_t>length)
     at = <uint8_t *>PyBytes_AS_STRING(whole)
@@ -171,7 +171,7 @@ cdef inline void put_length(uint8_t *header, uint32_t length) noexcept nogil:
 
 cdef bytes encode_form(_Form form, object message):
     cdef uint8_t start[HEADING_BYTES]
-    cdef uint64_t numbers[MOST_FIELDS]
+    cdef uint64_t numbers[MAX_FIELDS]
     cdef Heading heading
     cdef Span nothing
     cdef bytes data
@@ -224,19 +224,19 @@ cdef bytes encode_entry(_Form form, object message, const uint8_t *start, Headin
         raise form.error(f"entry is longer than {MAX_ENTRY_BYTES} bytes")
     if find(entry, 10) != NULL:
         raise form.error("entry contains a newline")
-    check_kept(form, "entry", entry)
+    check_canonical(form, "entry", entry)
     write(heading, b" ", 1)
     return frame(form, start, heading, entry, nothing)
 
 
-cdef int check_kept(_Form form, str what, Span entry) except -1:
+cdef int check_canonical(_Form form, str what, Span entry) except -1:
     """Raises ProtocolError if an entry is not in canonical form."""
     cdef Span kind = type_span(entry)
-    if is_kept(entry, kind):
+    if is_canonical(entry, kind):
         if is_stray(entry, kind):
             raise form.error(f"{what} {IS_STRAY}")
         return 0
-    if kept_line(entry.at, entry, kind) is None:
+    if canonical_line(entry.at, entry, kind) is None:
         raise form.error(f"{what} has an unknown type")
     raise form.error(f"{what} is not in canonical form")
 
@@ -287,7 +287,7 @@ cdef bytes encode_entries(_Form form, object message, const uint8_t *start, Head
         length = check_lines(form, terms, lines, len(lines), numbers[3], numbers[1])
         lines = sent_lines(lines, &length)
     length += <uint64_t>(heading.at - start)  # can't overflow: at most 2^32, and the heading is short
-    if length > MOST_FRAME_BYTES:
+    if length > MAX_FRAME_LENGTH:
         raise form.error("the frame would be longer than 2^32-1 bytes")
     whole = PyBytes_FromStringAndSize(NULL, <Py_ssize_t>length)
     body = span_of(whole)
@@ -348,11 +348,11 @@ cdef bint are_like_first(tuple terms, tuple lines, uint64_t *length) noexcept:
         if PyTuple_GET_ITEM(terms, position) != term or not is_bytes(line):
             return False
         size = bytes_size(line)
-        if size > MAX_ENTRY_BYTES or not is_like(&head, <const uint8_t *>bytes_data(line), size):
+        if size > MAX_ENTRY_BYTES or not has_head(&head, <const uint8_t *>bytes_data(line), size):
             return False
         total += <uint64_t>size + 1  # can't overflow: a sum of sizes in memory
     length[0] = total
-    return total <= MOST_FRAME_BYTES
+    return total <= MAX_FRAME_LENGTH
 
 
 cdef inline void put_lines(uint8_t *at, tuple lines) noexcept:
@@ -380,7 +380,7 @@ cdef uint64_t check_lines(
     """Returns the size of the first `count` lines, with a newline before each. Raises ProtocolError if one is invalid.
     """
     cdef uint64_t size = 0, term = least
-    cdef uint8_t prefix[MOST_NUMBER_DIGITS + 1]
+    cdef uint8_t prefix[MAX_NUMBER_DIGITS + 1]
     cdef Py_ssize_t position, prefix_size = 0
     cdef Span line, entry, kind
     cdef Head head
@@ -406,19 +406,19 @@ cdef uint64_t check_lines(
                 prefix[prefix_size] = 32
                 prefix_size += 1
                 set_head(&head, NULL, 0)
-        if not is_like(&head, line.at, size_of(line)):
+        if not has_head(&head, line.at, size_of(line)):
             if size_of(line) < prefix_size or memcmp(line.at, prefix, prefix_size) != 0:
                 raise form.error(f"entry {position} does not begin with its term")
             if find(line, 10) != NULL:
                 raise form.error(f"entry {position} contains a newline")
             entry.at = line.at + prefix_size
             entry.end = line.end
-            check_kept(form, f"entry {position}", entry)
+            check_canonical(form, f"entry {position}", entry)
             kind = type_span(entry)
             set_head(&head, line.at, kind.end - line.at if is_raw(kind) else 0)
         elif find(line, 10) != NULL:
             raise form.error(f"entry {position} contains a newline")
         size += <uint64_t>size_of(line) + 1
-        if size > MOST_FRAME_BYTES:
+        if size > MAX_FRAME_LENGTH:
             raise form.error("the frame would be longer than 2^32-1 bytes")
     return size

@@ -90,7 +90,7 @@ cdef inline bint read_number(Span token, uint64_t *number) noexcept nogil:
     cdef uint64_t value = 0
     cdef uint8_t digit
     cdef Py_ssize_t size = size_of(token)
-    if size < 1 or size > MOST_NUMBER_DIGITS or (token.at[0] == 48 and size > 1):
+    if size < 1 or size > MAX_NUMBER_DIGITS or (token.at[0] == 48 and size > 1):
         return False
     while token.at != token.end:
         digit = <uint8_t>(token.at[0] - 48)  # unsigned, so a byte below "0" gives a large number
@@ -141,7 +141,7 @@ cdef bint is_address(Span token) noexcept nogil:
     """
     cdef Span head = token, port
     cdef const uint8_t *comma
-    if size_of(token) < 1 or size_of(token) > MOST_ADDRESS_BYTES:
+    if size_of(token) < 1 or size_of(token) > MAX_ADDRESS_BYTES:
         return False
     comma = find(token, 44)
     if comma != NULL:
@@ -154,7 +154,7 @@ cdef bint is_address(Span token) noexcept nogil:
     while port.at != head.at and (port.at - 1)[0] != 58:
         port.at -= 1
     # The port begins after the last colon. Without a colon, the address is invalid.
-    return port.at != head.at and port.at - head.at <= MOST_IP_BYTES + 1 and is_port_pair(port)
+    return port.at != head.at and port.at - head.at <= MAX_IP_BYTES + 1 and is_port_pair(port)
 
 
 cdef inline bint is_port_pair(Span port) noexcept nogil:
@@ -163,13 +163,13 @@ cdef inline bint is_port_pair(Span port) noexcept nogil:
     cdef const uint8_t *sign = find(port, 64)
     cdef uint64_t number
     if sign == NULL:
-        return read_number(port, &number) and number <= LAST_PORT_THAT_LEAVES_ONE
+        return read_number(port, &number) and number <= MAX_CLIENT_PORT
     bus_port.at = sign + 1  # in bounds: the @ is in the span
     bus_port.end = port.end
     port.end = sign
-    if not read_number(port, &number) or number > MOST_PORT:
+    if not read_number(port, &number) or number > MAX_PORT:
         return False
-    return read_number(bus_port, &number) and number <= MOST_PORT
+    return read_number(bus_port, &number) and number <= MAX_PORT
 
 
 cdef bint is_text(char kind, Span token) noexcept:
@@ -248,7 +248,7 @@ cdef class _Form:
     cdef int required
     cdef Shape shape
     cdef tuple names
-    cdef Py_ssize_t places[MOST_FIELDS]
+    cdef Py_ssize_t places[MAX_FIELDS]
     cdef Py_ssize_t data  # offset of the field with the raw bytes; 0 if there is none
     cdef str data_name
 
@@ -322,10 +322,10 @@ cdef Py_ssize_t _channel = field_place(Publish, "channel")
 
 cdef _Form form_of(Span verb):
     """Returns the form of a verb, in upper or lower case, or None if the verb is unknown."""
-    cdef uint8_t upper[MOST_VERB_BYTES]
+    cdef uint8_t upper[MAX_VERB_BYTES]
     cdef Py_ssize_t size = size_of(verb), i
     cdef _Form form
-    if size > MOST_VERB_BYTES:
+    if size > MAX_VERB_BYTES:
         return None
     for i in range(size):
         upper[i] = upper_case(verb.at[i])
@@ -388,12 +388,12 @@ cdef inline Span type_span(Span entry) noexcept nogil:
     cdef Span kind
     kind.at = entry.at
     kind.end = entry.at
-    while kind.end != entry.end and kind.end[0] != 32 and kind.end - kind.at <= MOST_TYPE_BYTES:
+    while kind.end != entry.end and kind.end[0] != 32 and kind.end - kind.at <= MAX_TYPE_BYTES:
         kind.end += 1
     return kind
 
 
-cdef inline bint is_kept(Span entry, Span kind) noexcept nogil:
+cdef inline bint is_canonical(Span entry, Span kind) noexcept nogil:
     """Returns whether an entry is in canonical form: a known type in upper case, alone or with a blank and data."""
     return is_type(kind.at, size_of(kind)) and entry.end - kind.end != 1
 
@@ -426,9 +426,9 @@ cdef inline bint is_raw(Span kind) noexcept nogil:
 cdef str IS_STRAY = "has data with extra blanks, quotes or control bytes"
 
 
-cdef bytes kept_line(const uint8_t *start, Span entry, Span kind):
+cdef bytes canonical_line(const uint8_t *start, Span entry, Span kind):
     """Returns the bytes from `start` to the end of the entry, in canonical form, or None if the type is unknown."""
-    cdef uint8_t upper[MOST_TYPE_BYTES + 1]
+    cdef uint8_t upper[MAX_TYPE_BYTES + 1]
     cdef Py_ssize_t i
     cdef bytes line
     for i in range(size_of(kind)):  # in bounds: type_span returns at most MOST_TYPE_BYTES + 1
@@ -472,7 +472,7 @@ cdef inline void set_head(Head *head, const uint8_t *at, Py_ssize_t size) noexce
     memcpy(head.masks, masks, HEAD_BYTES)
 
 
-cdef inline bint is_like(Head *head, const uint8_t *at, Py_ssize_t size) noexcept nogil:
+cdef inline bint has_head(Head *head, const uint8_t *at, Py_ssize_t size) noexcept nogil:
     """Returns whether a line begins with the head and a blank, followed by data. Such a line is valid."""
     cdef uint64_t words[2]
     if size - head.size < 2 or head.size == 0:

@@ -2,7 +2,7 @@
 
 The codec checks only the form of messages (PROTOCOL 1 and 2). It does not know what an entry's data means, who sent a
 message, or what follows from it. It uses no sockets and no clock. Its only state is the bytes of an incomplete frame.
-`Port` passes frames and messages between a transport and the owner of a link, and counts them.
+`LinkBase` passes frames and messages between a transport and the owner of a link, and counts them.
 
 Change `wire_c` together with this module: both have the same surface, and refuse the same bytes with the same errors.
 """
@@ -66,11 +66,11 @@ __all__ = [
     "Hello",
     "Hi",
     "InstallSnapshot",
+    "LinkBase",
     "Meet",
     "MeetRejected",
     "Message",
     "Module",
-    "Port",
     "PreVote",
     "PreVoteRequest",
     "Propose",
@@ -100,12 +100,12 @@ MAX_FRAME: Final = 16 << 20
 _MAGIC = b"RAFT"
 _BROKEN_OFF = "an earlier call was interrupted"
 _HEADER_BYTES = 8
-_MOST_FRAME_BYTES = (1 << 32) - 1
-_MOST_NUMBER = (1 << 64) - 1
-_MOST_PORT = 65535
+_MAX_FRAME_LENGTH = (1 << 32) - 1
+_MAX_U64 = (1 << 64) - 1
+_MAX_PORT = 65535
 _ADDRESS_START = re.compile(rb"[^,]{0,45}:([0-9]+)(?:@([0-9]+))?(?:,|\Z)")
-_MOST_VERB_BYTES = 64
-_LEAST_ENTRY_BYTES = len(b"0 APP")
+_MAX_UNKNOWN_VERB_BYTES = 64
+_MIN_ENTRY_BYTES = len(b"0 APP")
 _NO_VERB = "the payload has no verb"
 _STRAY = re.compile(rb"[\x00-\x1f\"']|\A | (?= |\Z)")
 _IS_STRAY = "has data with extra blanks, quotes or control bytes"
@@ -128,11 +128,11 @@ def _read_number(token: bytes) -> int | None:
     if not token.isdigit() or len(token) > 20 or (token[0] == 0x30 and len(token) > 1):
         return None
     number = int(token)
-    return number if number <= _MOST_NUMBER else None
+    return number if number <= _MAX_U64 else None
 
 
 def _write_number(value: object) -> bytes | None:
-    return b"%d" % value if type(value) is int and 0 <= value <= _MOST_NUMBER else None
+    return b"%d" % value if type(value) is int and 0 <= value <= _MAX_U64 else None
 
 
 def _read_signed(token: bytes) -> int | None:
@@ -178,7 +178,7 @@ def _read_level(token: bytes) -> int:
 
 
 def _write_level(value: object) -> bytes | None:
-    return b"level=%d" % value if type(value) is int and 0 < value <= _MOST_NUMBER else None
+    return b"level=%d" % value if type(value) is int and 0 < value <= _MAX_U64 else None
 
 
 def _text(token: bytes) -> str:
@@ -223,9 +223,9 @@ def _is_address(token: bytes) -> bool:
         return False
     port = _read_number(found[1])
     if found[2] is None:
-        return port is not None and port <= _MOST_PORT - _BUS_PORT_OFFSET
+        return port is not None and port <= _MAX_PORT - _BUS_PORT_OFFSET
     bus_port = _read_number(found[2])
-    return port is not None and port <= _MOST_PORT and bus_port is not None and bus_port <= _MOST_PORT
+    return port is not None and port <= _MAX_PORT and bus_port is not None and bus_port <= _MAX_PORT
 
 
 def _is_cluster(token: bytes) -> bool:
@@ -318,7 +318,7 @@ class _Form(NamedTuple):
     def frame(self, *parts: bytes) -> bytes:
         """Returns the frame that has these parts as its payload."""
         length = _HEADER_BYTES + sum(map(len, parts))
-        if length > _MOST_FRAME_BYTES:
+        if length > _MAX_FRAME_LENGTH:
             raise self.error("the frame would be longer than 2^32-1 bytes")
         return b"".join((_MAGIC, length.to_bytes(4, "big"), *parts))
 
@@ -377,7 +377,7 @@ def _encode_repl_offsets(form: _Form, message: ReplOffsets) -> bytes:
 # Messages with one entry. The entry is the rest of the line, including its blanks.
 
 
-def _kept_entry(entry: bytes) -> bytes | None:
+def _canonical_entry(entry: bytes) -> bytes | None:
     """Returns `<TYPE>[ <data>]` in canonical form, or None if the type is unknown.
 
     The type is in upper case, and no blank follows it if there is no data.
@@ -401,7 +401,7 @@ def _read_entry(form: _Form, entry: bytes | None, body: bytes | None) -> bytes:
         raise form.error("there is an unexpected second line")
     if len(entry) > _MAX_ENTRY_BYTES:
         raise form.error(f"entry is longer than {_MAX_ENTRY_BYTES} bytes")
-    kept = _kept_entry(entry)
+    kept = _canonical_entry(entry)
     if kept is None:
         raise form.error("entry has an unknown type")
     kind, _, data = kept.partition(b" ")
@@ -415,7 +415,7 @@ def _check_entry(form: _Form, entry: bytes) -> None:
         raise form.error(f"entry is longer than {_MAX_ENTRY_BYTES} bytes")
     if b"\n" in entry:
         raise form.error("entry contains a newline")
-    kept = _kept_entry(entry)
+    kept = _canonical_entry(entry)
     if kept is None:
         raise form.error("entry has an unknown type")
     if kept != entry:
@@ -479,7 +479,7 @@ def _read_lines(
     form: _Form, body: bytes, count: int, least: int, most: int
 ) -> tuple[tuple[int, ...], tuple[bytes, ...]]:
     # Limits how much memory a body that has only newlines can make us allocate.
-    if count > (len(body) + 1) // (_LEAST_ENTRY_BYTES + 1):
+    if count > (len(body) + 1) // (_MIN_ENTRY_BYTES + 1):
         raise form.error("an entry line has no term and type")
     lines = body.split(b"\n")
     terms = []
@@ -495,7 +495,7 @@ def _read_lines(
             token = parts[0]
             term = _read_term(form, position, token, term, most)
         if parts[1] not in _ENTRY_TYPES or (len(parts) == 3 and not parts[2]):
-            kept = _kept_entry(line[len(token) + 1 :])
+            kept = _canonical_entry(line[len(token) + 1 :])
             if kept is None:
                 raise form.error(f"entry {position} has an unknown type")
             lines[position] = token + b" " + kept
@@ -553,7 +553,7 @@ def _sent_lines(
             raise form.error(f"entry {position} is not bytes")
         if len(line) > _MAX_ENTRY_BYTES:
             raise form.error(f"entry {position} is longer than {_MAX_ENTRY_BYTES} bytes")
-        if type(term) is not int or not 0 <= term <= _MOST_NUMBER:
+        if type(term) is not int or not 0 <= term <= _MAX_U64:
             raise form.error(f"the term of entry {position} {_NUMBER.wrong}")
         if term != least:
             _check_term(form, position, term, least, most)
@@ -564,14 +564,14 @@ def _sent_lines(
             raise form.error(f"entry {position} contains a newline")
         parts = line.split(b" ", 2)
         if parts[1] not in _ENTRY_TYPES or (len(parts) == 3 and not parts[2]):
-            if _kept_entry(line[len(prefix) :]) is None:
+            if _canonical_entry(line[len(prefix) :]) is None:
                 raise form.error(f"entry {position} has an unknown type")
             raise form.error(f"entry {position} is not in canonical form")
         if len(parts) == 3 and parts[1] not in _RAW_TYPES and _is_stray(parts[1], parts[2]):
             raise form.error(f"entry {position} {_IS_STRAY}")
         sent.append(line if len(parts) == 3 else line + b" ")
         size += len(sent[-1]) + 1
-        if size > _MOST_FRAME_BYTES:
+        if size > _MAX_FRAME_LENGTH:
             raise form.error("the frame would be longer than 2^32-1 bytes")
     return sent
 
@@ -764,7 +764,7 @@ def decode(payload: bytes | bytearray | memoryview) -> Message:
         raise ProtocolError(_NO_VERB)
     form = _BY_VERB.get(verb.upper())
     if form is None:
-        return Unknown(_text(verb[:_MOST_VERB_BYTES]))
+        return Unknown(_text(verb[:_MAX_UNKNOWN_VERB_BYTES]))
     return form.decode(form, line, body if newline else None)
 
 
@@ -797,8 +797,8 @@ class FrameDecoder:
     def __init__(self, max_frame: int = MAX_FRAME) -> None:
         if type(max_frame) is not int:
             raise TypeError(f"max_frame must be an int, not {type(max_frame).__name__}")
-        if not _HEADER_BYTES <= max_frame <= _MOST_FRAME_BYTES:
-            raise ValueError(f"max_frame must be from {_HEADER_BYTES} to {_MOST_FRAME_BYTES}")
+        if not _HEADER_BYTES <= max_frame <= _MAX_FRAME_LENGTH:
+            raise ValueError(f"max_frame must be from {_HEADER_BYTES} to {_MAX_FRAME_LENGTH}")
         self._max_frame = max_frame
         self._pending = bytearray()  # the bytes of an incomplete frame
         self._failure: str | None = None
@@ -872,7 +872,7 @@ class FrameDecoder:
         return ProtocolError(f"a frame is longer than the limit of {self._max_frame} bytes")
 
 
-class Port:
+class LinkBase:
     """The part of a link that runs for each message: it encodes, decodes and counts. Its transport has the socket.
 
     Invariant: never more than `max_buffer` bytes wait to be sent.
@@ -917,7 +917,7 @@ class Port:
             return False
         if len(data) > self.max_buffer - transport.get_write_buffer_size():
             self.stats.unsent += len(messages)
-            self.overflowed()
+            self.on_overflow()
             return False
         transport.write(data)
         self.stats.bytes_out += len(data)
@@ -950,23 +950,23 @@ class Port:
             try:
                 self._owner.link_messages(self, messages)
             except Exception as error:
-                self.owner_failed(error)
+                self.on_owner_error(error)
         if fault is not None:
-            self.fault_found(data, fault)
+            self.on_protocol_error(data, fault)
 
     def refuse(self, length: int) -> NoReturn:
         """Raises ProtocolError for a frame that is longer than `max_frame`."""
         raise ProtocolError(f"a frame of {length} bytes is longer than max_frame ({self.max_frame})")
 
-    def overflowed(self) -> None:
+    def on_overflow(self) -> None:
         """Cuts the link, because a message does not fit into the send buffer."""
         raise NotImplementedError
 
-    def owner_failed(self, error: Exception) -> None:
+    def on_owner_error(self, error: Exception) -> None:
         """Cuts the link, because its owner has raised an error."""
         raise NotImplementedError
 
-    def fault_found(self, data: bytes, fault: ProtocolError) -> None:
+    def on_protocol_error(self, data: bytes, fault: ProtocolError) -> None:
         """Closes the link, because the peer has sent invalid data."""
         raise NotImplementedError
 

@@ -180,15 +180,15 @@ class Member(Context):
     def on_link_closed(self, link: int, reason: str, now: float) -> None:
         """Removes a connection that has ended."""
         self.set_time(now)
-        self.links.closed(link, reason)
+        self.links.on_closed(link, reason)
 
-    def link_bound(self, info: LinkInfo) -> None:
+    def on_link_bound(self, info: LinkInfo) -> None:
         """Handles the greeting that identifies a link's peer."""
         node_id = info.node_id or ""
         now = self.now
         self.founding.on_greeting(info, now)
         if info.is_meet:
-            self.meetings.link_bound(info)
+            self.meetings.on_link_bound(info)
         elif not info.outbound:
             self.peers.moved |= node_id in self.peers  # it may have a new address
             self.peers.tell_forgotten(info, now)
@@ -199,7 +199,7 @@ class Member(Context):
                 self.proposals.send_all_again()  # the link to the same leader is new
                 self.barriers.resend_all()
 
-    def link_refused(self, info: LinkInfo, node_id: str, refusal: str) -> None:
+    def on_link_refused(self, info: LinkInfo, node_id: str, refusal: str) -> None:
         """Handles a greeting that ends its link."""
         if node_id != self.node_id:
             self.report(f"the link with {node_id} ({info.target or info.peer_ip}) is refused: {refusal}", once=refusal)
@@ -208,9 +208,9 @@ class Member(Context):
         elif info.is_named:
             self.founding.on_dialled_self(info, self.now)
 
-    def link_lost(self, info: LinkInfo, reason: str) -> None:
+    def on_link_lost(self, info: LinkInfo, reason: str) -> None:
         """Handles the end of a link, on whichever side it was closed."""
-        self.meetings.link_lost(info, reason)
+        self.meetings.on_link_lost(info, reason)
         if info.outbound and not info.is_meet and info.node_id is not None:
             self.raft.on_link_down(info.node_id)
             self.snapshot_sender.on_link_down(info.node_id)
@@ -509,7 +509,7 @@ class Member(Context):
         self.changes.fail_all(error)
         self.meetings.fail_all(reason)
         for _, _, token in self.store_waiters:
-            self.answer(token, None, error(True))  # what it wanted may still reach the disk
+            self.answer(token, None, error(True))  # the caller's change may still reach the disk
         self.store_waiters = []
 
     def _fail_commands(self, error: Callable[[bool], Exception]) -> None:

@@ -21,7 +21,7 @@ __all__ = ["FollowerPath", "LeaderPath", "PathOrders", "steady_path"]
 
 
 PathOrders = tuple[StoreJob | None, list[tuple[int, Message]]]
-"""What to do, in this order: store a job, and send messages, each on its link. Apply committed entries afterwards."""
+"""A job to store, and then messages to send, each with its link. The driver applies committed entries afterwards."""
 
 
 def steady_path(member: Member) -> LeaderPath | FollowerPath | None:
@@ -37,7 +37,7 @@ def steady_path(member: Member) -> LeaderPath | FollowerPath | None:
         return None
     if raft.leadership is not None:
         if member.phase is Phase.ALONE:
-            return None  # its first command comes after LEVEL
+            return None  # a whole turn must append LEVEL before a lone node's first command
         leader = member.leader
         usual = leader.is_idle and not leader.is_overfull and not leader.has_foreign_member
         return LeaderPath(member, raft.leadership) if usual else None
@@ -79,7 +79,7 @@ class LeaderPath(lead.SteadyLeader):
         """When the next timed event is due."""
         return min(self._leadership.heartbeat_at, self._leadership.notice_at)
 
-    def batches_came(self, now: float) -> PathOrders | None:
+    def on_batches(self, now: float) -> PathOrders | None:
         """Sends the entries of clients, and commands that need a new session."""
         proposals = self._member.proposals
         if len(proposals.intake) > 1 or not proposals.has_unsent:
@@ -87,7 +87,7 @@ class LeaderPath(lead.SteadyLeader):
         step: PathOrders = self.append(proposals.take_unsent(self._member.raft.current_term, now), now)
         return step
 
-    def request_came(self, link: int, message: Message, now: float) -> PathOrders | None:
+    def on_request(self, link: int, message: Message, now: float) -> PathOrders | None:
         """Takes commands that a member forwards."""
         peer = self._proposing.get(link)
         if type(message) is not Propose or peer is None or not self._leadership.has_window():

@@ -94,7 +94,7 @@ class Founding:
             if other is not info and _name_of(other) == name:
                 context.report(f"{name} is now node {info.node_id}; it was {other.node_id} before")
                 self._links.close(other, f"{name} is another node now")
-        if context.cluster_id is not None and context.cluster_id in info.over:
+        if context.cluster_id is not None and context.cluster_id in info.abandoned_foundings:
             self._lifecycle.give_up("the founding can't be completed", now)
 
     def on_refused(self, info: LinkInfo, now: float) -> None:
@@ -176,7 +176,7 @@ class Founding:
         elif context.cluster_id is not None:
             return  # this node was invited and follows a leader
         elif held:
-            context.over = tuple(sorted(filter(None, held)))
+            context.abandoned_foundings = tuple(sorted(filter(None, held)))
             context.log("an earlier founding cannot be completed: the nodes that hold it start over")
             self._greet_anew("the founding is over")
         else:

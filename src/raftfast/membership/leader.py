@@ -425,7 +425,7 @@ class LeaderWork:
         self._beat_at = leadership.heartbeat_at
         self._forget_appended(now)
         if context.raft.accepts_proposals:
-            self.release_waiting(now)  # what still waits after this concerns voters
+            self.release_waiting(now)  # only voter changes still wait after this
         if not context.raft.accepts_proposals:  # a released request may have started a transfer
             return
         if context.phase is not Phase.ALONE:

@@ -103,7 +103,7 @@ class Meetings:
         if target in self.asked:
             self._finish(target, f"cannot connect to {self.asked[target].where}: {reason}")
 
-    def link_bound(self, info: LinkInfo) -> None:
+    def on_link_bound(self, info: LinkInfo) -> None:
         """Notes which node is at the other end of one of our MEETs. Once the MEET is answered, this is final."""
         asked = self.asked.get(info.target or "")
         if asked is None:
@@ -117,7 +117,7 @@ class Meetings:
         """Returns whether the peer would stop at an entry of our log (PROTOCOL 8)."""
         return info.is_valkey and (self._context.state_machine is not None or self._context.state.level > 1)
 
-    def link_lost(self, info: LinkInfo, reason: str) -> None:
+    def on_link_lost(self, info: LinkInfo, reason: str) -> None:
         """Handles the end of a link. Our MEET on it has failed, unless it was answered or the other node is already a
         member.
 

@@ -55,7 +55,7 @@ class LinkOwner(Protocol):
     def link_closed(self, link: Link, reason: str, /) -> None: ...
 
 
-class Link(wire.Port, asyncio.Protocol):
+class Link(wire.LinkBase, asyncio.Protocol):
     """A connection that carries messages. Created on the event loop by a listener or a dialer.
 
     Invariants:
@@ -293,16 +293,16 @@ class Link(wire.Port, asyncio.Protocol):
 
     # Internals
 
-    def overflowed(self) -> None:
+    def on_overflow(self) -> None:
         self.stats.buffer_limit_exceeded += 1
         self.stats.faults.warn(self.peer_ip, f"send buffer limit of {self.max_buffer} bytes", self._loop.time())
         self.abort("send buffer limit")
 
-    def owner_failed(self, error: Exception) -> None:
+    def on_owner_error(self, error: Exception) -> None:
         report_owner_error(self._owner.link_messages, error)
         self.abort("its owner failed")
 
-    def fault_found(self, data: bytes, fault: ProtocolError) -> None:
+    def on_protocol_error(self, data: bytes, fault: ProtocolError) -> None:
         now = self._loop.time()
         reason = f"protocol error: {fault}"
         self.stats.protocol_errors += 1

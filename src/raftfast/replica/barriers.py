@@ -52,7 +52,7 @@ class Barriers:
 
     def gather(self, now: float) -> None:
         """Moves new reads to those that wait to be sent."""
-        for reads in self.intake.take():
+        for reads in self.intake.take_batches():
             self.waiting.append(_Waiting(reads, now + self._config.proposal_timeout))
 
     def may_ask(self, now: float) -> bool:

@@ -66,7 +66,7 @@ class Context:
         self.sessions = sessions if sessions is not None else Sessions.of(config)
         self.cluster_id = origin.cluster_id
         self.names = names
-        self.over: tuple[str, ...] = ()
+        self.abandoned_foundings: tuple[str, ...] = ()
         """The cluster ids of foundings that cannot be completed, as this node knows as their founder."""
         self.knows_cluster = False
         """Whether a free node was recently linked with a cluster member. It then waits to be added to that cluster."""
@@ -128,7 +128,7 @@ class Context:
 
     @property
     def phase(self) -> Phase:
-        """What this node is to its cluster."""
+        """The phase of this node's membership in its cluster."""
         return phase_of(self.raft, self.sessions, has_peers=bool(self.names.listed))
 
     @property
@@ -181,7 +181,7 @@ class Context:
         address = self.identity.announced
         if self.phase.may_found and to_raftfast:
             fields = {"founders": "-" if self.knows_cluster else "/".join(self.names.listed)}
-            fields |= {"over": "/".join(self.over)} if self.over else {}
+            fields |= {"over": "/".join(self.abandoned_foundings)} if self.abandoned_foundings else {}
             address = replace(address, aux={**address.aux, **fields})
         return self.node_id, nodesconf.format_address(address), self.cluster_token, self.own_level
 

@@ -27,7 +27,7 @@ __all__ = ["MEET_TARGET", "NO_CLUSTER", "TOOLS", "LinkInfo", "Links", "LinksOwne
 MEET_TARGET = "meet "
 """The prefix of the target of a link that a MEET opened. No node id begins with it."""
 
-_LEAST_EARLY_BYTES = 1024
+_MIN_EARLY_BYTES = 1024
 """Minimum bytes that a message before HELLO counts for, because a short one takes more memory than its frame."""
 
 TOOLS = int.from_bytes(b"rafttool")
@@ -49,7 +49,7 @@ class LinkInfo:
     - `node_id` is the peer's id, or None before HELLO or HI.
     - `cluster` is the peer's cluster token, `level` the highest level that it agrees to.
     - `address` is where the peer is. `announced` is the address as the peer gave it, or None if that has no ip.
-    - `founders` and `over` come from a peer that may found a cluster (PROTOCOL 8.1).
+    - `founders` and `abandoned_foundings` come from a peer that may found a cluster (PROTOCOL 8.1).
     - `waits` has, for each kind of answer that is due, the time of our oldest message without one.
     - `partial_bytes` had arrived of an incomplete frame at the last tick. `frame_began_at` is when it was first seen.
     - `is_proven` and `refused_index` are for leaders of other makes that this node does not know; see `peers`.
@@ -68,7 +68,7 @@ class LinkInfo:
     address: Address | None = None
     announced: Address | None = None
     founders: tuple[str, ...] = ()
-    over: tuple[str, ...] = ()
+    abandoned_foundings: tuple[str, ...] = ()
     waits: dict[str, float] = field(default_factory=dict)
     partial_bytes: int = 0
     frame_began_at: float = 0.0
@@ -102,9 +102,9 @@ class LinksOwner(Protocol):
     """The object that is notified when links change."""
 
     def knows(self, node_id: str) -> bool: ...
-    def link_bound(self, info: LinkInfo) -> None: ...
-    def link_lost(self, info: LinkInfo, reason: str) -> None: ...
-    def link_refused(self, info: LinkInfo, node_id: str, refusal: str) -> None: ...
+    def on_link_bound(self, info: LinkInfo) -> None: ...
+    def on_link_lost(self, info: LinkInfo, reason: str) -> None: ...
+    def on_link_refused(self, info: LinkInfo, node_id: str, refusal: str) -> None: ...
 
 
 class Links:
@@ -147,7 +147,7 @@ class Links:
             context.count("links_refused")
             self.close(choose_victim(unknown, lambda info: info.peer_ip), "too many links from unknown nodes")
 
-    def closed(self, link: int, reason: str) -> None:
+    def on_closed(self, link: int, reason: str) -> None:
         """Removes a link whose connection has ended."""
         info = self.infos.pop(link, None)
         if info is not None:
@@ -164,7 +164,7 @@ class Links:
             table = self.outbound if info.outbound else self.inbound
             if table.get(info.node_id) is info:
                 del table[info.node_id]
-        self._owner.link_lost(info, reason)
+        self._owner.on_link_lost(info, reason)
 
     def close_all(self, reason: str) -> None:
         """Closes every link."""
@@ -256,7 +256,7 @@ class Links:
         if info is None:
             return
         if isinstance(message, (Hello, Hi)):
-            self._greeted(info, message, now)
+            self._on_greeting(info, message, now)
             early = info.early
             info.early = []
             info.early_bytes = 0
@@ -283,14 +283,14 @@ class Links:
         All links together may keep `max_frame`. Beyond that, links are closed by the rule for unknown links.
         """
         info.early.append(message)
-        info.early_bytes += max(len(wire.encode(message)), _LEAST_EARLY_BYTES)
+        info.early_bytes += max(len(wire.encode(message)), _MIN_EARLY_BYTES)
         while True:
             keeping = [each for each in self.infos.values() if each.early]
             if sum(each.early_bytes for each in keeping) <= self._context.config.max_frame:
                 return
             self.close(choose_victim(keeping, lambda each: each.peer_ip), "too much was sent before HELLO")
 
-    def _greeted(self, info: LinkInfo, greeting: Hello | Hi, now: float) -> None:
+    def _on_greeting(self, info: LinkInfo, greeting: Hello | Hi, now: float) -> None:
         """Handles HELLO on an inbound link and HI on an outbound one (PROTOCOL 9)."""
         if info.outbound is isinstance(greeting, Hello) or info.node_id is not None:
             self.close(info, f"an unexpected {type(greeting).__name__.upper()}")
@@ -301,7 +301,7 @@ class Links:
             self.send(info, Hi(*self._context.greeting(to_raftfast=greeting.cluster is not None)), now)
         refusal = self._refusal(info, greeting)
         if refusal is not None:
-            self._owner.link_refused(info, greeting.node_id, refusal)
+            self._owner.on_link_refused(info, greeting.node_id, refusal)
             self.close(info, refusal)
             return
         info.waits.clear()
@@ -312,7 +312,7 @@ class Links:
             if info.node_id in table:
                 self.close(table[info.node_id], "replaced by a newer link")
             table[info.node_id] = info
-        self._owner.link_bound(info)
+        self._owner.on_link_bound(info)
 
     def _refusal(self, info: LinkInfo, greeting: Hello | Hi) -> str | None:
         """Returns why the greeting ends the link, or None if it is accepted."""
@@ -343,7 +343,7 @@ class Links:
             return
         aux = dict(address.aux)
         info.founders = tuple(filter(None, aux.pop("founders", "").split("/")))
-        info.over = tuple(filter(None, aux.pop("over", "").split("/")))
+        info.abandoned_foundings = tuple(filter(None, aux.pop("over", "").split("/")))
         address = replace(address, aux=aux)
         if address.ip:
             with suppress(EntryError):  # an address that no entry could contain

@@ -1,4 +1,4 @@
-"""What a node starts with: its identity, and the state that its file gives it (PROTOCOL 8).
+"""The initial state of a node: its identity, and the content of its file (PROTOCOL 8).
 
 This file converts values. The file itself was already read.
 """

@@ -1,4 +1,4 @@
-"""What a node is to its cluster (PROTOCOL 8).
+"""The phases of a node, from its first start to its removal (PROTOCOL 8).
 
 A phase follows from the log and the applied state, so it is computed and never stored. Any message may change it, and a
 node that acted on its last phase could give up a founding that has just been committed.
@@ -15,7 +15,7 @@ __all__ = ["Phase", "phase_of"]
 
 
 class Phase(Enum):
-    """What a node is to its cluster.
+    """The phase of a node's membership in its cluster.
 
     - `FREE`: it has `peers` and no log. It may found a cluster with them, or be added to theirs.
     - `FOUNDING`: its log holds the joins of the founders and nothing else, and none is committed.

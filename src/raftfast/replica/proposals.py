@@ -69,7 +69,9 @@ class Proposals:
             min(_MAX_ENTRY_BYTES, config.max_append_bytes - 128),
         )
         self.intake.is_held = True
-        self.pending = hot_batch.Pending(self.intake, answer, config.session_window, lambda: config.proposal_timeout)
+        self.pending = hot_batch.PendingProposals(
+            self.intake, answer, config.session_window, lambda: config.proposal_timeout
+        )
 
     @property
     def has_unsent(self) -> bool:
@@ -100,15 +102,15 @@ class Proposals:
                 nbytes += len(proposal.entry)
         return entries
 
-    def _pack(self, now: float, most_bytes: float = float("inf")) -> None:
+    def _pack(self, now: float, max_bytes: float = float("inf")) -> None:
         """Turns the batches into proposals, which freezes their bytes.
 
-        It stops after `most_bytes`, because each batch is copied and a turn should stay short.
+        It stops after `max_bytes`, because each batch is copied and a turn should stay short.
         """
-        self._batches += self.intake.take()
-        while self._batches and most_bytes > 0:
+        self._batches += self.intake.take_batches()
+        while self._batches and max_bytes > 0:
             batch = self._batches.popleft()
-            most_bytes -= batch.nbytes
+            max_bytes -= batch.nbytes
             self._append(self._client(now).propose(batch, now, now + self._config.proposal_timeout))
 
     def _client(self, now: float) -> ClientSession:
@@ -139,7 +141,7 @@ class Proposals:
         if error is None:
             self.pending.succeed(key, result, self.now)
         else:
-            for proposal in self.pending.under(key)[:1]:
+            for proposal in self.pending.with_key(key)[:1]:
                 self._fail(proposal, error)
 
     def _fail(self, proposal: Proposal, error: Exception) -> None:
@@ -173,9 +175,9 @@ class Proposals:
     def check_capacity(self, count: int, nbytes: int) -> None:
         """Raises Busy if this many more commands and bytes would exceed the limits."""
         intake = self.intake
-        if intake.count and count > intake.most_count - intake.count:
+        if intake.count and count > intake.max_count - intake.count:
             raise Busy(f"{intake.count} proposals are pending")
-        if intake.count and nbytes > intake.most_bytes - intake.nbytes:
+        if intake.count and nbytes > intake.max_bytes - intake.nbytes:
             raise Busy(f"{intake.nbytes} bytes of proposals are pending")
 
     def admit(
@@ -292,7 +294,7 @@ class Proposals:
         This node has seen each earlier entry, so no open proposal of that session was applied. Those of its own
         sessions are proposed again in a new one, in their order.
         """
-        for proposal in self.pending.under(key)[:1]:
+        for proposal in self.pending.with_key(key)[:1]:
             closed = proposal.client
             if closed is None:
                 self._fail(proposal, SessionOver("the session was closed meanwhile"))
@@ -330,7 +332,7 @@ class Proposals:
     def on_refused(self, entry: bytes, error: Rejected) -> None:
         """Handles a refusal by a leader. An entry that was sent twice may still be in the log (PROTOCOL 6.4)."""
         key = entry.partition(b" ")[2].partition(b" ")[0]
-        if any(proposal.sent_count > 1 for proposal in self.pending.under(key)):
+        if any(proposal.sent_count > 1 for proposal in self.pending.with_key(key)):
             self.complete(
                 key, None, UnknownOutcome("the proposal was refused, but an earlier copy may have been applied")
             )
@@ -339,7 +341,7 @@ class Proposals:
 
     def complete_duplicate(self, key: bytes, known: Duplicate) -> None:
         """Finishes the proposal of `key`, which was already applied, with what is left of its result."""
-        for proposal in self.pending.under(key)[:1]:
+        for proposal in self.pending.with_key(key)[:1]:
             result = None
             if known.result is not None and isinstance(proposal.token, hot_batch.Batch):  # clients find their own
                 result = hot_batch.unpack_results(known.result, proposal.count)
@@ -380,7 +382,7 @@ class Proposals:
     def fail_all(self, error: Callable[[bool], Exception]) -> None:
         """Fails everything, because the node is closed or reset. `error(sent)` creates the error for one proposal."""
         self.intake.is_held = True
-        self._batches += self.intake.take()
+        self._batches += self.intake.take_batches()
         for batch in self._batches:
             self.intake.count -= batch.count
             self.intake.nbytes -= batch.nbytes

@@ -11,7 +11,7 @@ __all__ = ["TRAFFIC", "TrafficRule"]
 
 
 class TrafficRule(NamedTuple):
-    """What a member does with one type of message.
+    """The rule by which a member handles one type of message.
 
     - `handler` is the method of `Member` that takes it. `Links` takes greetings.
     - `direction` is `in` for requests, which must come on an inbound link, `out` for answers, and `any` for both.
