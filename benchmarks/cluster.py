@@ -42,7 +42,7 @@ FOLDER = os.path.dirname(raftfast.__file__) + os.sep
 HOST = "127.0.0.1"
 LOOP = "uvloop" if importlib.util.find_spec("uvloop") else "asyncio"
 LARGE = 64 << 10  # commands of this many bytes or more are limited by the bandwidth of the disk
-MOST_BYTES = 16 << 20  # all outstanding commands together
+MAX_OUTSTANDING_BYTES = 16 << 20  # all outstanding commands together
 PATIENCE = 60.0
 TWINS = ("compiled", "pure", "secret")
 MEMBER = (sys.executable, __file__, "--member")
@@ -343,7 +343,7 @@ def loads(given: argparse.Namespace, payload: int) -> Iterator[tuple[str, int]]:
 
 def disk_bandwidth() -> float:
     """Returns the bytes per second that can be written to one file with a sync after every 16 MiB."""
-    piece = os.urandom(MOST_BYTES)
+    piece = os.urandom(MAX_OUTSTANDING_BYTES)
     pieces = 16
     with tempfile.TemporaryFile(buffering=0) as file:
         began = time.perf_counter()
@@ -373,7 +373,7 @@ def sync_time(files: int) -> float:
 
 def most(payload: int) -> int:
     """Returns how many commands of this size may be outstanding. Large commands are fewer."""
-    return max(1, MOST_BYTES // payload)
+    return max(1, MAX_OUTSTANDING_BYTES // payload)
 
 
 def parsed(arguments: list[str] | None = None) -> argparse.Namespace:

@@ -33,7 +33,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = ROOT / "src" / "raftfast"
-MOST_MEMORY = 4 << 30
+MAX_MEMORY = 4 << 30
 """Limit for the address space of a mutant in bytes. In some mutants a loop never ends."""
 
 OTHER_SIDE: dict[type[ast.cmpop], type[ast.cmpop]] = {
@@ -145,7 +145,7 @@ def start(mutant: Mutant | None, tests: list[str]) -> int:
         nowhere = os.open(os.devnull, os.O_RDWR)
         for stream in (0, 1, 2):
             os.dup2(nowhere, stream)
-        resource.setrlimit(resource.RLIMIT_AS, (MOST_MEMORY, MOST_MEMORY))
+        resource.setrlimit(resource.RLIMIT_AS, (MAX_MEMORY, MAX_MEMORY))
         os.environ.update(RAFTFAST_NO_EXTENSIONS="1", RAFTFAST_PURE_TESTS="1")
         if mutant:
             sys.meta_path.insert(0, Mutated(mutant))

@@ -33,7 +33,7 @@ from raftfast.cli.secret import make_secret
 from served_node import ServedNode
 
 PATIENCE = 60.0
-LOOK_INTERVAL = 10.0
+POLL_INTERVAL = 10.0
 LARGE = 64
 """Number of stored values, of a megabyte each, that clients can request."""
 
@@ -194,7 +194,7 @@ def soak(folder: Path, minutes: float, node_timeout: float) -> list[str]:
         with running([*counters, *others]):
             end = time.monotonic() + 60 * minutes
             while time.monotonic() < end:
-                time.sleep(LOOK_INTERVAL)
+                time.sleep(POLL_INTERVAL)
                 looks.append([seen_of(node) for node in nodes])
                 told = ", ".join(f"{seen.megabytes:.0f} MB {seen.descriptors} open" for seen in looks[-1])
                 print(f"{sum(counter.count for counter in counters)} counted; {told}", flush=True)

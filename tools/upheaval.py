@@ -43,7 +43,7 @@ COPIED = "is a copy of a node's folder"
 IN_USE = "is in use by another process"
 REPLACED = ("was replaced by", "was replaced or forgotten")
 
-MOST = 6
+MAX_NAMES = 6
 """Maximum number of names in one service."""
 
 SOME = 30
@@ -369,7 +369,7 @@ class Upheaval:
 
     def grow(self, name: Name) -> None:
         """Adds a process. The others get the longer list of peers at their next start."""
-        if name.is_ready and not self.lost and len(self.names) < MOST:
+        if name.is_ready and not self.lost and len(self.names) < MAX_NAMES:
             self.names.append(self.new_name())
             self.lost.add(self.names[-1])
             self.note(f"{self.names[-1].folder.name}: added")

@@ -14,7 +14,7 @@ import pytest
 from raftfast import Config, State, blocking, command
 from raftfast.cli import bus, run
 from raftfast.cli.node_process import HOST, unused_ports
-from raftfast.cli.view import View, table
+from raftfast.cli.view import ClusterReport, table
 from raftfast.net import Trust, key_of, listen
 from raftfast.storage import BackupFile
 
@@ -169,7 +169,7 @@ def test_status_table_shows_lag_and_snapshots_in_80_columns():
         "snapshot_percent": 45,
     }
     gone = {**lags, "id": "c", "name": "app-2.app:7000", "role": "voter", "error": "Connection refused"}
-    view = View(leader, [{**leader, **log}, {**lags, **log}, gone])
+    view = ClusterReport(leader, [{**leader, **log}, {**lags, **log}, gone])
     heading, *rows = table(view, "VERSION", lambda member: member["version"])
     assert max(map(len, [heading, *rows])) <= 80
     assert rows[0].split() == ["app-0.app:7000", "leader", "0", "0.2.0", "901234-1001234"]

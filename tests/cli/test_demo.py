@@ -118,7 +118,7 @@ def test_demo_compares_the_counter_with_the_number_of_additions(
         process = shown._add_process(1)
         process.numbers = got
         monkeypatch.setattr(process, "ask", partial(process.values.append, value))
-    shown._processes[0].unsure = unsure
+    shown._processes[0].unanswered = unsure
     if wrong is None:
         assert str(values[0]) in shown._compare()
     else:
@@ -178,7 +178,7 @@ def tell_a_story(reporter):
         tell.say("What it is about.")
         tell.begin("the first thing")
         tell.show("some detail")
-        tell.held("the first thing is done")
+        tell.passed("the first thing is done")
         tell.begin("the second thing")
         tell.failed()
 

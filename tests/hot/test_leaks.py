@@ -21,9 +21,9 @@ from twins import IMPLEMENTATIONS
 
 pytestmark = pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: there is no compiled leaf")
 
-MOST_BLOCKS = 200
-MOST_REFERENCES = 200
-MOST_KIB = 6 << 10
+MAX_BLOCKS = 200
+MAX_REFERENCES = 200
+MAX_KIB = 6 << 10
 
 
 def _measured(leaf: str) -> list[dict[str, Any]]:
@@ -39,7 +39,7 @@ def _measured(leaf: str) -> list[dict[str, Any]]:
 
 
 def _leaks(found: dict[str, Any]) -> bool:
-    return bool(found["blocks"] > MOST_BLOCKS or abs(found["references"]) > MOST_REFERENCES or found["kib"] > MOST_KIB)
+    return bool(found["blocks"] > MAX_BLOCKS or abs(found["references"]) > MAX_REFERENCES or found["kib"] > MAX_KIB)
 
 
 @pytest.mark.slow

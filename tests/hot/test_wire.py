@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from hypothesis import given
-from wire_cases import ID, INVALID, MOST, OTHER_ID, VALID, append_entries, framed, message_of
+from wire_cases import ID, INVALID, MAX_UINT64, OTHER_ID, VALID, append_entries, framed, message_of
 
 from raftfast import errors, messages, nodesconf
 from raftfast.messages import MAX_ENTRY_BYTES
@@ -273,10 +273,10 @@ def test_long_frame_in_pieces_takes_less_than_five_times_its_size(wire: ModuleTy
 
 def test_lengths_whose_sum_overflows_are_refused(wire: ModuleType) -> None:
     """The sum of two lengths wraps around in 64 bits and then matches the available bytes (PROTOCOL 1)."""
-    for first, second in ((MOST, 3), (3, MOST), (MOST - 1, 4), (1 << 63, (1 << 63) + 2)):
+    for first, second in ((MAX_UINT64, 3), (3, MAX_UINT64), (MAX_UINT64 - 1, 4), (1 << 63, (1 << 63) + 2)):
         assert (first + second) % (1 << 64) == 2
         assert "lengths" in _refused(wire, b"PUBLISH 0 %d %d\nxy" % (first, second))
-    for offset in (MOST, MOST - 1):
+    for offset in (MAX_UINT64, MAX_UINT64 - 1):
         piece = b"SNAPSHOT_PIECE " + ID.encode() + b" 1 1 1 %d 2 %d\nxy"
         assert "after the total" in _refused(wire, piece % (offset, (offset + 2) % (1 << 64)))
 
@@ -293,10 +293,10 @@ def test_number_that_is_not_in_canonical_form_is_refused(wire: ModuleType, token
 
 
 def test_number_must_fit_in_64_bits(wire: ModuleType) -> None:
-    for number in (0, 9, 10, MOST - 6, MOST - 5, MOST):
+    for number in (0, 9, 10, MAX_UINT64 - 6, MAX_UINT64 - 5, MAX_UINT64):
         assert wire.decode(b"READ_INDEX %d" % number).number == number
         assert wire.encode(messages.ReadIndex(number)) == framed(b"READ_INDEX %d" % number)
-    for number in (MOST + 1, MOST + 5, 10 * MOST, 10**20, 10**19 * 2, 10**25):
+    for number in (MAX_UINT64 + 1, MAX_UINT64 + 5, 10 * MAX_UINT64, 10**20, 10**19 * 2, 10**25):
         _refused(wire, b"READ_INDEX %d" % number)
         with pytest.raises(wire.ProtocolError):
             wire.encode(messages.ReadIndex(number))
@@ -306,7 +306,7 @@ def test_signed_number_must_fit_in_64_bits(wire: ModuleType) -> None:
     for number in (-(1 << 63), -1, 0, 1, (1 << 63) - 1):
         assert wire.decode(b"AE_ACK 1 1 1 %d" % number).repl_offset == number
         assert wire.encode(messages.AppendEntriesAck(1, True, 1, number)) == framed(b"AE_ACK 1 1 1 %d" % number)
-    for token in (b"-0", b"-", b"--1", b"-01", b"+1", b"%d" % (1 << 63), b"%d" % -((1 << 63) + 1), b"-%d" % MOST):
+    for token in (b"-0", b"-", b"--1", b"-01", b"+1", b"%d" % (1 << 63), b"%d" % -((1 << 63) + 1), b"-%d" % MAX_UINT64):
         assert "repl_offset" in _refused(wire, b"AE_ACK 1 1 1 " + token)
 
 
@@ -641,7 +641,7 @@ def test_terms_must_rise_from_prev_log_term_to_the_leaders_term(wire: ModuleType
 
 
 def test_count_must_be_the_number_of_lines(wire: ModuleType) -> None:
-    for count in (0, 1, 3, 1 << 33, MOST):
+    for count in (0, 1, 3, 1 << 33, MAX_UINT64):
         assert "count" in _refused(wire, _ae([b"1 NOOP", b"1 NOOP"], count=count))
     assert "count" in _refused(wire, _ae([b"1 NOOP", b""], count=1))
     assert _refused(wire, _ae([b"1 NOOP", b""], count=2))

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from wire_cases import ID, MOST, OTHER_ID, mutated_payloads, sendable
+from wire_cases import ID, MAX_UINT64, OTHER_ID, mutated_payloads, sendable
 
 from raftfast import errors, messages
 from raftfast.hot import wire_py
@@ -128,7 +128,7 @@ def test_every_field_of_a_wrong_type_is_refused(wire: ModuleType, message: messa
 def test_every_number_out_of_range_is_refused(wire: ModuleType, message: messages.Message) -> None:
     for field in dataclasses.fields(message):
         if type(getattr(message, field.name)) is int:
-            for wrong in (-1 << 64, -(1 << 63) - 1, MOST + 1, 1 << 200):
+            for wrong in (-1 << 64, -(1 << 63) - 1, MAX_UINT64 + 1, 1 << 200):
                 with pytest.raises(errors.ProtocolError, match=field.name):
                     wire.encode(_with(message, field.name, wrong))
 
@@ -155,7 +155,7 @@ class _Int(int):
         ((3, _Int(3)), (b"3 NOOP", b"3 NOOP"), "the term of entry 1 is not a number"),
         ((1, True), (b"1 NOOP", b"1 NOOP"), "the term of entry 1 is not a number"),
         ((3, -3), (b"3 NOOP", b"-3 NOOP"), "the term of entry 1 is not a number"),
-        ((3, MOST + 1), (b"3 NOOP", b"%d NOOP" % (MOST + 1)), "the term of entry 1 is not a number"),
+        ((3, MAX_UINT64 + 1), (b"3 NOOP", b"%d NOOP" % (MAX_UINT64 + 1)), "the term of entry 1 is not a number"),
         ((3, 2), (b"3 NOOP", b"2 NOOP"), "the term of entry 1 is below the previous term"),
         ((0,), (b"0 NOOP",), "the term of entry 0 is below the previous term"),
         ((3, 10), (b"3 NOOP", b"10 NOOP"), "the term of entry 1 is above the term of the leader"),
@@ -190,7 +190,7 @@ def test_equal_terms_can_be_different_objects(wire: ModuleType) -> None:
     terms = tuple(int("1000" + digit) for digit in "0011122")
     assert terms[0] is not terms[1]
     lines = tuple(b"%d APP - %d" % (term, term) for term in terms)
-    message = AppendEntries(ID, MOST, 0, 0, 0, terms, lines)
+    message = AppendEntries(ID, MAX_UINT64, 0, 0, 0, terms, lines)
     assert wire.decode(wire.encode(message)[8:]) == message
 
 
@@ -207,10 +207,17 @@ def test_invalid_entry_in_a_proposal_or_a_reject_is_refused(wire: ModuleType, en
 
 
 def test_snapshot_piece_past_its_total_is_refused(wire: ModuleType) -> None:
-    for offset, total in ((6, 10), (11, 10), (MOST, 10), (0, 4), (MOST, MOST), (MOST - 4, MOST)):
+    for offset, total in (
+        (6, 10),
+        (11, 10),
+        (MAX_UINT64, 10),
+        (0, 4),
+        (MAX_UINT64, MAX_UINT64),
+        (MAX_UINT64 - 4, MAX_UINT64),
+    ):
         with pytest.raises(errors.ProtocolError, match="after the total"):
             wire.encode(messages.SnapshotPiece(ID, 3, 2, 1, offset, total, b"12345"))
-    edge = messages.SnapshotPiece(ID, 3, 2, 1, MOST - 5, MOST, b"12345")
+    edge = messages.SnapshotPiece(ID, 3, 2, 1, MAX_UINT64 - 5, MAX_UINT64, b"12345")
     assert wire.decode(wire.encode(edge)[8:]) == edge
 
 

@@ -17,7 +17,7 @@ INVALID: list[dict[str, Any]] = _VECTORS["invalid"]
 
 ID = "a1" * 20
 OTHER_ID = "b2" * 20
-MOST = (1 << 64) - 1
+MAX_UINT64 = (1 << 64) - 1
 
 
 def framed(payload: bytes) -> bytes:
@@ -48,11 +48,13 @@ def _value(name: str, value: Any) -> Any:
 
 # Strategies. Numbers are often close to the limits of a token.
 
-numbers = st.one_of(st.integers(0, MOST), st.sampled_from([0, 9, 10, 1 << 32, 1 << 63, MOST - 1, MOST]))
+numbers = st.one_of(
+    st.integers(0, MAX_UINT64), st.sampled_from([0, 9, 10, 1 << 32, 1 << 63, MAX_UINT64 - 1, MAX_UINT64])
+)
 signed_numbers = st.one_of(st.integers(-(1 << 63), (1 << 63) - 1), st.sampled_from([-(1 << 63), -1, 0, (1 << 63) - 1]))
 ids = st.text(alphabet="0123456789abcdefghijklmnopqrstuvwxyz", min_size=40, max_size=40)
 clusters = st.one_of(st.none(), st.sampled_from(["joining", "-"]), ids)
-levels = st.integers(0, MOST)
+levels = st.integers(0, MAX_UINT64)
 addresses = (
     st.binary(min_size=1, max_size=60)
     .map(lambda raw: bytes(byte for byte in raw if byte > 0x20 and byte != 0x7F) or b"x")
@@ -88,7 +90,7 @@ def append_entries(draw: st.DrawFn) -> messages.AppendEntries:
 @st.composite
 def snapshot_pieces(draw: st.DrawFn) -> messages.SnapshotPiece:
     data = draw(st.binary(max_size=40))
-    total = draw(st.one_of(st.integers(len(data), MOST), st.just(len(data)), st.just(MOST)))
+    total = draw(st.one_of(st.integers(len(data), MAX_UINT64), st.just(len(data)), st.just(MAX_UINT64)))
     offset = draw(st.integers(0, total - len(data)))
     return messages.SnapshotPiece(draw(ids), draw(numbers), draw(numbers), draw(numbers), offset, total, data)
 

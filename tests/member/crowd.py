@@ -16,7 +16,7 @@ from raftfast.hot import nodesconf
 from raftfast.messages import AddMe, AppendEntries, AppendEntriesAck, Hello, Hi, Meet, Message
 from raftfast.node.observe import unjoined_at
 from raftfast.records import Address, NodeRecord
-from raftfast.server.command import Client, Port
+from raftfast.server.command import Client, PortState
 
 _STEPS = ("link_opened", "link_closed", "link_messages", "tick", "guard", "_on_appended", "_turn")
 """The methods of a driver that its world calls."""
@@ -177,5 +177,5 @@ class Served:
 def client_of(crowd: Crowd) -> Client:
     """Returns a client that may run every command."""
     users = server.users_of()
-    port = Port(Served(crowd), None, server.Limits(), {}, users)  # type: ignore[arg-type]
+    port = PortState(Served(crowd), None, server.Limits(), {}, users)  # type: ignore[arg-type]
     return Client(1, port, users.all["default"], end=print, tell=print)

@@ -29,7 +29,7 @@ def lent(**knobs: Any) -> tuple[Wiring, Host]:
 
 def say_nothing(host: Host) -> None:
     """Stops the thread from reporting its work to the node."""
-    host.thread._tell = lambda lane: None
+    host.thread._notify = lambda lane: None
 
 
 def test_vote_considers_entries_that_the_thread_is_writing() -> None:

@@ -199,7 +199,7 @@ class Host:
 
     def came(self, link: End, message: Message) -> None:
         """Takes a message that came on a link."""
-        if not self.thread.came(link, [message]):
+        if not self.thread.on_messages(link, [message]):
             self.driver.link_messages(link, [message])
 
     def is_over(self, began: float) -> bool:

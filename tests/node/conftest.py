@@ -14,7 +14,7 @@ from raftfast.hot import disk_py
 from raftfast.storage import Disk
 from real_nodes import no_thread_left
 
-LONGEST = 300.0
+MAX_TEST_SECONDS = 300.0
 """Seconds that one test may take, whatever it waits for."""
 
 LOOPS: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {
@@ -31,7 +31,7 @@ def runner_on(loop_name: str) -> Run:
 
     async def run_and_check_leftovers(coroutine: Coroutine[Any, Any, None]) -> None:
         asyncio.get_running_loop().set_exception_handler(lambda loop, context: unhandled.append(context))
-        async with asyncio.timeout(LONGEST):
+        async with asyncio.timeout(MAX_TEST_SECONDS):
             await coroutine
         await asyncio.sleep(0)
         gc.collect()  # an error that nobody fetched is reported when its future is deleted

@@ -23,7 +23,7 @@ from raftfast import (
 )
 from real_nodes import settled
 
-LONGEST_ENTRY = 8 << 20
+MAX_ENTRY_BYTES = 8 << 20
 
 
 def numbered(count: int, start: int = 0) -> list[bytes]:
@@ -206,12 +206,12 @@ def test_too_long_command_is_refused_with_its_whole_batch(run, tmp_path: Path) -
     async def main() -> None:
         async with cluster_of(tmp_path, 1) as cluster:
             node = cluster[0]
-            for too_long in (b"x" * LONGEST_ENTRY, b"\n" * (LONGEST_ENTRY // 2)):
+            for too_long in (b"x" * MAX_ENTRY_BYTES, b"\n" * (MAX_ENTRY_BYTES // 2)):
                 assert isinstance(await error_of(node.propose(too_long)), EntryError)
                 assert isinstance(await error_of(node.propose_many([b"good", too_long])), EntryError)
                 assert isinstance(await error_of(_in_session(node, too_long)), EntryError)
             assert node.status().pending == 0
-            assert await node.propose(b"x" * (LONGEST_ENTRY - 100)) == b"1"
+            assert await node.propose(b"x" * (MAX_ENTRY_BYTES - 100)) == b"1"
             assert await node.propose(b"after") == b"2"
 
     run(main())

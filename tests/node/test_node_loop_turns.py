@@ -18,7 +18,7 @@ from real_nodes import next_turn, settled
 
 CALLS = sorted(name for name in vars(Disk) if not name.startswith("_") and name != "writer")  # it starts a thread
 TURNS = 20
-LONGEST_HANG = 50.0
+MAX_HANG_SECONDS = 50.0
 
 
 # ---------------------------------------------------------------------- which thread makes the calls
@@ -113,7 +113,7 @@ def test_no_disk_call_is_made_in_the_thread_of_the_event_loop(
 
 @pytest.fixture
 def hang(monkeypatch: pytest.MonkeyPatch) -> Iterator[Hang]:
-    yield from hanging(monkeypatch, LONGEST_HANG)
+    yield from hanging(monkeypatch, MAX_HANG_SECONDS)
 
 
 async def turns_on(hang: Hang, cluster: Cluster, node: Node) -> None:

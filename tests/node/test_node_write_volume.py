@@ -15,7 +15,7 @@ from raftfast import Node, StateMachine
 from raftfast.storage import Disk, folder
 from real_nodes import settled
 
-MOST = 3.0
+MAX_AMPLIFICATION = 3.0
 """The most bytes that may be written for each byte of the entries, everything counted."""
 
 COUNT, BATCH = 12_000, 500
@@ -75,7 +75,7 @@ def test_node_writes_at_most_three_times_the_size_of_its_entries(run, tmp_path: 
         factor = CountingDisk.written / entry_bytes
         print(f"{factor:.2f} bytes written a byte of {COUNT} entries, {CountingDisk.rewrites} rewrites")
         assert CountingDisk.rewrites > 4, "no rewrite, no measure"
-        assert factor <= MOST
+        assert factor <= MAX_AMPLIFICATION
 
     run(main())
 
@@ -130,7 +130,7 @@ def test_long_uncommitted_log_is_not_copied_with_each_commit(run, tmp_path: Path
             await settled(engine)
         factor = CountingDisk.written / entry_bytes
         print(f"{factor:.2f} bytes written a byte")
-        assert factor <= MOST
+        assert factor <= MAX_AMPLIFICATION
 
     run(main())
 

@@ -22,7 +22,7 @@ from raftfast.storage import inspect
 from served_node import ServedNode
 
 STORAGE_FAILED = 3
-MOST_WRITES = 20_000
+MAX_WRITES = 20_000
 NODE_TIMEOUT = ["--node-timeout", "15000"]
 """So long that no leader steps down, and no node is marked as failed, because of a slow disk or machine."""
 
@@ -53,7 +53,7 @@ def write_until_refused(node: ServedNode, prefix: str) -> tuple[list[str], str]:
     """Writes keys until one is not acknowledged. Returns the acknowledged keys and the error of the last one."""
     acknowledged: list[str] = []
     with node.client() as client:
-        for number in range(MOST_WRITES):
+        for number in range(MAX_WRITES):
             key = f"{prefix}:{number}"
             try:
                 assert client.call("SET", key, key + "x" * 1000) == "OK"

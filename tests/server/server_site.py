@@ -245,7 +245,7 @@ class Raw:
 class Site:
     """A fake node behind an open client port."""
 
-    def __init__(self, node: FakeNode, port: server.Server) -> None:
+    def __init__(self, node: FakeNode, port: server.ClientListener) -> None:
         self.node, self.port = node, port
         self._writers: list[asyncio.StreamWriter] = []
 

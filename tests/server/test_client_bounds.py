@@ -31,14 +31,14 @@ async def until(condition) -> None:
 
 def held(site: Site) -> int:
     """Returns how many bytes all connections hold now."""
-    return sum(each.weight() for each in site.port._connections)
+    return sum(each.memory_bytes() for each in site.port._connections)
 
 
 async def half_sent(site: Site, size: int) -> Raw:
     """Returns a client that has sent `size` bytes of a value, but not its last byte."""
     raw = await site.connect()
     raw.writer.write(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$%d\r\n" % (size + 1) + b"v" * size)
-    await until(lambda: any(size <= each.weight() < size + 100 for each in site.port._connections))
+    await until(lambda: any(size <= each.memory_bytes() < size + 100 for each in site.port._connections))
     return raw
 
 

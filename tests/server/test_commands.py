@@ -362,7 +362,7 @@ def test_transaction_that_is_too_large_is_refused():
 
 
 def test_writing_transaction_with_too_many_arguments_is_refused(monkeypatch):
-    monkeypatch.setattr("raftfast.server.kv.key_commands._MOST_ARGUMENTS", 8)
+    monkeypatch.setattr("raftfast.server.kv.key_commands._MAX_TRANSACTION_ARGUMENTS", 8)
 
     async def body(site: Site) -> None:
         raw = await site.connect()

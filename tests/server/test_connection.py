@@ -267,7 +267,7 @@ def test_port_stops_reading_from_a_client_with_a_full_backlog():
         raw.writer.write(b"SET a 1\r\n" + pings)
         await until(lambda: site.port._connections and not next(iter(site.port._connections))._reading)
         connection = next(iter(site.port._connections))
-        assert connection.weight() < 64 * 1024 + 300 * 1024
+        assert connection.memory_bytes() < 64 * 1024 + 300 * 1024
         site.node.apply()
         await raw.expect(b"+OK\r\n" + b"+PONG\r\n" * 30_000)
 

@@ -77,7 +77,7 @@ def test_number_of_subscriptions_and_size_of_patterns_are_limited(monkeypatch):
         )
         await other.ask(b"PSUBSCRIBE 123456\r\n", b"*3\r\n$10\r\npsubscribe\r\n$6\r\n123456\r\n:1\r\n")
         await other.ask(b"PSUBSCRIBE %b\r\n" % (b"x" * 257), b"-ERR a pattern may have at most 256 bytes\r\n")
-        assert sum(each.weight() for each in site.port._connections) > 4 * 400
+        assert sum(each.memory_bytes() for each in site.port._connections) > 4 * 400
         for each in (raw, other):
             each.writer.close()
         await turns_until(lambda: site.port.clients == 1)

@@ -290,12 +290,12 @@ def _torn(data: bytes, change: tuple, coarse: bool) -> Iterator[bytes]:
                 yield part.ljust(offset + len(piece), b"\0")
 
 
-MOST_NAME_CHANGES = 5
+MAX_NAME_CHANGES = 5
 
 
 def _fates_of_names(changes: list[tuple]) -> Iterator[list[tuple]]:
     """Yields the changes of names that may be stored: each subset, or, if there are many, those before some moment."""
-    if len(changes) > MOST_NAME_CHANGES:
+    if len(changes) > MAX_NAME_CHANGES:
         yield from (changes[:count] for count in range(len(changes) + 1))
         return
     for arrived in itertools.product((False, True), repeat=len(changes)):

@@ -13,7 +13,7 @@ from raftfast.errors import Expired, RaftError, Rejected
 from raftfast.node import changes
 from raftfast.testing import SimulationFailure
 from raftfast.testing.administrators import Administrators
-from raftfast.testing.change_history import Call, Goal, check_history
+from raftfast.testing.change_history import ChangeCall, Goal, check_history
 from raftfast.testing.oracles import BrokenInvariant
 
 SLOTS, SHARDS, MEMBERS, ALL = range(4)
@@ -47,9 +47,9 @@ def test_check_gives_each_move_in_the_log_to_one_call(
     log = [b"", *(f"1 NODE_JOIN {each} h:1@2,,shard-id={each} voter".encode() for each in (a, b))]
     log += [f"1 SLOT_CHANGE - 0 {owner * 40} 0 1".encode() for owner in "a" + moves]
     calls = [
-        Call("move_slots", 1, (Goal("owner", 1, a),), 2, 3),
-        Call("move_slots", 2, (Goal("owner", 1, b),), 3, ended, error),
-        Call("move_slots", 1, (Goal("owner", 1, a),), 4, 5),
+        ChangeCall("move_slots", 1, (Goal("owner", 1, a),), 2, 3),
+        ChangeCall("move_slots", 2, (Goal("owner", 1, b),), 3, ended, error),
+        ChangeCall("move_slots", 1, (Goal("owner", 1, a),), 4, 5),
     ]
     with nullcontext() if is_right else pytest.raises(BrokenInvariant, match="no call may have that effect"):
         check_history(calls, log, {})

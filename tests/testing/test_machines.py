@@ -254,9 +254,9 @@ def test_large_states_are_compared_at_some_indexes_only() -> None:
     for index in range(1, 101):
         if states.is_due(index):
             looked_at.append(index)
-            states.see(index, b"%d" % index + bytes(2000), here)
+            states.record(index, b"%d" % index + bytes(2000), here)
     assert looked_at[:3] == [1, 9, 17]
     assert [index for index in range(1, 101) if states.is_due(index)] == looked_at
-    states.see(9, b"9" + bytes(2000), there)
+    states.record(9, b"9" + bytes(2000), there)
     with pytest.raises(MachineFault, match=r"after the command at index 9, node 2 and node 1 have different states"):
-        states.see(9, b"9" + bytes(1999) + b"x", there)
+        states.record(9, b"9" + bytes(1999) + b"x", there)

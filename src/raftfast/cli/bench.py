@@ -115,7 +115,7 @@ class _Load:
 
     def __init__(self, places: list[tuple[str, int]], pipeline: int, size: int, password: bytes | None) -> None:
         self.requests: list[tuple[float, float]] = []
-        self._places = places
+        self._addresses = places
         self._pipeline = pipeline
         self._value = b"x" * size
         self._password = password
@@ -136,7 +136,7 @@ class _Load:
 
     async def _check(self) -> None:
         """Raises EOFError unless the port speaks the protocol of clients. An error reply is good enough."""
-        reader, writer = await asyncio.open_connection(*self._places[0])
+        reader, writer = await asyncio.open_connection(*self._addresses[0])
         try:
             writer.write(encode_command(["PING"]))
             first = await reader.read(1)
@@ -148,7 +148,7 @@ class _Load:
             raise EOFError(_NO_CLIENT_PORT)
 
     async def _connect(self, number: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        reader, writer = await asyncio.open_connection(*self._places[number % len(self._places)])
+        reader, writer = await asyncio.open_connection(*self._addresses[number % len(self._addresses)])
         if self._password is not None:
             await _exchange(reader, writer, encode_command(["AUTH", self._password]), 1)
         return reader, writer

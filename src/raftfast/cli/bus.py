@@ -35,7 +35,7 @@ _TOO_OLD = "too old for this command: it runs raftfast 0.1, or it is a Valkey se
 _NOT_OURS = "it has another secret, or this is not the bus port of a node"
 _NEEDS_SECRET = "it has a secret, or this is not the bus port of a node: use --secret-file"
 _NO_ADDRESS = "give HOST:PORT, the bus port of a member, or set RAFTFAST_PEERS"
-_AT_ONCE = 0.05
+_REFUSAL_SECONDS = 0.05
 """Seconds within which a node with a secret closes a plain link. Older nodes first wait at least 0.1 s for HELLO."""
 
 
@@ -203,7 +203,7 @@ class Bus:
         key = link.key or ""
         if reason.startswith("protocol error"):
             reason = "this is not the bus port of a node"
-        elif reason.endswith(BEFORE_HI) and self._loop.time() - self._opened_at[key] < _AT_ONCE:
+        elif reason.endswith(BEFORE_HI) and self._loop.time() - self._opened_at[key] < _REFUSAL_SECONDS:
             reason = _NEEDS_SECRET
         elif "closed by the peer" in reason and key in self._answers:
             reason = _TOO_OLD

@@ -28,7 +28,7 @@ from .secret import make_secret
 
 __all__ = ["Demo", "DemoFailed", "ServiceProcess", "command"]
 
-_ENOUGH = 10
+_MIN_NUMBERS = 10
 """How many numbers a process must get before a step takes it for counting."""
 _REPLACE_AFTER = 3
 """Node timeouts after which a lost folder may be replaced: the default of 10 would make the demo long."""
@@ -75,14 +75,14 @@ class ServiceProcess:
         self.folder = folder
         self.address = address
         self.numbers: list[int] = []
-        """What its additions returned."""
-        self.unsure = 0
+        """The results of its additions."""
+        self.unanswered = 0
         """How many additions got no answer."""
         self.leads = False
         self.caught_up_by = ""
         """How it got the data that it lacked at its last start; empty until it is ready."""
         self.values: list[int] = []
-        """What it holds, each time that it was asked."""
+        """The value of its counter, each time that it was asked."""
         self._process: subprocess.Popen[str] | None = None
         self._reader: threading.Thread | None = None
 
@@ -144,7 +144,7 @@ class ServiceProcess:
                 self.numbers.append(int(words[0]))
                 self.leads = words[1:] == ["leader"]
             elif kind == "unsure":
-                self.unsure += 1
+                self.unanswered += 1
             elif kind == "value":
                 self.values.append(int(words[0]))
             elif kind == "ready":
@@ -157,9 +157,9 @@ class Demo:
     def __init__(self, folder: Path, reporter: Reporter, node_timeout: float) -> None:
         """`node_timeout` is T in seconds. A step fails if it takes longer than a minute and 10 T."""
         self._folder = folder
-        self._tell = reporter
+        self._reporter = reporter
         self._node_timeout = node_timeout
-        self._within = 60 + 10 * node_timeout
+        self._timeout = 60 + 10 * node_timeout
         self._processes: list[ServiceProcess] = []
         self._kills = 0
 
@@ -175,16 +175,16 @@ class Demo:
 
     def run(self) -> str | None:
         """Takes the steps in order. Returns None if all held, else one sentence about the first that did not."""
-        self._tell.say("Three processes of one service share a counter, and each adds 1 again and again.")
+        self._reporter.say("Three processes of one service share a counter, and each adds 1 again and again.")
         for number, (title, step) in enumerate(self.STEPS, 1):
-            self._tell.begin(title)
+            self._reporter.begin(title)
             try:
                 result = step(self)
                 self._check_numbers()
             except (DemoFailed, ProcessFailed, OSError) as error:
-                self._tell.failed()
+                self._reporter.failed()
                 return f"step {number} ({title}) did not hold: {error}"
-            self._tell.held(result)
+            self._reporter.passed(result)
         return None
 
     def _start_three(self) -> str:
@@ -247,7 +247,7 @@ class Demo:
             raise DemoFailed(f"the processes hold {sorted(values)}")
         (value,) = values
         answered = sum(len(process.numbers) for process in self._processes)
-        most = answered + self._kills + sum(process.unsure for process in self._processes)
+        most = answered + self._kills + sum(process.unanswered for process in self._processes)
         if not answered <= value <= most:
             raise DemoFailed(f"the counter is {value}, and {answered} to {most} additions were made")
         return f"all hold {value}: none of {answered} answered additions was lost or made twice"
@@ -300,19 +300,19 @@ class Demo:
         before = self._highest
 
         def all_count() -> bool:
-            return all(len(each.numbers) >= _ENOUGH and each.numbers[-_ENOUGH] > before for each in processes)
+            return all(len(each.numbers) >= _MIN_NUMBERS and each.numbers[-_MIN_NUMBERS] > before for each in processes)
 
         self._until(all_count, f"{_names(processes)} count")
         return time.monotonic() - began
 
     def _until(self, condition: Callable[[], bool], what: str) -> None:
         def holds() -> bool:
-            self._tell.show("   ".join(map(_shown, self._processes)))
+            self._reporter.show("   ".join(map(_shown, self._processes)))
             for process in self._processes:
                 process.check_running()
             return condition()
 
-        poll(holds, within=self._within, what=what)
+        poll(holds, within=self._timeout, what=what)
 
     def _check_numbers(self) -> None:
         """Raises DemoFailed if a number was given twice: then an addition was lost, and made again by another."""

@@ -16,23 +16,23 @@ _log = logging.getLogger("raftfast.cli")
 
 
 class _Quantity(click.ParamType):  # type: ignore[type-arg, unused-ignore]  # older versions are not generic
-    """A number from `least` to `most`. A bare number and the result are in `unit`."""
+    """A number from `minimum` to `maximum`. A bare number and the result are in `unit`."""
 
     parse: Callable[[str, str], float]
     example: str
 
-    def __init__(self, unit: str, least: float, most: float) -> None:
+    def __init__(self, unit: str, minimum: float, maximum: float) -> None:
         self._unit = unit
-        self._least = least
-        self._most = most
+        self._minimum = minimum
+        self._maximum = maximum
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         try:
             number = self.parse(str(value), self._unit.lower())
         except ValueError:
             self.fail(f"{value!r} is not a {self.name} such as {self.example}", param, ctx)
-        if not self._least <= number <= self._most:
-            self.fail(f"{value} is not from {self._least} to {self._most} {self._unit}", param, ctx)
+        if not self._minimum <= number <= self._maximum:
+            self.fail(f"{value} is not from {self._minimum} to {self._maximum} {self._unit}", param, ctx)
         return number
 
 

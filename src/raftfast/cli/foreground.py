@@ -1,4 +1,4 @@
-"""What `raftfast serve` and `raftfast govern` share: how they run until they are told to stop, and their HTTP port."""
+"""Runs `raftfast serve` and `raftfast govern` until they are told to stop, and opens their HTTP port."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ import click
 from ..node.access import Access
 from .bus import access_options, at_most_one, open_bus
 from .text import printable
-from .view import look
+from .view import query_cluster
 
 __all__ = ["command"]
 
@@ -26,7 +26,7 @@ def command(address: str | None, member: str, access: Access) -> int:
         if address is None:
             address = bus.choose(None)
             # The one argument may have been meant as HOST:PORT.
-            members = bus.run(look(bus, address)).members
+            members = bus.run(query_cluster(bus, address)).members
             if any(member in (each["name"], each["id"]) and not each["error"] for each in members):
                 raise click.ClickException(f"{member} still answers: stop it first")
         bus.run(bus.ask(address, "forget", member=member))

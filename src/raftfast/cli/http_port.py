@@ -24,7 +24,7 @@ from .governed_metrics import GovernedCollector
 __all__ = ["serving_http"]
 
 
-class _Server(ThreadingMixIn, WSGIServer):
+class _HttpServer(ThreadingMixIn, WSGIServer):
     daemon_threads = True
 
     def __init__(self, sock: socket.socket, answer: Callable[..., Iterable[bytes]]) -> None:
@@ -66,7 +66,7 @@ def serving_http(node: Node[Any], sock: socket.socket, governor: Governor | None
         start(status, [("Content-Type", "text/plain; charset=utf-8")])
         return [f"{text}\n".encode()]
 
-    with _Server(sock, answer) as server:
+    with _HttpServer(sock, answer) as server:
         Thread(target=server.serve_forever, name="raftfast-http", daemon=True).start()
         try:
             yield

@@ -18,8 +18,8 @@ _LATENCY_TOP = 325
 _LATENCIES = {50: "#1f77b4", 90: "#e08a00", 99: "#c0392b"}
 """The colour of each percentile."""
 
-_MOST_INTERVALS = 50
-_SHORTEST_INTERVAL = 0.1
+_MAX_INTERVALS = 50
+_MIN_INTERVAL = 0.1
 
 _Tick = tuple[float, str]
 """The place of a value on its axis, from 0 to 1, and its text."""
@@ -35,7 +35,7 @@ def plot(title: str, requests: Sequence[tuple[float, float]], writes: int, secon
     Each request has its end, in seconds since the start, and its duration. `writes` is the number of writes in one
     request. `seconds` is the duration of the measurement, which is divided into intervals with one point each.
     """
-    count = max(1, min(_MOST_INTERVALS, int(seconds / _SHORTEST_INTERVAL)))
+    count = max(1, min(_MAX_INTERVALS, int(seconds / _MIN_INTERVAL)))
     durations: list[list[float]] = [[] for _ in range(count)]
     for end, duration in requests:
         durations[min(count - 1, int(end / seconds * count))].append(1000 * duration)

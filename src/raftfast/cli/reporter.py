@@ -1,4 +1,4 @@
-"""What the demo prints: one line for each step that held, and on a terminal the running step below them."""
+"""The demo's output: one line for each step that passed, and on a terminal the running step below them."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Reporter:
         """Changes what a terminal shows below the title of the step that runs."""
         self._status.update(Text(f"{self._title}\n{text}"))
 
-    def held(self, result: str) -> None:
+    def passed(self, result: str) -> None:
         """Ends the step: `result` says what has happened."""
         self._line(result)
 

@@ -8,7 +8,7 @@ import click
 
 from ..node.access import Access
 from .bus import access_options, open_bus
-from .view import look, table
+from .view import query_cluster, table
 
 __all__ = ["command"]
 
@@ -25,7 +25,7 @@ def command(address: str | None, access: Access, as_json: bool) -> int:
     leader.
     """
     with open_bus(access) as bus:
-        view = bus.run(look(bus, bus.choose(address)))
+        view = bus.run(query_cluster(bus, bus.choose(address)))
     if as_json:
         click.echo(json.dumps(view.as_json(), indent=2))
     else:

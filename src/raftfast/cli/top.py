@@ -20,7 +20,7 @@ from rich.text import Text
 from ..node.access import Access
 from .bus import Bus, Unanswered, access_options, open_bus
 from .flag_types import Duration
-from .view import View, addresses_of, look, table
+from .view import ClusterReport, addresses_of, query_cluster, table
 
 __all__ = ["command", "lines"]
 
@@ -74,7 +74,7 @@ async def _watch(bus: Bus, address: str, interval: float, live: Live) -> None:
     before: dict[str, tuple[float, int]] = {}
     while not left.is_set():
         try:
-            view = await look(bus, addresses[0])
+            view = await query_cluster(bus, addresses[0])
         except Unanswered as error:
             shown = [error.message, "", "q: quit"]
             addresses.append(addresses.pop(0))
@@ -88,7 +88,7 @@ async def _watch(bus: Bus, address: str, interval: float, live: Live) -> None:
     loop.remove_reader(sys.stdin)
 
 
-def lines(view: View, before: dict[str, tuple[float, int]], now: float) -> list[str]:
+def lines(view: ClusterReport, before: dict[str, tuple[float, int]], now: float) -> list[str]:
     """Returns the view as text. `before` has the time and number of writes at the last update, by member, and is
     changed."""
     rates = {}

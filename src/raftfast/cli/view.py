@@ -10,14 +10,14 @@ from typing import Any
 from .bus import Bus, Unanswered
 from .text import one_line, printable
 
-__all__ = ["View", "addresses_of", "ask_member", "look", "table"]
+__all__ = ["ClusterReport", "addresses_of", "ask_member", "query_cluster", "table"]
 
 _NUMBERS = ("BEHIND", "WRITES/S")
 """Headings of the columns that are aligned to the right."""
 
 
 @dataclass
-class View:
+class ClusterReport:
     """The cluster at one moment.
 
     `members` has an entry for each member. `error` is why a member did not answer, and `behind` is how many entries of
@@ -70,10 +70,10 @@ async def ask_member(bus: Bus, member: dict[str, Any], question: str, **details:
     raise error
 
 
-async def look(bus: Bus, address: str) -> View:
+async def query_cluster(bus: Bus, address: str) -> ClusterReport:
     """Asks a node, and then all members that it names. Raises Unanswered if that node does not answer."""
     asked = await bus.ask(address, "status")
-    view = View(asked)
+    view = ClusterReport(asked)
 
     async def report(member: dict[str, Any]) -> dict[str, Any]:
         if member["id"] == asked["id"]:
@@ -102,7 +102,7 @@ async def look(bus: Bus, address: str) -> View:
     return view
 
 
-def _note(member: dict[str, Any], known: str) -> str:
+def _remark(member: dict[str, Any], known: str) -> str:
     """Returns what is unusual about a member, as text for people. `known` is what the headline says already."""
     if member["error"]:
         return str(member["error"])
@@ -111,7 +111,7 @@ def _note(member: dict[str, Any], known: str) -> str:
     return "" if member["waits_for"] == known else str(member["waits_for"])
 
 
-def table(view: View, heading: str, figure: Callable[[dict[str, Any]], str]) -> list[str]:
+def table(view: ClusterReport, heading: str, figure: Callable[[dict[str, Any]], str]) -> list[str]:
     """Returns a heading and a line for each member. `heading` and `figure` define a column of the caller's own."""
     rows = [["MEMBER", "ROLE", "BEHIND", heading, "LOG", ""]]
     known = view.best["waits_for"] if view.best["leader"] is None else ""
@@ -121,7 +121,7 @@ def table(view: View, heading: str, figure: Callable[[dict[str, Any]], str]) -> 
         has_log = answers and member["first_index"] <= member["last_index"]
         log = f"{member['first_index']}-{member['last_index']}" if has_log else ""
         own = figure(member) if answers else ""
-        rows.append([member["name"], member["role"], behind, own, log, _note(member, known)])
+        rows.append([member["name"], member["role"], behind, own, log, _remark(member, known)])
     rows = [[printable(text) for text in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = []

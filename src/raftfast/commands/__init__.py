@@ -1,4 +1,4 @@
-"""What the client port and the store share: tables of commands, replies, and numbers as clients write them."""
+"""Command tables, replies and number formats, shared by the client port and the store."""
 
 from __future__ import annotations
 

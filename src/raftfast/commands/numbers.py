@@ -12,9 +12,9 @@ from math import isfinite
 
 from .replies import ReplyError
 
-__all__ = ["LARGEST", "as_text", "double_of", "floating", "integer", "parse_int"]
+__all__ = ["MAX_INT64", "as_text", "double_of", "floating", "integer", "parse_int"]
 
-LARGEST = (1 << 63) - 1
+MAX_INT64 = (1 << 63) - 1
 
 _DIGITS = 64
 _PLACES = 17
@@ -35,7 +35,7 @@ def parse_int(raw: bytes) -> int | None:
     if not 0 < len(digits) <= 19 or not digits.isdigit() or (digits[0] == 48 and raw != b"0"):
         return None
     number = int(raw)
-    return number if -LARGEST - 1 <= number <= LARGEST else None
+    return number if -MAX_INT64 - 1 <= number <= MAX_INT64 else None
 
 
 def integer(raw: bytes, refusal: str = "ERR value is not an integer or out of range") -> int:

@@ -44,7 +44,7 @@ MAX_REPLY_BYTES = 64 << 20
 
 _PIECE_BYTES = 64 << 10
 _SHORT_BYTES = 1024
-_LONGEST_LINE = 64 << 10
+_MAX_LINE_BYTES = 64 << 10
 
 
 class ReplyError(RaftError, ValueError):
@@ -109,7 +109,7 @@ def encode_reply(value: Value, resp3: bool = False) -> bytes:
             return b"=%d\r\ntxt:%b\r\n" % (len(raw) + 4, raw)
         return b"$%d\r\n%b\r\n" % (len(raw), raw)
     if isinstance(value, (dict, list, tuple)):
-        head, elements = _opened(value, resp3)
+        head, elements = _header_and_items(value, resp3)
         return head + b"".join(
             [
                 b"$%d\r\n%b\r\n" % (len(each), each) if type(each) is bytes else encode_reply(each, resp3)
@@ -186,7 +186,7 @@ def _fragments(value: Value, resp3: bool) -> Iterator[bytes]:
         yield value
         yield b"\r\n"
     elif isinstance(value, (dict, list, tuple)):
-        head, elements = _opened(value, resp3)
+        head, elements = _header_and_items(value, resp3)
         yield head
         for each in elements:
             if isinstance(each, (dict, list, tuple)) or (type(each) is bytes and len(each) >= _SHORT_BYTES):
@@ -197,7 +197,9 @@ def _fragments(value: Value, resp3: bool) -> Iterator[bytes]:
         yield encode_reply(value, resp3)
 
 
-def _opened(value: list[Any] | tuple[Any, ...] | dict[Any, Any], resp3: bool) -> tuple[bytes, Iterable[Value]]:
+def _header_and_items(
+    value: list[Any] | tuple[Any, ...] | dict[Any, Any], resp3: bool
+) -> tuple[bytes, Iterable[Value]]:
     """Returns the header line of a collection, and its elements."""
     if type(value) is list:  # the most frequent case
         return b"*%d\r\n" % len(value), value
@@ -252,7 +254,7 @@ def decode_result(result: bytes | None) -> Value:
 
 def read_reply(stream: BinaryIO, deepest: int = 16) -> Value:
     """Reads the next reply in RESP2. Raises ValueError if it is invalid."""
-    line = stream.readline(_LONGEST_LINE)
+    line = stream.readline(_MAX_LINE_BYTES)
     kind = line[:1]
     text = line[1:-2]
     if line[-2:] != b"\r\n" or not deepest:

@@ -5,15 +5,15 @@ This file only exports the public names.
 
 from __future__ import annotations
 
-from .client_listener import Server, bind, serve, users_of
+from .client_listener import ClientListener, bind, serve, users_of
 from .command import ENDPOINT_TYPES
 from .resp import Limits
 from .users import Users
 
 __all__ = [
     "ENDPOINT_TYPES",
+    "ClientListener",
     "Limits",
-    "Server",
     "Users",
     "bind",
     "serve",

@@ -19,7 +19,7 @@ from .users import AclError, User, Users, check_name
 
 __all__ = ["COMMANDS", "read_users", "replace_file"]
 
-_MOST_BITS = 4096
+_MAX_GENPASS_BITS = 4096
 _log = logging.getLogger("raftfast.server")
 
 COMMANDS, command = commands("server")
@@ -103,7 +103,7 @@ def read_users(users: Users, path: str) -> dict[str, User]:
     return found
 
 
-def _file(client: Client) -> str:
+def _acl_file(client: Client) -> str:
     if not client.port.acl_file:
         raise ReplyError("ERR this node has no ACL file: start it with --acl-file")
     return client.port.acl_file
@@ -112,7 +112,7 @@ def _file(client: Client) -> str:
 @command("admin")
 async def acl_load(client: Client) -> Value:
     """Replaces all users by those of the ACL file."""
-    path = _file(client)
+    path = _acl_file(client)
     try:
         users = await asyncio.to_thread(read_users, client.port.users, path)
     except AclError as fault:  # the current users stay
@@ -124,7 +124,7 @@ async def acl_load(client: Client) -> Value:
 @command("admin")
 async def acl_save(client: Client) -> Value:
     """Writes all users to the ACL file."""
-    await replace_file(_file(client), client.port.users.text())
+    await replace_file(_acl_file(client), client.port.users.text())
     return OK
 
 
@@ -165,10 +165,10 @@ def acl_cat(client: Client, category: bytes | None = None) -> Value:
 @command("admin")
 def acl_genpass(client: Client, bits: bytes | None = None) -> Value:
     """Generates a random password of hex digits: [bits]."""
-    reason = f"a positive number up to {_MOST_BITS}"
+    reason = f"a positive number up to {_MAX_GENPASS_BITS}"
     refusal = f"ERR ACL GENPASS argument must be the number of bits for the output password, {reason}"
     number = 256 if bits is None else integer(bits, refusal)
-    if not 0 < number <= _MOST_BITS:
+    if not 0 < number <= _MAX_GENPASS_BITS:
         raise ReplyError(refusal)
     digits = (number + 3) // 4
     return secrets.token_hex((digits + 1) // 2)[:digits]

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from ..commands import OK, ReplyError, Value, integer
 from ..node.backup import Backup
-from .command import Client, Port, commands
+from .command import Client, PortState, commands
 
 __all__ = ["COMMANDS", "MAX_PIECE_BYTES"]
 
@@ -34,7 +34,7 @@ class OpenBackup:
     expiry: asyncio.TimerHandle
 
 
-def _end(port: Port) -> None:
+def _close_backup(port: PortState) -> None:
     opened = port.backup
     port.backup = None
     if isinstance(opened, OpenBackup):
@@ -42,11 +42,11 @@ def _end(port: Port) -> None:
         opened.backup.close()
 
 
-def _watch(port: Port) -> asyncio.TimerHandle:
-    return asyncio.get_running_loop().call_later(IDLE_SECONDS, _end, port)
+def _start_idle_timer(port: PortState) -> asyncio.TimerHandle:
+    return asyncio.get_running_loop().call_later(IDLE_SECONDS, _close_backup, port)
 
 
-async def _begin(client: Client) -> Value:
+async def _open_backup(client: Client) -> Value:
     port = client.port
     if port.backup is not None:
         raise ReplyError("ERR another backup is open: end it, or wait until it has not been read for a minute")
@@ -60,25 +60,25 @@ async def _begin(client: Client) -> Value:
         port.backup = None
         backup.close()
         return None
-    port.backup = opened = OpenBackup(secrets.token_hex(8).encode(), backup, _watch(port))
+    port.backup = opened = OpenBackup(secrets.token_hex(8).encode(), backup, _start_idle_timer(port))
     return [opened.name, backup.head.total, backup.head.encode()]
 
 
-def _named(client: Client, name: bytes) -> OpenBackup:
+def _find_backup(client: Client, name: bytes) -> OpenBackup:
     opened = client.port.backup
     if not isinstance(opened, OpenBackup) or opened.name != name:
         raise ReplyError("ERR no such backup: it has ended, or was not read for a minute")
     return opened
 
 
-async def _read(client: Client, name: bytes, *place: bytes) -> Value:
-    opened = _named(client, name)
+async def _read_piece(client: Client, name: bytes, *place: bytes) -> Value:
+    opened = _find_backup(client, name)
     refusal = f"ERR offset and size must be numbers, and size may be at most {MAX_PIECE_BYTES}"
     offset, size = (integer(number, refusal) for number in place)
     if offset < 0 or not 0 < size <= MAX_PIECE_BYTES:
         raise ReplyError(refusal)
     opened.expiry.cancel()
-    opened.expiry = _watch(client.port)
+    opened.expiry = _start_idle_timer(client.port)
     return await opened.backup.read(offset, size)
 
 
@@ -87,11 +87,11 @@ async def raftfast_backup(client: Client, verb: bytes, *arguments: bytes) -> Val
     """Reads a consistent snapshot of the node: (BEGIN|READ name offset size|END name)."""
     match verb.upper(), arguments:
         case b"BEGIN", ():
-            return await _begin(client)
+            return await _open_backup(client)
         case b"READ", (name, offset, size):
-            return await _read(client, name, offset, size)
+            return await _read_piece(client, name, offset, size)
         case b"END", (name,):
-            _named(client, name)
-            _end(client.port)
+            _find_backup(client, name)
+            _close_backup(client.port)
             return OK
     raise ReplyError("ERR syntax error: BACKUP BEGIN, BACKUP READ <name> <offset> <size>, or BACKUP END <name>")

@@ -39,14 +39,14 @@ from . import (
     slot_commands,
     transaction,
 )
-from .command import ENDPOINT_TYPES, Port, selectable
+from .command import ENDPOINT_TYPES, PortState, selectable
 from .connection import Connection
 from .kv import key_commands, one_shard_commands, scripts, sentinel_commands
 from .resp import Limits
 from .topology import as_assigned, as_one_shard
 from .users import AclError, Users
 
-__all__ = ["Server", "bind", "serve", "users_of"]
+__all__ = ["ClientListener", "bind", "serve", "users_of"]
 
 _MAX_SWEPT_KEYS = 1000
 """Maximum number of expired keys removed by one command, which every member applies in one step."""
@@ -92,23 +92,25 @@ async def _sweep(node: Node[Any], store: KeyValueStore) -> None:
     )
 
 
-class Server:
+class ClientListener:
     """An open client port, bound to `host` and `port`."""
 
-    def __init__(self, port: Port, sock: socket.socket, ssl: SSLContext | None) -> None:
+    def __init__(self, port: PortState, sock: socket.socket, ssl: SSLContext | None) -> None:
         self._port = port
         self._numbers = itertools.count(1)
         self._connections: set[Connection] = set()
         # all connections, including those that have no transport yet and so are missing in `_connections`
         self._accepted: weakref.WeakSet[Connection] = weakref.WeakSet()
-        self._acceptor = Acceptor(self._accept, self._connected, self._on_accept_error, at_once=_MAX_ACCEPTED, ssl=ssl)
+        self._acceptor = Acceptor(
+            self._accept, self._new_connection, self._on_accept_error, at_once=_MAX_ACCEPTED, ssl=ssl
+        )
         self._acceptor.serve(sock)
         self._upkeep: list[asyncio.Task[None]] = []
         if port.store is not None:
             upkeep = _sweep(port.node, port.store), sentinel_commands.announce_switches(port)
             self._upkeep = [asyncio.ensure_future(each) for each in upkeep]
 
-    def _connected(self) -> Connection:
+    def _new_connection(self) -> Connection:
         connection = Connection(self._port, next(self._numbers), self._connections, tls=self._acceptor.ssl is not None)
         self._accepted.add(connection)
         return connection
@@ -116,19 +118,19 @@ class Server:
     def _accept(self, sock: socket.socket) -> socket.socket | None:
         """Accepts a client. Returns None if there is no room; the client then gets an error and is disconnected."""
         client, peer = sock.accept()
-        if self._has_room(client.fileno()):
+        if self._has_capacity(client.fileno()):
             # Without this, the second part of a reply can wait 40 ms until the client has confirmed the first.
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             _keep_alive(client)
             return client
-        self._refused("max number of clients reached", str(peer[0]))
+        self._count_refusal("max number of clients reached", str(peer[0]))
         with client, contextlib.suppress(OSError):
             client.setblocking(False)
             if self._acceptor.ssl is None:  # with TLS, a handshake would have to come first
                 client.send(_FULL)
         return None
 
-    def _has_room(self, newest: int) -> bool:
+    def _has_capacity(self, newest: int) -> bool:
         """Returns whether the client with the descriptor `newest` can stay.
 
         The system always gives out the lowest free descriptor, so its number shows how many are in use. Some are
@@ -144,9 +146,9 @@ class Server:
         return newest < limit - reserved // 2 and (self._acceptor.drop_oldest() or self._port.drop_unauthenticated())
 
     def _on_accept_error(self, why: str) -> None:
-        self._refused(f"no connection can be taken: {why}", "")
+        self._count_refusal(f"no connection can be taken: {why}", "")
 
-    def _refused(self, why: str, address: str) -> None:
+    def _count_refusal(self, why: str, address: str) -> None:
         self._port.connections_received += 1
         self._port.connections_rejected += 1
         self._port.report(why, address)
@@ -271,7 +273,7 @@ async def serve(
     preferred_endpoint_type: str = "ip",
     more_commands: Iterable[Row] = (),
     sentinel_events: PubSub | None = None,
-) -> Server:
+) -> ClientListener:
     """Opens the client port of `node` and returns the server. Close the server before the node.
 
     Args:
@@ -298,7 +300,7 @@ async def serve(
     """
     if preferred_endpoint_type not in ENDPOINT_TYPES:
         raise ConfigError(f"preferred_endpoint_type must be one of {', '.join(ENDPOINT_TYPES)}")
-    shared = Port(
+    shared = PortState(
         node=node,
         store=kv,
         limits=limits or Limits(),
@@ -319,4 +321,4 @@ async def serve(
         sock = bind(host, port)
     sock.setblocking(False)
     shared.host, shared.port = sock.getsockname()[:2]
-    return Server(shared, sock, ssl)
+    return ClientListener(shared, sock, ssl)

@@ -59,14 +59,14 @@ _MAX_CACHED = 16
 def _cached(client: Client, make: Callable[[Client, Topology], Steps]) -> Reply:
     """Returns a cached reply, or builds it again if the cluster has changed since. Each kind of client has its own."""
     kind = make.__name__, client.resp3, client.ipv6, client.local_ip
-    shown = _shown(client)
+    shown = _cache_key(client)
     made = client.port.replies
     if kind in made and made[kind][0] == shown:
         return made[kind][1]
 
     def pieces() -> Iterator[bytes]:
         whole = Encoded(encode_reply((yield from make(client, client.topology)), client.resp3))
-        if _shown(client) == shown:  # otherwise the cluster changed in between, and parts may be outdated
+        if _cache_key(client) == shown:  # otherwise the cluster changed in between, and parts may be outdated
             if len(made) == _MAX_CACHED:
                 made.clear()
             made[kind] = shown, whole
@@ -75,7 +75,7 @@ def _cached(client: Client, make: Callable[[Client, Topology], Steps]) -> Reply:
     return Parts(pieces()) if len(client.node.cluster.nodes) > _NODES_PER_STEP else Encoded(b"".join(pieces()))
 
 
-def _shown(client: Client) -> object:
+def _cache_key(client: Client) -> object:
     """Returns everything that the replies depend on, except the kind of client."""
     node = client.node
     return client.topology, node.node_id, node.linked, node.known_unjoined(), client.port.endpoint_type

@@ -1,4 +1,4 @@
-"""What all commands of the client port share: the command table, the state of the port, and the state of each client.
+"""The command table of the client port, the state of the port, and the state of each client.
 
 A command is a function with the decorator `@command(…)`. Its name, parameters and docstring define its row in the table
 of commands, as in `store.table`: the function `cluster_nodes` is CLUSTER NODES. It takes the client and the arguments,
@@ -33,7 +33,7 @@ from ..node import Node
 from ..pubsub import KINDS, PubSub, Receiver
 from ..store import KeyValueStore
 from .resp import Limits, Reply
-from .topology import Topology, View, as_assigned
+from .topology import Topology, TopologySource, as_assigned
 from .users import Commands, User, Users
 
 __all__ = [
@@ -41,7 +41,7 @@ __all__ = [
     "ENDPOINT_TYPES",
     "Client",
     "ClientCommand",
-    "Port",
+    "PortState",
     "commands",
     "log_unexpected",
     "refusal_of",
@@ -64,7 +64,7 @@ _REPORT_SECONDS = 10.0
 
 
 @dataclass(slots=True)
-class Port:
+class PortState:
     """The state that all connections of one client port share."""
 
     node: Node[Any]
@@ -72,7 +72,7 @@ class Port:
     limits: Limits
     commands: dict[bytes, Row]
     users: Users
-    view: View = as_assigned
+    view: TopologySource = as_assigned
     """Returns the topology that clients see."""
     endpoint_type: str = "ip"
     """How clients are told to reach a node: one of `ENDPOINT_TYPES`."""
@@ -108,7 +108,7 @@ class Port:
 
     @property
     def pubsub(self) -> PubSub:
-        """Where clients subscribe and publish."""
+        """The `PubSub` that clients subscribe and publish to."""
         return self.sentinel_events or self.node.pubsub
 
     @property
@@ -180,7 +180,7 @@ class Port:
             return refusal_of(fault)
         return None
 
-    async def catch_up(self) -> None:
+    async def wait_until_current(self) -> None:
         """Waits until this member has applied all writes acknowledged before this call. Raises ReplyError."""
         if fault := await asyncio.shield(self.barrier()):
             raise fault
@@ -191,11 +191,11 @@ class Client:
     """The state of one connection that commands use."""
 
     id: int
-    port: Port
+    port: PortState
     user: User
     end: Callable[[str], None]
     """Disconnects the client with an error text, even if a command is still running."""
-    tell: Receiver
+    on_delivery: Receiver
     """Receives the messages of the client's subscriptions."""
     node_id: str = ""
     """The id of the node that the client connected to. After a reset, this node has another id."""
@@ -206,7 +206,7 @@ class Client:
     name: str = ""
     library_name: str = ""
     library_version: str = ""
-    followed: list[bytes] = field(default_factory=list)
+    last_xread: list[bytes] = field(default_factory=list)
     """The last blocking XREAD command, if it had the id `$`."""
     connected_at: float = field(default_factory=time.monotonic)
     last_at: float = field(default_factory=time.monotonic)
@@ -266,7 +266,7 @@ class ClientCommand(Row):
     """A command of the client port. Its function takes the client; that of a store command takes the keyspace."""
 
     in_transaction: Literal["queued", "refused", "at once"] = "queued"
-    """What happens to the command between MULTI and EXEC."""
+    """The handling of the command between MULTI and EXEC."""
 
 
 _Run = TypeVar("_Run", bound="Callable[..., Reply | Awaitable[Reply]]")

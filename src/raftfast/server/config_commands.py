@@ -30,7 +30,7 @@ _ANNOUNCED = {
 _NO_FAILOVER = "cluster-replica-no-failover"
 _ENDPOINT_TYPE = "cluster-preferred-endpoint-type"
 _NODE_TIMEOUT = "cluster-node-timeout"
-_LEAST_TIMEOUT = 100
+_MIN_TIMEOUT_MS = 100
 
 
 def _parameters(client: Client) -> dict[str, str]:
@@ -91,8 +91,8 @@ def _node_timeout_fault(raw: bytes) -> str | None:
     timeout = parse_int(raw)
     if timeout is None:
         return "argument couldn't be parsed into an integer"
-    if not _LEAST_TIMEOUT <= timeout < 1 << 31:
-        return f"argument must be between {_LEAST_TIMEOUT} and {(1 << 31) - 1} inclusive"
+    if not _MIN_TIMEOUT_MS <= timeout < 1 << 31:
+        return f"argument must be between {_MIN_TIMEOUT_MS} and {(1 << 31) - 1} inclusive"
     return None
 
 

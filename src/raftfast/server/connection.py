@@ -4,8 +4,9 @@ Commands run one after another, with one exception: consecutive writes are propo
 that a pipeline of writes becomes one batch in the log. A read waits for the writes before it, and for a barrier that
 started after the read arrived. Reads that arrive together share a barrier, which runs at the same time as the writes.
 
-`Port.held_bytes` limits the memory for all clients together. To keep the event loop free, a connection yields after a
-number of steps. A command is one step, and so is each argument of a long command; a piece of a long reply is several.
+`PortState.held_bytes` limits the memory for all clients together. To keep the event loop free, a connection yields
+after a number of steps. A command is one step, and so is each argument of a long command; a piece of a long reply is
+several.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from ..store import Over
 from .command import (
     Client,
     ClientCommand,
-    Port,
+    PortState,
     log_unexpected,
     refusal_of,
     refuse_if_not_allowed,
@@ -70,12 +71,14 @@ class Connection(asyncio.Protocol):
     3. Replies are sent in the order of the commands.
     """
 
-    def __init__(self, port: Port, client_id: int, connections: set[Connection], *, tls: bool = False) -> None:
+    def __init__(self, port: PortState, client_id: int, connections: set[Connection], *, tls: bool = False) -> None:
         self._port = port
         self._connections = connections
         self._tls = tls
         self._limits = port.limits
-        self._client = Client(client_id, port, port.users.at_connection(), self.end, self.tell, port.node.node_id)
+        self._client = Client(
+            client_id, port, port.users.at_connection(), self.end, self.on_delivery, port.node.node_id
+        )
         self._is_unauthenticated = not self._client.user.name
         self._parser = RequestParser(_before_auth(port.limits) if self._is_unauthenticated else port.limits)
         self._transport: asyncio.Transport | None = None
@@ -230,7 +233,7 @@ class Connection(asyncio.Protocol):
             steps = 0
             is_lost = self._client.node_id != self._port.node.node_id
             if is_lost:
-                self._leave_node()
+                self._close_after_reset()
             while self._task is None and not self._output_full() and not self._client.closing and not is_lost:
                 if steps >= _TURN_STEPS:
                     self._advance_later()
@@ -295,7 +298,7 @@ class Connection(asyncio.Protocol):
         """Returns whether the client has so much unread output that its next commands must wait."""
         return self._is_paused and self._unsent_bytes() > self._limits.write_buffer_bytes
 
-    def _leave_node(self) -> None:
+    def _close_after_reset(self) -> None:
         """Disconnects the client after a reset of the node, so that its commands do not reach a different node.
 
         The client that sent CLUSTER RESET stays connected: the command has updated its `Client.node_id`.
@@ -369,14 +372,14 @@ class Connection(asyncio.Protocol):
 
     def _update_held_bytes(self) -> None:
         """Updates the memory held for this client, and frees memory if all clients together hold too much."""
-        held = self.weight()
+        held = self.memory_bytes()
         if held != self.held_bytes and self._transport is not None:
             self._port.held_bytes += held - self.held_bytes
             self.held_bytes = held
             if self._port.held_bytes > self._limits.max_held_bytes:
-                self._make_room()
+                self._evict_clients()
 
-    def weight(self) -> int:
+    def memory_bytes(self) -> int:
         """Returns the memory held for this client, in bytes."""
         held = self._queue_bytes + self._parser.held_bytes + self._client.transaction_bytes
         held += self._message_bytes + self._client.subscription_bytes
@@ -384,13 +387,13 @@ class Connection(asyncio.Protocol):
             held += self._parts.held_bytes
         return held + self._unsent_bytes()
 
-    def _make_room(self) -> None:
+    def _evict_clients(self) -> None:
         """Disconnects the clients that hold the most, until an eighth of the memory is free.
 
         A smaller part would soon be used up, and then each event would start this again.
         """
         for each in self._connections:
-            each.held_bytes = each.weight()  # clients may have read some replies since
+            each.held_bytes = each.memory_bytes()  # clients may have read some replies since
         self._port.held_bytes = sum(each.held_bytes for each in self._connections)
         if self._port.held_bytes <= self._limits.max_held_bytes:
             return
@@ -402,7 +405,7 @@ class Connection(asyncio.Protocol):
 
     # -- Pub/Sub -----------------------------------------------------------------------------------------------------
 
-    def tell(self, delivery: Delivery) -> None:
+    def on_delivery(self, delivery: Delivery) -> None:
         """Queues a message for the client. It is sent in the next turn of the event loop, together with others."""
         if delivery.name not in self._client.subscribed[delivery.kind] or self._transport is None:
             return  # the client has unsubscribed in the meantime
@@ -527,10 +530,10 @@ class Connection(asyncio.Protocol):
         self._dequeue()
         self._outstanding.append(waiting)
         if len(self._outstanding) == 1:
-            self._wait_for_first()
+            self._wait_for_first_write()
         return True
 
-    def _wait_for_first(self) -> None:
+    def _wait_for_first_write(self) -> None:
         """Sends the replies of finished writes in order, then waits for the first unfinished one.
 
         Only that write gets a callback, because the writes after it are usually done at the same time.
@@ -538,14 +541,14 @@ class Connection(asyncio.Protocol):
         while self._outstanding:
             first = self._outstanding[0]
             if not first.done():
-                first.add_done_callback(self._on_first)
+                first.add_done_callback(self._on_first_write)
                 return
             self._outstanding.popleft()
             self._send(result_of(first))
 
-    def _on_first(self, done: asyncio.Future[bytes | None]) -> None:
+    def _on_first_write(self, done: asyncio.Future[bytes | None]) -> None:
         if self._outstanding:
-            self._wait_for_first()
+            self._wait_for_first_write()
             self._advance()
 
     # -- reads -------------------------------------------------------------------------------------------------------

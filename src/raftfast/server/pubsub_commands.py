@@ -22,7 +22,7 @@ _COMPILED_AT_ONCE = 64
 """Bytes of patterns compiled in one step."""
 
 _NO_MATCHERS: Mapping[bytes, Matcher] = {}
-_STEP = 1 << 20
+_MAX_COMPARED_PER_STEP = 1 << 20
 """Limit for comparing patterns in one step, which takes up to 2 ms: bytes of patterns times bytes of the channel."""
 
 
@@ -63,7 +63,7 @@ def _subscribe(
             new.remove(name)
             mine[name] = None
             client.subscription_bytes += _memory_of(name)
-            pubsub.subscribe(kind, name, client.tell, matchers.get(name))
+            pubsub.subscribe(kind, name, client.on_delivery, matchers.get(name))
         notices.append(_confirmation(client, b"subscribe", kind, name))
     return Encoded(b"".join(notices))
 
@@ -99,7 +99,7 @@ def _unsubscribe(client: Client, kind: bytes, names: tuple[bytes, ...]) -> Encod
 def _unsubscribe_one(client: Client, kind: bytes, name: bytes) -> None:
     del client.subscribed[kind][name]
     client.subscription_bytes -= _memory_of(name)
-    client.port.pubsub.unsubscribe(kind, name, client.tell)
+    client.port.pubsub.unsubscribe(kind, name, client.on_delivery)
 
 
 def unsubscribe_all(client: Client) -> None:
@@ -182,7 +182,7 @@ def spublish(client: Client, channel: Key, message: bytes) -> Reply:
 
 def _publish(client: Client, message: Publish) -> Reply:
     pubsub = client.port.pubsub
-    if pubsub.pattern_bytes * (len(message.channel) + 16) < _STEP and not pubsub.is_behind:
+    if pubsub.pattern_bytes * (len(message.channel) + 16) < _MAX_COMPARED_PER_STEP and not pubsub.is_behind:
         return pubsub.publish(message)
 
     def pieces() -> Iterator[bytes]:

@@ -104,7 +104,7 @@ class RequestParser:
         "_at",
         "_bytes",
         "_chunk",
-        "_is_short_way",
+        "_has_fast_path",
         "_limits",
         "_missing",
         "_need",
@@ -131,15 +131,15 @@ class RequestParser:
     def set_limits(self, limits: Limits) -> None:
         """Sets the limits for data that is parsed from now on."""
         self._limits = limits
-        self._is_short_way = limits.max_arguments >= _SMALL
+        self._has_fast_path = limits.max_arguments >= _CACHED_HEADERS
 
     @property
     def held_bytes(self) -> int:
         """Bytes held for commands that are not returned yet."""
         return len(self._chunk) + len(self._rest) + self._size
 
-    def feed(self, data: bytes = b"", most: int = 1 << 62) -> list[list[bytes]]:
-        """Adds `data` and returns the next complete commands, after at most `most` steps.
+    def feed(self, data: bytes = b"", max_steps: int = 1 << 62) -> list[list[bytes]]:
+        """Adds `data` and returns the next complete commands, after at most `max_steps` steps.
 
         A step is a whole command, or one line or argument of a long command. Remaining data waits for the next call
         (see `is_cut`).
@@ -148,7 +148,7 @@ class RequestParser:
             return []
         chunk = data
         at = 0
-        if self.is_cut or not most:
+        if self.is_cut or not max_steps:
             self._rest += data
             chunk = self._chunk
             at = self._at
@@ -162,15 +162,15 @@ class RequestParser:
             chunk = bytes(self._rest)
             self._rest = bytearray()
         commands: list[list[bytes]] = []
-        at, most = self._take(chunk, at, commands, most)
-        if self._rest and most and self.fault is None:
+        at, max_steps = self._parse_chunk(chunk, at, commands, max_steps)
+        if self._rest and max_steps and self.fault is None:
             chunk = b"".join((memoryview(chunk)[at:], self._rest))
             self._rest = bytearray()
-            at, most = self._take(chunk, 0, commands, most)
-        self._keep(chunk, at, is_cut=not most)
+            at, max_steps = self._parse_chunk(chunk, 0, commands, max_steps)
+        self._keep_unparsed(chunk, at, is_cut=not max_steps)
         return commands
 
-    def _keep(self, chunk: bytes, at: int, *, is_cut: bool) -> None:
+    def _keep_unparsed(self, chunk: bytes, at: int, *, is_cut: bool) -> None:
         """Keeps the data that was not parsed."""
         self.is_cut = self.fault is None and is_cut and (at < len(chunk) or bool(self._rest))
         self._chunk, self._at = (chunk, at) if self.is_cut else (b"", 0)
@@ -178,25 +178,25 @@ class RequestParser:
             self._rest += memoryview(chunk)[at:]
             self._check_line(len(self._rest))
 
-    def _take(self, data: bytes, position: int, commands: list[list[bytes]], most: int) -> tuple[int, int]:
+    def _parse_chunk(self, data: bytes, position: int, commands: list[list[bytes]], max_steps: int) -> tuple[int, int]:
         """Parses complete parts from `position` on. Returns the end position and the number of steps left."""
         end = len(data)
         self._need = 0
-        is_short_way = self._is_short_way
-        while position < end and most:
+        is_short_way = self._has_fast_path
+        while position < end and max_steps:
             if is_short_way and not self._missing:
-                found, position = _whole_commands(data, position, most)
+                found, position = _whole_commands(data, position, max_steps)
                 commands += found
-                most -= len(found)
+                max_steps -= len(found)
                 is_short_way = bool(found)
                 if found:
                     continue
-            most -= 1
+            max_steps -= 1
             if self._bytes >= 0:
                 stop = position + self._bytes
                 if end - position < self._bytes + 2:
                     self._need = self._bytes + 2
-                    return position, most + 1
+                    return position, max_steps + 1
                 if data[stop : stop + 2] != b"\r\n":
                     self.fault = "Protocol error: expected CRLF after an argument"
                     break
@@ -205,26 +205,26 @@ class RequestParser:
                 continue
             line_end = data.find(b"\n", position)
             if line_end < 0:
-                return position, most + 1
-            self._take_line(data[position:line_end], commands)
+                return position, max_steps + 1
+            self._read_line(data[position:line_end], commands)
             if self.fault is not None:
                 break
             position = line_end + 1
-        return position, most
+        return position, max_steps
 
-    def _take_line(self, line: bytes, commands: list[list[bytes]]) -> None:
+    def _read_line(self, line: bytes, commands: list[list[bytes]]) -> None:
         """Parses one line without its newline: a header or an inline request."""
         self._check_line(len(line), line[:1])
         if self.fault is not None:
             return
         if self._missing:
-            self._take_bulk_header(line)
+            self._parse_bulk_header(line)
         elif line[:1] == b"*":
-            self._take_array_header(line)
+            self._parse_array_header(line)
         else:
-            self._take_inline(line, commands)
+            self._parse_inline(line, commands)
 
-    def _take_array_header(self, line: bytes) -> None:
+    def _parse_array_header(self, line: bytes) -> None:
         count = parse_int(line[1:-1]) if line[-1:] == b"\r" else None
         if count is None or count > self._limits.max_arguments:
             much = f": at most {self._limits.max_arguments} arguments" if count is not None else ""
@@ -232,7 +232,7 @@ class RequestParser:
         elif count > 0:
             self._missing = count
 
-    def _take_bulk_header(self, line: bytes) -> None:
+    def _parse_bulk_header(self, line: bytes) -> None:
         if line[:1] != b"$":
             shown = line[:1].decode("ascii") if 33 <= (line or b" ")[0] <= 126 else "?"
             self.fault = f"Protocol error: expected '$', got '{shown}'"
@@ -246,7 +246,7 @@ class RequestParser:
             self._bytes = length
             self._size += length + 64
 
-    def _take_inline(self, line: bytes, commands: list[list[bytes]]) -> None:
+    def _parse_inline(self, line: bytes, commands: list[list[bytes]]) -> None:
         arguments = _split_inline(line)
         if arguments is None:
             self.fault = "Protocol error: unbalanced quotes in request"
@@ -275,13 +275,13 @@ class RequestParser:
             self.fault = "Protocol error: too big inline request"
 
 
-_SMALL = 1000
-_COUNTS = {b"*%d" % number: number for number in range(1, _SMALL)}
-_HEADERS = [b"$%d" % number for number in range(_SMALL)]
+_CACHED_HEADERS = 1000
+_COUNTS = {b"*%d" % number: number for number in range(1, _CACHED_HEADERS)}
+_HEADERS = [b"$%d" % number for number in range(_CACHED_HEADERS)]
 _WINDOW = 8 << 10
 
 
-def _whole_commands(data: bytes, position: int, most: int) -> tuple[list[list[bytes]], int]:
+def _whole_commands(data: bytes, position: int, max_steps: int) -> tuple[list[list[bytes]], int]:
     """Returns complete commands of usual size from the next 8 KiB, and the position after them.
 
     This is the fast path for nearly all requests. It splits the data at all line ends at once, and accepts a command if
@@ -291,7 +291,7 @@ def _whole_commands(data: bytes, position: int, most: int) -> tuple[list[list[by
     lines = window.split(b"\r\n")
     at = 0
     commands: list[list[bytes]] = []
-    while len(commands) < most and (count := _COUNTS.get(lines[at])) is not None:
+    while len(commands) < max_steps and (count := _COUNTS.get(lines[at])) is not None:
         end = at + 1 + 2 * count
         arguments = lines[at + 2 : end : 2]
         try:
@@ -322,7 +322,7 @@ def _split_inline(line: bytes) -> list[bytes] | None:
         while position < len(line) and not line[position : position + 1].isspace():
             quote = line[position]
             if quote in b"\"'":
-                closed = _take_quoted(line, position + 1, quote, argument)
+                closed = _parse_quoted(line, position + 1, quote, argument)
                 if closed is None:
                     return None
                 position = closed
@@ -332,7 +332,7 @@ def _split_inline(line: bytes) -> list[bytes] | None:
         arguments.append(bytes(argument))
 
 
-def _take_quoted(line: bytes, position: int, quote: int, argument: bytearray) -> int | None:
+def _parse_quoted(line: bytes, position: int, quote: int, argument: bytearray) -> int | None:
     """Adds the text up to the closing quote to `argument`. Returns the position after it, or None without a quote."""
     while position < len(line):
         byte = line[position]

@@ -15,7 +15,7 @@ from ..cluster.view import Metadata, one_shard
 from ..node import Node
 from ..records import OpenSlots
 
-__all__ = ["Topology", "View", "as_assigned", "as_one_shard"]
+__all__ = ["Topology", "TopologySource", "as_assigned", "as_one_shard"]
 
 _NONE = OpenSlots()
 
@@ -43,7 +43,7 @@ class Topology:
         return sorted(found, key=lambda member: member.id)
 
 
-View = Callable[[Node[Any]], Topology]
+TopologySource = Callable[[Node[Any]], Topology]
 
 
 def as_assigned(node: Node[Any]) -> Topology:

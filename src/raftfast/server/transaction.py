@@ -13,7 +13,7 @@ import itertools
 from ..commands import NO_LIST, OK, Encoded, Key, ReplyError, Row, StatusReply, Value, encode_reply, split
 from ..store import check_keys
 from .command import Client, ClientCommand, commands, refusal_of, refuse_if_not_allowed
-from .kv.key_commands import as_one, propose_and_wait, read_or_propose
+from .kv.key_commands import as_transaction, propose_and_wait, read_or_propose
 from .kv.scripts import is_store_command, needs_lua
 from .resp import Parts, Reply
 
@@ -65,7 +65,7 @@ async def exec_(client: Client) -> Reply:
     for row, _ in queued:
         refuse_if_not_allowed(client, row)  # the user's rights may have changed since MULTI
     in_store = [line for row, line in queued if is_store_command(row)]
-    line = as_one(in_store, watched)
+    line = as_transaction(in_store, watched)
     whole = Encoded(b"*0\r\n")
     if len(in_store) == len(queued) and not any(row.writes for row, _ in queued):
         return await read_or_propose(client, line) if in_store or watched else whole

@@ -104,8 +104,8 @@ class Users:
         self._commands = commands
         self.nobody = replace(NOBODY, rights=commands.always)
         everything = ("on", "nopass", "allkeys", "allchannels", "allcommands")
-        self._first = self.changed(User("default"), everything)
-        self.all: dict[str, User] = {"default": self._first}
+        self._initial_default = self.changed(User("default"), everything)
+        self.all: dict[str, User] = {"default": self._initial_default}
 
     def at_connection(self) -> User:
         """Returns the user of a new connection: `default` if it needs no password, or else `nobody`."""
@@ -124,7 +124,7 @@ class Users:
         """Returns `user` with the rules applied from left to right. Raises AclError, which names the wrong rule."""
         for rule in rules:
             try:
-                user = self._with(user, rule)
+                user = self._with_rule(user, rule)
             except AclError as fault:
                 shown = rule[0] + "…" if rule[:1] in (">", "<") else rule  # a password is never shown
                 raise AclError(f"'{shown}': {fault}") from None
@@ -153,7 +153,7 @@ class Users:
                 raise AclError(f"{number}: {fault}") from None
         if text.strip() and not users:
             raise AclError("1: the file has only comments, and no line `user NAME`")
-        return {"default": self._first} | users
+        return {"default": self._initial_default} | users
 
     def text(self) -> str:
         """Returns the text of an ACL file with all users."""
@@ -168,7 +168,7 @@ class Users:
         allowed = allowed if user.channels else allowed - self._commands.sets["@pubsub"]
         return allowed | self._commands.always
 
-    def _with(self, user: User, rule: str) -> User:
+    def _with_rule(self, user: User, rule: str) -> User:
         kind = rule[:1]
         rest = rule[1:]
         if rule.lower() in _SWITCHES:

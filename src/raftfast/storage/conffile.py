@@ -131,7 +131,7 @@ def rewritten_hard_state(
     """
     hard = next_hard_state(old, new, reset=reset)
     if not reset and stored.last_applied < old_index:
-        raise InvariantViolation(f"S would go back from {old_index} to {stored.last_applied}")
+        raise InvariantViolation(f"the stored index would go back from {old_index} to {stored.last_applied}")
     if keep_above is not None and (reset or keep_above != stored.last_applied):
         raise InvariantViolation(f"lines above {keep_above} can't follow a state at index {stored.last_applied}")
     if stored.snapshot_term > hard.current_term:

@@ -6,11 +6,11 @@ from collections.abc import Collection, Sequence
 from random import Random
 from typing import TypeVar
 
-from ..commands.numbers import LARGEST, double_of, integer
+from ..commands.numbers import MAX_INT64, double_of, integer
 from ..commands.replies import ReplyError
 from ..commands.table import Row
 from ..patterns import MAX_PATTERN_BYTES, glob
-from .keyspace import Kept, Keyspace, keys_from_hash
+from .keyspace import Keyspace, StoredValue, keys_from_hash
 
 __all__ = [
     "MAX_KEY_BYTES",
@@ -19,7 +19,7 @@ __all__ = [
     "check_pattern",
     "count_of",
     "cursor_of",
-    "end_in",
+    "expiry_from_options",
     "first_key_with",
     "options_of",
     "pick_random",
@@ -33,8 +33,8 @@ MAX_KEY_BYTES = 16 << 10
 
 _WITH_VALUE = frozenset(b"EX PX EXAT PXAT IFEQ DB MATCH COUNT RANK MAXLEN LIMIT SAMPLES TYPE".split())
 _SYNTAX = "ERR syntax error"
-_SMALL = 512
-_STEPS = 100
+_MAX_SINGLE_SCAN = 512
+_SCAN_STEPS = 100
 _MAX_PICKS = 1_000_000
 _MAX_MATCH_STEPS = 1 << 26
 """Limit for matching elements: pattern length times their total length. Nothing else runs meanwhile."""
@@ -76,13 +76,13 @@ def options_of(given: tuple[bytes, ...], *groups: bytes) -> dict[bytes, bytes]:
     return found
 
 
-def end_in(db: Keyspace, options: dict[bytes, bytes], command: str) -> int | None:
+def expiry_from_options(db: Keyspace, options: dict[bytes, bytes], command: str) -> int | None:
     """Returns the expiry time that EX, PX, EXAT or PXAT sets, or None if none is given. Raises ReplyError."""
     for name in (b"EX", b"PX", b"EXAT", b"PXAT"):
         if name in options:
             number = integer(options[name])
             end = number * (1 if name[:1] == b"P" else 1000) + (0 if name[2:] else db.now)
-            if number <= 0 or end > LARGEST:
+            if number <= 0 or end > MAX_INT64:
                 raise ReplyError(f"ERR invalid expire time in '{command}' command")
             return end
     return None
@@ -101,12 +101,12 @@ def seconds_of(raw: bytes) -> float:
     seconds = double_of(raw, "ERR timeout is not a float or out of range", may_overflow=True)
     if seconds < 0:
         raise ReplyError("ERR timeout is negative")
-    if seconds > LARGEST // 1000:
+    if seconds > MAX_INT64 // 1000:
         raise ReplyError("ERR timeout is out of range")
     return seconds
 
 
-def first_key_with(db: Keyspace, line: list[bytes], kind: type[Kept]) -> bytes | None:
+def first_key_with(db: Keyspace, line: list[bytes], kind: type[StoredValue]) -> bytes | None:
     """Returns the first key that has elements. `line` holds the keys and the client's timeout. Raises ReplyError."""
     *keys, timeout = line
     seconds_of(timeout)
@@ -116,8 +116,8 @@ def first_key_with(db: Keyspace, line: list[bytes], kind: type[Kept]) -> bytes |
 def amount_of(raw: bytes) -> int:
     """Returns a number that may be negative. Raises ReplyError if it has no positive counterpart in 64 bits."""
     number = integer(raw)
-    if number < -LARGEST:
-        raise ReplyError(f"ERR value is out of range, value must between {-LARGEST} and {LARGEST}")
+    if number < -MAX_INT64:
+        raise ReplyError(f"ERR value is out of range, value must between {-MAX_INT64} and {MAX_INT64}")
     return number
 
 
@@ -166,8 +166,8 @@ def scan_elements(
         raise ReplyError(_SYNTAX)
     found = list(elements)
     following = 0
-    if len(found) > _SMALL:
-        found, following = keys_from_hash(found, cursor, max(count, len(found) // _STEPS))
+    if len(found) > _MAX_SINGLE_SCAN:
+        found, following = keys_from_hash(found, cursor, max(count, len(found) // _SCAN_STEPS))
     pattern = given.get(b"MATCH", b"*")
     check_pattern(pattern)
     if pattern != b"*" and len(pattern) * sum(map(len, found)) > _MAX_MATCH_STEPS:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..commands.numbers import LARGEST, integer, parse_int
+from ..commands.numbers import MAX_INT64, integer, parse_int
 from ..commands.replies import OK, ReplyError, StatusReply, Value, text
 from ..commands.table import Key
 from ..patterns import MAX_PATTERN_BYTES
@@ -177,28 +177,28 @@ def copy(db: Keyspace, source: Key, destination: Key, *options: bytes) -> Value:
 @command("write", "fast")
 def expire(db: Keyspace, key: Key, seconds: bytes, *options: bytes) -> Value:
     """Sets in how many seconds a key expires: key seconds [NX|XX|GT|LT]."""
-    return _end(db, "expire", key, seconds, options, 1000, db.now)
+    return _set_expiry(db, "expire", key, seconds, options, 1000, db.now)
 
 
 @command("write", "fast")
 def pexpire(db: Keyspace, key: Key, milliseconds: bytes, *options: bytes) -> Value:
     """Sets in how many milliseconds a key expires: key milliseconds [NX|XX|GT|LT]."""
-    return _end(db, "pexpire", key, milliseconds, options, 1, db.now)
+    return _set_expiry(db, "pexpire", key, milliseconds, options, 1, db.now)
 
 
 @command("write", "fast")
 def expireat(db: Keyspace, key: Key, second: bytes, *options: bytes) -> Value:
     """Sets the Unix time in seconds at which a key expires: key unix-time-seconds [NX|XX|GT|LT]."""
-    return _end(db, "expireat", key, second, options, 1000, 0)
+    return _set_expiry(db, "expireat", key, second, options, 1000, 0)
 
 
 @command("write", "fast")
 def pexpireat(db: Keyspace, key: Key, millisecond: bytes, *options: bytes) -> Value:
     """Sets the Unix time in milliseconds at which a key expires: key unix-time-milliseconds [NX|XX|GT|LT]."""
-    return _end(db, "pexpireat", key, millisecond, options, 1, 0)
+    return _set_expiry(db, "pexpireat", key, millisecond, options, 1, 0)
 
 
-def _end(
+def _set_expiry(
     db: Keyspace, name: str, key: bytes, number: bytes, options: tuple[bytes, ...], unit: int, since: int
 ) -> Value:
     given = {option.upper() for option in options}
@@ -212,8 +212,8 @@ def _end(
     milliseconds = integer(number) * unit
     end = milliseconds + since
     # Below level 2, only `end` is checked. That may delete a key by mistake, but older members do the same.
-    is_given_too_small = milliseconds < -LARGEST - 1 and db.cluster_level() >= 2
-    if is_given_too_small or not -LARGEST - 1 <= end <= LARGEST:
+    is_given_too_small = milliseconds < -MAX_INT64 - 1 and db.cluster_level() >= 2
+    if is_given_too_small or not -MAX_INT64 - 1 <= end <= MAX_INT64:
         raise ReplyError(f"ERR invalid expire time in '{name}' command")
     if db.find(key) is None:
         return 0
@@ -238,28 +238,28 @@ def persist(db: Keyspace, key: Key) -> Value:
 @command("readonly", "fast")
 def ttl(db: Keyspace, key: Key) -> Value:
     """Returns in how many seconds a key expires, -1 if never, or -2 if it does not exist."""
-    return _when(db, key, 1000, db.now)
+    return _time_to_expiry(db, key, 1000, db.now)
 
 
 @command("readonly", "fast")
 def pttl(db: Keyspace, key: Key) -> Value:
     """Returns in how many milliseconds a key expires, -1 if never, or -2 if it does not exist."""
-    return _when(db, key, 1, db.now)
+    return _time_to_expiry(db, key, 1, db.now)
 
 
 @command("readonly", "fast")
 def expiretime(db: Keyspace, key: Key) -> Value:
     """Returns the Unix time in seconds at which a key expires, -1 if never, or -2 if it does not exist."""
-    return _when(db, key, 1000, 0)
+    return _time_to_expiry(db, key, 1000, 0)
 
 
 @command("readonly", "fast")
 def pexpiretime(db: Keyspace, key: Key) -> Value:
     """Returns the Unix time in milliseconds at which a key expires, -1 if never, or -2 if it does not exist."""
-    return _when(db, key, 1, 0)
+    return _time_to_expiry(db, key, 1, 0)
 
 
-def _when(db: Keyspace, key: bytes, unit: int, since: int) -> int:
+def _time_to_expiry(db: Keyspace, key: bytes, unit: int, since: int) -> int:
     if db.find(key) is None:
         return -2
     end = db.end_of(key)

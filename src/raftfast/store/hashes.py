@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
-from ..commands.numbers import LARGEST, as_text, floating, integer
+from ..commands.numbers import MAX_INT64, as_text, floating, integer
 from ..commands.replies import OK, Pairs, ReplyError, Value
 from ..commands.table import Key
 from .collection import Collection
@@ -146,7 +146,7 @@ def hincrby(db: Keyspace, key: Key, field: bytes, amount: bytes) -> Value:
     more = integer(amount)
     old = db.look(key, Hash).values.get(field, b"0")
     total = integer(old, "ERR hash value is not an integer") + more
-    if not -LARGEST - 1 <= total <= LARGEST:
+    if not -MAX_INT64 - 1 <= total <= MAX_INT64:
         raise ReplyError("ERR increment or decrement would overflow")
     hset(db, key, field, b"%d" % total)
     return total
@@ -176,7 +176,7 @@ def hrandfield(db: Keyspace, key: Key, *options: bytes) -> Value:
     if len(options) > 2 or (len(options) == 2 and options[1].upper() != b"WITHVALUES"):
         raise ReplyError("ERR syntax error")
     count = amount_of(options[0]) if options else 1
-    if len(options) == 2 and abs(count) > LARGEST // 2:
+    if len(options) == 2 and abs(count) > MAX_INT64 // 2:
         raise ReplyError("ERR value is out of range")
     values = db.look(key, Hash).values
     found = pick_random(list(values), count, db.random)

@@ -27,16 +27,17 @@ from ..patterns import glob
 from ..records import SLOTS
 from .collection import Collection
 
-__all__ = ["BUCKETS", "Buckets", "Kept", "Keyspace", "Over", "keys_from_hash"]
+__all__ = ["BUCKETS", "Buckets", "Keyspace", "Over", "StoredValue", "keys_from_hash"]
 
 BUCKETS = 1024
-_MANY = 10_000
-_TRIES = 100
+_MAX_WATCHED_KEYS = 10_000
+_MAX_KEYS_FREED_AT_ONCE = 10_000
+_RANDOM_KEY_TRIES = 100
 _MAX_KEYS_PER_SWEEP = 10_000
 _MAX_CLOCK_DIFFERENCE = 60_000
 """Largest expected difference between the clocks of members, in milliseconds."""
 
-Kept: TypeAlias = "bytes | Collection"
+StoredValue: TypeAlias = "bytes | Collection"
 """A value of the store."""
 
 _Kept = TypeVar("_Kept")
@@ -102,8 +103,8 @@ class Keyspace:
         """The time of the command that was applied last."""
         self.index: int | None = None
         """The index of the running command. None for a read of this member alone, which must change nothing."""
-        self._values: Buckets[Kept] = self.new_buckets()
-        self._ends: Buckets[int] = self.new_buckets()
+        self._values: Buckets[StoredValue] = self.new_buckets()
+        self._expiries: Buckets[int] = self.new_buckets()
         self._nbytes = 0
         self._era = 0
         """How many snapshots have begun."""
@@ -122,7 +123,7 @@ class Keyspace:
         self.expired = 0
         """How many expired keys this process has removed. Not part of the state."""
         self._swept = 0
-        """Where the next call of `over` continues."""
+        """The position at which the next call of `over` continues."""
 
     def time_at(self, clock: int) -> int:
         """Returns the time for a command that a node takes when its clock shows `clock`."""
@@ -131,7 +132,7 @@ class Keyspace:
     # -- one key -------------------------------------------------------------------------------------------------------
 
     @overload
-    def find(self, key: bytes) -> Kept | None: ...
+    def find(self, key: bytes) -> StoredValue | None: ...
 
     @overload
     def find(self, key: bytes, kind: type[_Kind]) -> _Kind | None: ...
@@ -143,7 +144,7 @@ class Keyspace:
         """
         number = zlib.crc32(key) % BUCKETS
         value = self._values.all[number].get(key)
-        if value is not None and (ends := self._ends.all[number]) and ends.get(key, self.now + 1) <= self.now:
+        if value is not None and (ends := self._expiries.all[number]) and ends.get(key, self.now + 1) <= self.now:
             if self.index is None:
                 raise Over
             self._remove(number, key)
@@ -184,7 +185,7 @@ class Keyspace:
         else:
             self._remove(number, key)
 
-    def put(self, key: bytes, value: Kept) -> None:
+    def put(self, key: bytes, value: StoredValue) -> None:
         """Sets the value of `key` and keeps its expiry time. Call `find` first: the old value may have expired."""
         number = zlib.crc32(key) % BUCKETS
         part = self._values.own(number)
@@ -208,15 +209,15 @@ class Keyspace:
                 self._remove(number, key)
                 self.expired += 1
             else:
-                self._ends.own(number)[key] = end
+                self._expiries.own(number)[key] = end
                 self._changed(key)
-        elif key in self._ends.all[number]:
-            del self._ends.own(number)[key]
+        elif key in self._expiries.all[number]:
+            del self._expiries.own(number)[key]
             self._changed(key)
 
     def end_of(self, key: bytes) -> int | None:
         """Returns when `key` expires, or None."""
-        return self._ends.all[zlib.crc32(key) % BUCKETS].get(key)
+        return self._expiries.all[zlib.crc32(key) % BUCKETS].get(key)
 
     def type_of(self, key: bytes) -> bytes:
         """Returns the type of a value as TYPE does, even if the key has expired."""
@@ -232,8 +233,8 @@ class Keyspace:
 
     def _remove(self, number: int, key: bytes) -> None:
         self._nbytes -= len(key) + _length(self._values.own(number).pop(key))
-        if key in self._ends.all[number]:
-            del self._ends.own(number)[key]
+        if key in self._expiries.all[number]:
+            del self._expiries.own(number)[key]
         if number < self._indexed:
             del self._slots[key_slot(key)][key]
         self._changed(key)
@@ -244,7 +245,7 @@ class Keyspace:
         """Records changes of `key` from now on, for `has_changed`. Only the 10,000 keys watched last are recorded."""
         self.find(key)  # an expired key is removed now, which must not count as a later change
         self.watched[key] = self.watched.pop(key, self.index or 0)
-        if len(self.watched) > _MANY:
+        if len(self.watched) > _MAX_WATCHED_KEYS:
             del self.watched[next(iter(self.watched))]
 
     def has_changed(self, key: bytes, since: int) -> bool:
@@ -281,9 +282,9 @@ class Keyspace:
 
     def is_next(self, key: bytes, wake: Callable[[], object]) -> bool:
         """Returns whether `key` has enough elements for `wake` and for all who wait before it."""
-        return wake in self._next(key)
+        return wake in self._next_waiters(key)
 
-    def _next(self, key: bytes, count: int = 0) -> list[Callable[[], object]]:
+    def _next_waiters(self, key: bytes, count: int = 0) -> list[Callable[[], object]]:
         value = self._values.all[zlib.crc32(key) % BUCKETS].get(key)
         if not isinstance(value, Collection):
             return []
@@ -292,7 +293,7 @@ class Keyspace:
 
     def _wake_next(self, key: bytes, count: int = 0) -> None:
         """Calls the waiting clients that can be served now, except for the first `count`, which were called before."""
-        for wake in self._next(key, count):
+        for wake in self._next_waiters(key, count):
             wake()
 
     # -- all keys ------------------------------------------------------------------------------------------------------
@@ -306,7 +307,7 @@ class Keyspace:
     @property
     def mortal(self) -> int:
         """The number of keys with an expiry time."""
-        return len(self._ends)
+        return len(self._expiries)
 
     @property
     def random(self) -> Random:
@@ -316,7 +317,7 @@ class Keyspace:
     def any_key(self) -> bytes | None:
         """Returns a random key, or None if there is none."""
         random = self.random
-        for _ in range(_TRIES):
+        for _ in range(_RANDOM_KEY_TRIES):
             start = random.randrange(BUCKETS)
             part = next(filter(None, itertools.chain(self._values.all[start:], self._values.all[:start])), None)
             if part is None:
@@ -331,7 +332,7 @@ class Keyspace:
         found: list[bytes] = []
         looked_at = 0
         for _ in range(BUCKETS):
-            ends = self._ends.all[self._swept]
+            ends = self._expiries.all[self._swept]
             found += [key for key, end in ends.items() if end <= now]
             looked_at += len(ends)
             self._swept = (self._swept + 1) % BUCKETS
@@ -351,7 +352,7 @@ class Keyspace:
         empty.watched = self.watched
         empty.scripts = self.scripts
         old = self.replace_by(empty)
-        if len(old._values) > _MANY:
+        if len(old._values) > _MAX_KEYS_FREED_AT_ONCE:
             with suppress(RuntimeError):  # if no thread can be started, the keys are freed here
                 threading.Thread(target=old.let_go, name="raftfast-flush", daemon=True).start()
 
@@ -364,14 +365,14 @@ class Keyspace:
 
     def let_go(self) -> None:
         """Frees the keys step by step, for a background thread. The keyspace must not be used any more."""
-        for parts in (self._slots, self._values.all, self._ends.all):
+        for parts in (self._slots, self._values.all, self._expiries.all):
             while parts:
                 parts.pop()
 
-    def freeze(self) -> tuple[list[dict[bytes, Kept]], list[dict[bytes, int]]]:
+    def freeze(self) -> tuple[list[dict[bytes, StoredValue]], list[dict[bytes, int]]]:
         """Returns the values and expiry times as they are now, unaffected by later changes. Takes microseconds."""
         self._era += 1
-        return self._values.freeze(), self._ends.freeze()
+        return self._values.freeze(), self._expiries.freeze()
 
     def keys_in_parts(self, pattern: bytes = b"*", now: int = 0) -> Iterator[list[bytes]]:
         """Yields the present keys that match and have not expired by `now`, in 1,024 steps.
@@ -379,7 +380,7 @@ class Keyspace:
         Commands may be applied between the steps.
         """
         matches = glob(pattern)
-        parts = zip(self._values.freeze(), self._ends.freeze(), strict=True)
+        parts = zip(self._values.freeze(), self._expiries.freeze(), strict=True)
         return ([key for key in part if matches(key) and ends.get(key, now + 1) > now] for part, ends in parts)
 
     def scan(self, cursor: int, pattern: bytes = b"*", count: int = 10, now: int = 0) -> tuple[int, list[bytes]]:
@@ -431,7 +432,7 @@ class Keyspace:
                 raise ValueError(f"the recorded length of {key!r} is wrong")
         if self._nbytes != sum(len(key) + _length(value) for key, value in values.items()):
             raise ValueError("the recorded length of all keys and values is wrong")
-        if not values.keys() >= set(itertools.chain.from_iterable(self._ends.all)):
+        if not values.keys() >= set(itertools.chain.from_iterable(self._expiries.all)):
             raise ValueError("invariant 2: a missing key has an expiry time")
         if self._indexed == BUCKETS:
             kept = [(slot, key) for slot, keys in enumerate(self._slots) for key in keys]
@@ -439,7 +440,7 @@ class Keyspace:
                 raise ValueError("invariant 3: the slot index differs from the keys")
 
 
-def _length(value: Kept) -> int:
+def _length(value: StoredValue) -> int:
     return len(value) if isinstance(value, bytes) else value.nbytes
 
 

@@ -17,7 +17,7 @@ from ..commands.table import KeyCount
 from . import generic, hashes, lists, sets, sorted_sets, strings
 from .common import MAX_KEY_BYTES
 from .hashes import Hash
-from .keyspace import Kept, Keyspace
+from .keyspace import Keyspace, StoredValue
 from .lists import List
 from .sets import Set
 from .sorted_sets import SortedSet
@@ -28,7 +28,7 @@ __all__ = ["SCRIPTS", "digest_of"]
 command = commands("scripting")
 log_command = commands("log")
 
-_MOST_BYTES = 16 << 20
+_MAX_LOADED_BYTES = 16 << 20
 """Longest total length of the scripts that clients have loaded."""
 
 _NO_SCRIPTS = (
@@ -241,7 +241,7 @@ def _forget(db: Keyspace, allowed: bytes, waiting: bytes, settings: bytes, names
 # -- Huey --------------------------------------------------------------------------------------------------------------
 
 
-def _take_due(db: Keyspace, schedule: bytes, now: bytes) -> Value:
+def _pop_due(db: Keyspace, schedule: bytes, now: bytes) -> Value:
     due = sorted_sets.zrangebyscore(db, schedule, b"-inf", now)
     sorted_sets.zremrangebyscore(db, schedule, b"-inf", now)
     return due
@@ -253,7 +253,7 @@ _JOB = b"rq:job:%b"
 _RESULTS = b"rq:results:%b"
 _DEPENDENTS = b"rq:job:%b:dependents"
 
-SCRIPTS: dict[bytes, tuple[Callable[..., Value], tuple[type[Kept] | None, ...], int]] = {
+SCRIPTS: dict[bytes, tuple[Callable[..., Value], tuple[type[StoredValue] | None, ...], int]] = {
     # redis-py, valkey-py
     b"c3f8721cbb97f72bc19e972846bd7aaf91901658": (strings.delifeq, (bytes,), 1),
     b"f335028e570b0f7f958d558097d9857b8dd9b09b": (_extend, (bytes,), 3),
@@ -279,7 +279,7 @@ SCRIPTS: dict[bytes, tuple[Callable[..., Value], tuple[type[Kept] | None, ...], 
     b"4ce96f07c3f3cca3ca58da6fbeb7d07ebf1e23d4": (_release_lost, (SortedSet, SortedSet, Hash, SortedSet), 6),
     b"cfc2f03eedca3549565274b1b2452765456ea38c": (_forget, (SortedSet, SortedSet, None, Set), 1),
     # Huey
-    b"4f30a2b0c2d7759adb15efd0d270a583531c67e2": (_take_due, (SortedSet,), 1),
+    b"4f30a2b0c2d7759adb15efd0d270a583531c67e2": (_pop_due, (SortedSet,), 1),
 }
 """The known scripts, by the SHA-1 of their text.
 
@@ -327,7 +327,7 @@ def scriptload(db: Keyspace, script: bytes) -> Value:
     if db.cluster_level() < 2:
         raise ReplyError("ERR unknown command 'SCRIPTLOAD'")
     digest = digest_of(script)
-    if digest not in db.scripts and sum(map(len, db.scripts.values())) + len(script) > _MOST_BYTES:
+    if digest not in db.scripts and sum(map(len, db.scripts.values())) + len(script) > _MAX_LOADED_BYTES:
         raise ReplyError("ERR the loaded scripts are too long in total: remove them with SCRIPT FLUSH")
     db.scripts[digest] = script
     return digest

@@ -19,7 +19,7 @@ from typing import TypeVar
 from ..errors import SnapshotError
 from .collection import Collection
 from .hashes import Hash
-from .keyspace import Kept, Keyspace
+from .keyspace import Keyspace, StoredValue
 from .lists import List
 from .sets import Set
 from .sorted_sets import SortedSet
@@ -34,12 +34,12 @@ _TYPES: dict[bytes, type[Collection]] = {b"h": Hash, b"l": List, b"s": Set, b"x"
 _STRING = b"t"
 _LETTERS: dict[type, bytes] = {bytes: _STRING, **{kind: letter for letter, kind in _TYPES.items()}}
 _HEAD = re.compile(rb"kv [23] %b %b %b %b(?: %b)?\n" % ((_NUMBER,) * 5))
-_LONGEST_HEAD = 120
+_MAX_HEAD_BYTES = 120
 
 
 def pieces(
     time: int,
-    values: list[dict[bytes, Kept]],
+    values: list[dict[bytes, StoredValue]],
     ends: list[dict[bytes, int]],
     watched: dict[bytes, int],
     scripts: dict[bytes, bytes],
@@ -61,7 +61,7 @@ def pieces(
         yield b"".join(texts)
 
 
-def _fields_of(values: list[dict[bytes, Kept]]) -> Iterator[bytes]:
+def _fields_of(values: list[dict[bytes, StoredValue]]) -> Iterator[bytes]:
     for key, value in _ordered(values):
         yield _LETTERS[type(value)] + key
         if isinstance(value, bytes):
@@ -85,7 +85,7 @@ def parse(pieces: Iterator[bytes]) -> Keyspace:
     """
     found = Keyspace()
     start = b""
-    while len(start) < _LONGEST_HEAD and (piece := next(pieces, None)) is not None:
+    while len(start) < _MAX_HEAD_BYTES and (piece := next(pieces, None)) is not None:
         start += piece
     if not start:
         return found

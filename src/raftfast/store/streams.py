@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import accumulate
 from typing import TypeAlias
 
-from ..commands.numbers import LARGEST, integer
+from ..commands.numbers import MAX_INT64, integer
 from ..commands.replies import NO_LIST, Named, ReplyError, Value
 from ..commands.table import Key, StreamKeys
 from .collection import Collection
@@ -21,8 +21,8 @@ __all__ = ["Stream", "arrived", "settled", "with_id"]
 Id: TypeAlias = "tuple[int, int]"
 """An entry's id: milliseconds since 1970, and a number that distinguishes entries of the same millisecond."""
 
-_MOST = (1 << 64) - 1
-_LAST = (_MOST, _MOST)
+_MAX_ID_PART = (1 << 64) - 1
+_LAST = (_MAX_ID_PART, _MAX_ID_PART)
 _NO_ID = "ERR Invalid stream ID specified as stream command argument"
 _SYNTAX = "ERR syntax error"
 
@@ -114,25 +114,25 @@ def _id(raw: bytes, number: int = 0) -> Id:
     first, dash, second = raw.partition(b"-")
     if first.isdigit() and (second.isdigit() or not dash) and len(raw) <= 41:
         found = int(first), int(second) if dash else number
-        if found <= _LAST and found[1] <= _MOST:
+        if found <= _LAST and found[1] <= _MAX_ID_PART:
             return found
     raise ReplyError(_NO_ID)
 
 
-def _end(raw: bytes, *, is_first: bool) -> Id:
+def _parse_bound(raw: bytes, *, is_first: bool) -> Id:
     """Parses one end of a range: `-`, `+`, an id, or `(` and an id to exclude."""
     if raw in (b"-", b"+"):
         return (0, 0) if raw == b"-" else _LAST
     if raw[:1] != b"(":
-        return _id(raw, 0 if is_first else _MOST)
-    at = _id(raw[1:], 0 if is_first else _MOST)
+        return _id(raw, 0 if is_first else _MAX_ID_PART)
+    at = _id(raw[1:], 0 if is_first else _MAX_ID_PART)
     if at == (_LAST if is_first else (0, 0)):
         raise ReplyError(f"ERR invalid {'start' if is_first else 'end'} ID for the interval")
-    return _after(at) if is_first else (at[0], at[1] - 1) if at[1] else (at[0] - 1, _MOST)
+    return _after(at) if is_first else (at[0], at[1] - 1) if at[1] else (at[0] - 1, _MAX_ID_PART)
 
 
 def _after(at: Id) -> Id:
-    return (at[0], at[1] + 1) if at[1] < _MOST else (at[0] + 1, 0)
+    return (at[0], at[1] + 1) if at[1] < _MAX_ID_PART else (at[0] + 1, 0)
 
 
 # -- writing -------------------------------------------------------------------------------------------------------
@@ -160,7 +160,7 @@ def xadd(db: Keyspace, key: Key, id: bytes, field: bytes, value: bytes, *rest: b
         raise ReplyError("ERR The stream has exhausted the last possible ID, unable to add more items")
     if wanted is None:
         wanted = max((db.now, 0), _after(last))
-    elif number == b"*" and wanted[0] == last[0] and last[1] < _MOST:
+    elif number == b"*" and wanted[0] == last[0] and last[1] < _MAX_ID_PART:
         wanted = _after(last)
     if wanted <= last:
         raise ReplyError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
@@ -244,19 +244,19 @@ def xlen(db: Keyspace, key: Key) -> Value:
 @command("readonly")
 def xrange(db: Keyspace, key: Key, start: bytes, end: bytes, *options: bytes) -> Value:
     """Returns the entries between two ids: key start end [COUNT count]."""
-    return _range(db, key, _end(start, is_first=True), _end(end, is_first=False), options, 1)
+    return _range(db, key, _parse_bound(start, is_first=True), _parse_bound(end, is_first=False), options, 1)
 
 
 @command("readonly")
 def xrevrange(db: Keyspace, key: Key, end: bytes, start: bytes, *options: bytes) -> Value:
     """Returns the entries between two ids in reverse order: key end start [COUNT count]."""
-    last = _end(end, is_first=False)
-    return _range(db, key, _end(start, is_first=True), last, options, -1)
+    last = _parse_bound(end, is_first=False)
+    return _range(db, key, _parse_bound(start, is_first=True), last, options, -1)
 
 
 def _range(db: Keyspace, key: bytes, first: Id, last: Id, options: tuple[bytes, ...], step: int) -> Value:
     given = options_of(options, b"COUNT")
-    count = max(integer(given[b"COUNT"]), 0) if given else LARGEST
+    count = max(integer(given[b"COUNT"]), 0) if given else MAX_INT64
     found = db.find(key, Stream)
     if found is None or count == 0:
         return [] if found is None else NO_LIST
@@ -271,7 +271,7 @@ def xread(db: Keyspace, streams: StreamKeys, key: StreamKeys, id: StreamKeys, *r
 
     The id `+` stands for the last entry itself.
     """
-    count, _, keys, ids = _asked((streams, key, id, *rest))
+    count, _, keys, ids = _parse_xread((streams, key, id, *rest))
     return _entries(db, count, zip(keys, ids, strict=True))
 
 
@@ -284,19 +284,19 @@ def _entries(db: Keyspace, count: int, wanted: Iterable[tuple[bytes, bytes]]) ->
         else:
             start = bisect_right(found.ids, _LAST if since == b"$" else _id(since))
         if start < len(found.ids):
-            answer.append((name, found.shown(found.ids[start : start + (count or LARGEST)])))
+            answer.append((name, found.shown(found.ids[start : start + (count or MAX_INT64)])))
     return answer or NO_LIST
 
 
 def arrived(db: Keyspace, line: list[bytes]) -> Value:
     """Returns the reply to a waiting XREAD command: see `KeyValueStore.arrived`. Ignores keys that are no stream."""
-    count, _, keys, ids = _asked(line[1:])
+    count, _, keys, ids = _parse_xread(line[1:])
     with suppress(Over):
         return _entries(db, count, [each for each in zip(keys, ids, strict=True) if db.type_of(each[0]) == Stream.name])
     return NO_LIST
 
 
-def _asked(words: Sequence[bytes]) -> tuple[int, int | None, list[bytes], list[bytes]]:
+def _parse_xread(words: Sequence[bytes]) -> tuple[int, int | None, list[bytes], list[bytes]]:
     """Parses an XREAD command. Returns COUNT, BLOCK, the keys and the ids. Raises ReplyError."""
     count = 0
     wait = None
@@ -328,7 +328,7 @@ def _milliseconds(raw: bytes) -> int:
 
 def settled(db: Keyspace, line: list[bytes]) -> tuple[list[bytes], int | None]:
     """Prepares an XREAD command for waiting: see `KeyValueStore.settled`. Ignores keys that are no stream."""
-    _, wait, keys, ids = _asked(line[1:])
+    _, wait, keys, ids = _parse_xread(line[1:])
     for place, key in enumerate(keys):
         if ids[place] == b"$":
             ids[place] = b"0"

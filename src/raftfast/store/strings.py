@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ..commands.numbers import LARGEST, as_text, floating, integer
+from ..commands.numbers import MAX_INT64, as_text, floating, integer
 from ..commands.replies import OK, ReplyError, Value
 from ..commands.table import Key, Pair
-from .common import end_in, options_of
+from .common import expiry_from_options, options_of
 from .keyspace import Keyspace
 from .table import commands
 
@@ -17,7 +17,7 @@ MAX_VALUE_BYTES = 16 << 20
 Each APPEND copies the whole value on the event loop of every member.
 """
 
-_ENDS = b"EX PX EXAT PXAT"
+_EXPIRY_OPTIONS = b"EX PX EXAT PXAT"
 
 command = commands("string")
 
@@ -66,8 +66,8 @@ def set_(db: Keyspace, key: Key, value: bytes, *options: bytes) -> Value:
         db.put(key, value)
         db.end_at(key, None)
         return OK
-    given = options_of(options, b"NX XX IFEQ", b"GET", _ENDS + b" KEEPTTL")
-    end = end_in(db, given, "set")
+    given = options_of(options, b"NX XX IFEQ", b"GET", _EXPIRY_OPTIONS + b" KEEPTTL")
+    end = expiry_from_options(db, given, "set")
     old = db.find(key, bytes) if b"GET" in given or b"IFEQ" in given else None
     refused = b"NX" in given if db.find(key) is not None else b"XX" in given
     if refused or (b"IFEQ" in given and given[b"IFEQ"] != old):
@@ -87,13 +87,13 @@ def setnx(db: Keyspace, key: Key, value: bytes) -> Value:
 @command("write", "denyoom")
 def setex(db: Keyspace, key: Key, seconds: bytes, value: bytes) -> Value:
     """Sets a value and its expiry time in seconds."""
-    return _set_until(db, key, value, end_in(db, {b"EX": seconds}, "setex"))
+    return _set_until(db, key, value, expiry_from_options(db, {b"EX": seconds}, "setex"))
 
 
 @command("write", "denyoom")
 def psetex(db: Keyspace, key: Key, milliseconds: bytes, value: bytes) -> Value:
     """Sets a value and its expiry time in milliseconds."""
-    return _set_until(db, key, value, end_in(db, {b"PX": milliseconds}, "psetex"))
+    return _set_until(db, key, value, expiry_from_options(db, {b"PX": milliseconds}, "psetex"))
 
 
 def _set_until(db: Keyspace, key: bytes, value: bytes, end: int | None) -> Value:
@@ -120,8 +120,8 @@ def getdel(db: Keyspace, key: Key) -> Value:
 def getex(db: Keyspace, key: Key, *options: bytes) -> Value:
     """Returns a value and sets its expiry time: key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT
     unix-time-milliseconds|PERSIST]."""
-    given = options_of(options, _ENDS + b" PERSIST")
-    end = end_in(db, given, "getex")
+    given = options_of(options, _EXPIRY_OPTIONS + b" PERSIST")
+    end = expiry_from_options(db, given, "getex")
     value = db.find(key, bytes)
     if value is not None and given:
         db.end_at(key, end)
@@ -215,7 +215,7 @@ def incrby(db: Keyspace, key: Key, amount: bytes) -> Value:
 @command("write", "denyoom", "fast")
 def decrby(db: Keyspace, key: Key, amount: bytes) -> Value:
     """Subtracts an integer from a number."""
-    if integer(amount) == -LARGEST - 1:
+    if integer(amount) == -MAX_INT64 - 1:
         raise ReplyError("ERR decrement would overflow")
     return _add(db, key, -integer(amount))
 
@@ -223,7 +223,7 @@ def decrby(db: Keyspace, key: Key, amount: bytes) -> Value:
 def _add(db: Keyspace, key: bytes, amount: int) -> int:
     old = db.find(key, bytes)
     total = (0 if old is None else integer(old)) + amount
-    if not -LARGEST - 1 <= total <= LARGEST:
+    if not -MAX_INT64 - 1 <= total <= MAX_INT64:
         raise ReplyError("ERR increment or decrement would overflow")
     db.put(key, b"%d" % total)
     return total

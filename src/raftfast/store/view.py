@@ -16,7 +16,7 @@ from ..commands.replies import ReplyError, Value
 from ..commands.table import find
 from ..patterns import glob
 from .common import check_keys
-from .keyspace import BUCKETS, Buckets, Kept, Keyspace
+from .keyspace import BUCKETS, Buckets, Keyspace, StoredValue
 from .streams import with_id
 from .table import COMMANDS, execute
 
@@ -26,7 +26,7 @@ _REFUSED = frozenset(("exec", "fence", "flushall", "flushdb", "randomkey", "scri
 """Commands that a view can't run: their result depends on the log, or on all keys."""
 
 
-class _FewKeys(Buckets[Any]):
+class _LazyBuckets(Buckets[Any]):
     """Parts that are created when they are needed, because a view has only a few keys."""
 
     __slots__ = ("_parts",)
@@ -48,7 +48,7 @@ class View(Keyspace):
     The store may change between two commands. Their results are right only if no key in `used` has changed since.
     """
 
-    new_buckets = _FewKeys
+    new_buckets = _LazyBuckets
 
     def __init__(self, base: Keyspace, now: int) -> None:
         super().__init__()
@@ -96,17 +96,17 @@ class View(Keyspace):
         self.used[key] = self._base.watched.get(key)
         number = zlib.crc32(key) % BUCKETS
         value = self._base._values.all[number].get(key)
-        end = self._base._ends.all[number].get(key)
+        end = self._base._expiries.all[number].get(key)
         if value is not None and (end is None or end > self.now):
             self._values.all[number][key] = value
             if end is not None:
-                self._ends.all[number][key] = end
+                self._expiries.all[number][key] = end
 
     def find(self, key: bytes, kind: Any = None) -> Any:
         self._use(key)
         return super().find(key, kind)
 
-    def put(self, key: bytes, value: Kept) -> None:
+    def put(self, key: bytes, value: StoredValue) -> None:
         self._use(key)
         super().put(key, value)
 

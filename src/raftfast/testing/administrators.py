@@ -20,7 +20,7 @@ from ..member import Member
 from ..membership.roles import DataPlane
 from ..node.changes import Changes
 from ..runtime.engine import Engine
-from .change_history import Call, Goal, check_history
+from .change_history import ChangeCall, Goal, check_history
 from .faults import draw_config, draw_faults
 from .loop import NodeLoop
 from .machine import Registers
@@ -41,7 +41,7 @@ _Plan = tuple[str, tuple[Goal, ...], Callable[[], Awaitable[None]]]
 """The name of a call, what it asks for, and how to make it."""
 
 
-class _Server(Changes, DataPlane):
+class _SimulatedServer(Changes, DataPlane):
     """A server during one life of its node: its calls, and its stream of writes. It stands in for an `Engine`."""
 
     def __init__(self, node: SimulatedNode, run: Administrators) -> None:
@@ -123,10 +123,10 @@ class Administrators:
             keep=keep,
             again=f"python -m raftfast.testing --changes --seed {seed} --nodes {nodes} runs it again",
         )
-        self.calls: list[Call] = []
+        self.calls: list[ChangeCall] = []
         self.lost_writes: dict[Failover, int] = {}
         self._rng = self.simulation.rng
-        self._servers: dict[int, _Server] = {}
+        self._servers: dict[int, _SimulatedServer] = {}
         self._is_over = False
         slot_calls = [self._add_slots, self._del_slots, *[self._move_slots, self._move_back] * 3]
         shard_calls = [self._replicate, self._replicate, *[self._failover] * 4]
@@ -135,7 +135,7 @@ class Administrators:
         self._planners = topics[seed // 2 % 4]
         self._rate = rng.choice((1.0, 3.0, 10.0))
 
-    def server_of(self, node_id: str | None) -> _Server | None:
+    def server_of(self, node_id: str | None) -> _SimulatedServer | None:
         """Returns the running server with this id, or None."""
         return next((each for each in self._servers.values() if each.node_id == node_id and each.loop.is_alive), None)
 
@@ -173,7 +173,7 @@ class Administrators:
             if server is not None and not server.loop.is_alive:
                 self._servers.pop(node.number).loop.end()
             if node.number not in self._servers and node.is_member and node.cluster_id == simulation.cluster_id:
-                server = self._servers[node.number] = _Server(node, self)
+                server = self._servers[node.number] = _SimulatedServer(node, self)
                 for work in (server.serve(), self._administer(server), self._administer(server)):
                     server.loop.spawn(work)
         simulation.timeline.at(simulation.timeline.now + 0.1 * self._rng.random(), self._start_servers)
@@ -204,14 +204,14 @@ class Administrators:
 
     # ------------------------------------------------------------------ calls
 
-    async def _administer(self, server: _Server) -> None:
+    async def _administer(self, server: _SimulatedServer) -> None:
         committed = self.simulation.workload.truth.committed
         while True:
             await asyncio.sleep(self._rng.expovariate(self._rate / 2))
             if self._is_over or not server.node.is_member:
                 return
             name, goals, make = self._rng.choice(self._planners)(server)
-            call = Call(name, server.node.number, goals, len(committed) - 1)
+            call = ChangeCall(name, server.node.number, goals, len(committed) - 1)
             self.calls.append(call)
             server.node.note("call", str(call))
             try:
@@ -229,20 +229,20 @@ class Administrators:
         slots = self._rng.sample(_SLOTS, self._rng.choice((1, 1, 1, 2)))
         return slots, tuple(Goal("owner", slot, owner) for slot in slots)
 
-    def _add_slots(self, server: _Server) -> _Plan:
+    def _add_slots(self, server: _SimulatedServer) -> _Plan:
         slots, goals = self._slots_for(server.node_id)
         return "add_slots", goals, partial(server.valkey.add_slots, slots)
 
-    def _del_slots(self, server: _Server) -> _Plan:
+    def _del_slots(self, server: _SimulatedServer) -> _Plan:
         slots, goals = self._slots_for(None)
         return "del_slots", goals, partial(server.valkey.del_slots, slots)
 
-    def _move_slots(self, server: _Server) -> _Plan:
+    def _move_slots(self, server: _SimulatedServer) -> _Plan:
         to = self._any_member()
         slots, goals = self._slots_for(to)
         return "move_slots", goals, partial(server.valkey.move_slots, slots, to)
 
-    def _move_back(self, server: _Server) -> _Plan:
+    def _move_back(self, server: _SimulatedServer) -> _Plan:
         """Undoes the last move, so that a late copy of it could take effect again."""
         line = self.simulation.workload.truth.committed[-1]
         entry = parse_entry(line.split(b" ", 1)[1]) if b" SLOT_CHANGE " in line else None
@@ -252,26 +252,26 @@ class Administrators:
         goals = tuple(Goal("owner", slot, entry.source_id) for slot in slots)
         return "move_slots", goals, partial(server.valkey.move_slots, slots, entry.source_id)
 
-    def _replicate(self, server: _Server) -> _Plan:
+    def _replicate(self, server: _SimulatedServer) -> _Plan:
         to = None if self._rng.random() < 0.2 else self._any_member()
         return "replicate", (Goal("primary", server.node_id, to),), partial(server.valkey.replicate, to)
 
-    def _failover(self, server: _Server) -> _Plan:
+    def _failover(self, server: _SimulatedServer) -> _Plan:
         force = self._rng.random() < 0.1
         goals = (Goal("primary", server.node_id, None),)
         return "failover by force" if force else "failover", goals, partial(server.valkey.failover, force=force)
 
-    def _announce(self, server: _Server) -> _Plan:
+    def _announce(self, server: _SimulatedServer) -> _Plan:
         flag = self._rng.random() < 0.5
         return "announce", (Goal("nofailover", server.node_id, flag),), partial(server.valkey.announce, nofailover=flag)
 
-    def _change_voter(self, server: _Server) -> _Plan:
+    def _change_voter(self, server: _SimulatedServer) -> _Plan:
         node_id = self._any_member()
         if self._rng.random() < 0.5:
             return "add_voter", (Goal("voter", node_id, True),), partial(server.add_voter, node_id)
         return "del_voter", (Goal("voter", node_id, False),), partial(server.del_voter, node_id)
 
-    def _forget(self, server: _Server) -> _Plan:
+    def _forget(self, server: _SimulatedServer) -> _Plan:
         """Forgets a member, if at least two would remain after all such calls that may still take effect."""
         members = set(self.simulation.workload.truth.state.nodes)
         going = {call.goals[0].subject for call in self.calls if call.name == "forget" and call.ended == inf}

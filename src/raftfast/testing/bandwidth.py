@@ -34,7 +34,7 @@ class SendBuffer:
             self._frames.append((message, frame))
             self.size += len(frame)
 
-    def take(self, size: int) -> tuple[list[Message], memoryview]:
+    def pop(self, size: int) -> tuple[list[Message], memoryview]:
         """Removes `size` bytes. Returns the messages that they complete, and all that has left of the next frame."""
         frames = self._frames
         self.size -= size

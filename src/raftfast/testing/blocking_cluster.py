@@ -17,7 +17,7 @@ from ..config import Config
 from ..node.loop_thread import LoopThread
 from ..statemachine import StateMachine
 from ..typed.state import State
-from .cluster import LOOK_INTERVAL, PATIENCE, Cluster
+from .cluster import DEFAULT_TIMEOUT, POLL_INTERVAL, Cluster
 
 __all__ = ["BlockingCluster"]
 
@@ -87,7 +87,7 @@ class BlockingCluster:
             raise ValueError("this node is not, or no longer, in the cluster (restart() returns a new node object)")
         return self.nodes.index(node)
 
-    def _faces(self, nodes: list[_node.Node]) -> list[Node]:
+    def _blocking_nodes(self, nodes: list[_node.Node]) -> list[Node]:
         return [self.nodes[self._cluster.nodes.index(node)] for node in nodes]
 
     # ------------------------------------------------------------------ inspection
@@ -100,7 +100,7 @@ class BlockingCluster:
     @property
     def live(self) -> list[Node]:
         """The nodes that are running."""
-        return self._faces(self._thread.call(lambda: self._cluster.live))
+        return self._blocking_nodes(self._thread.call(lambda: self._cluster.live))
 
     @property
     def machines(self) -> list[StateMachine]:
@@ -111,25 +111,25 @@ class BlockingCluster:
         """Returns the state machine of a node."""
         return self.machines[self._number_of(node)]
 
-    def leader(self, timeout: float = PATIENCE) -> Node:
+    def leader(self, timeout: float = DEFAULT_TIMEOUT) -> Node:
         """Waits until all live nodes agree on a leader, and returns it. Raises TimeoutError."""
-        return self._faces([self._thread.run(self._cluster.leader(timeout))])[0]
+        return self._blocking_nodes([self._thread.run(self._cluster.leader(timeout))])[0]
 
-    def followers(self, timeout: float = PATIENCE) -> list[Node]:
+    def followers(self, timeout: float = DEFAULT_TIMEOUT) -> list[Node]:
         """Returns the live nodes that follow the leader. Waits for a leader; raises TimeoutError."""
-        return self._faces(self._thread.run(self._cluster.followers(timeout)))
+        return self._blocking_nodes(self._thread.run(self._cluster.followers(timeout)))
 
     def converged(self) -> bool:
         """Returns whether all live nodes have applied the same entries and hold the same state."""
         return self._thread.call(self._cluster.converged)
 
-    def wait_until(self, condition: Callable[[], bool], timeout: float = PATIENCE) -> None:
+    def wait_until(self, condition: Callable[[], bool], timeout: float = DEFAULT_TIMEOUT) -> None:
         """Waits until `condition()` returns true. Calls it in this thread. Raises TimeoutError."""
         deadline = time.monotonic() + timeout
         while not condition():
             if time.monotonic() > deadline:
                 raise TimeoutError(f"the condition did not hold within {timeout} seconds\n{self.describe()}")
-            time.sleep(LOOK_INTERVAL)
+            time.sleep(POLL_INTERVAL)
 
     def describe(self) -> str:
         """Returns the status of all nodes, one per line."""

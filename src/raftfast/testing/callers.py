@@ -67,7 +67,7 @@ class Callers:
         self._inside: dict[str, list[tuple[Service, Lease]]] = {}
         self._tokens: dict[str, int] = {}
         self._watched: dict[Service, dict[str, int]] = {}
-        self._jobs = JobCallers(self.simulation, model, self._take_number)
+        self._jobs = JobCallers(self.simulation, model, self._next_number)
         self._is_over = False
 
     def run(self) -> None:
@@ -108,7 +108,7 @@ class Callers:
                 self._services.pop(node.number).loop.end()
                 service = None
             if service is None and node.is_member and node.log_cluster_id == self.simulation.cluster_id:
-                service = self._services[node.number] = Service(node, self._take_number)
+                service = self._services[node.number] = Service(node, self._next_number)
                 locks = [self._lock(service) for _ in range(self._rng.choice((1, 2, 4)))]
                 for task in (self._watch(service), self._write(service), *self._jobs.tasks(service), *locks):
                     service.loop.spawn(task)
@@ -125,7 +125,7 @@ class Callers:
             simulation.stop_gracefully(node, 0.2)
             simulation.run_for(self._rng.random())
 
-    def _take_number(self) -> int:
+    def _next_number(self) -> int:
         self._number += 1
         return self._number
 

@@ -35,7 +35,7 @@ from ..cluster.state import ClusterState, VerdictKind
 from ..errors import RaftError
 from .oracles import BrokenInvariant
 
-__all__ = ["Call", "Goal", "check_history"]
+__all__ = ["ChangeCall", "Goal", "check_history"]
 
 _OWN_REFUSALS = ("already busy", "already unassigned", "no primary to fail over")
 
@@ -67,7 +67,7 @@ class Goal(NamedTuple):
 
 
 @dataclass(eq=False)
-class Call:
+class ChangeCall:
     """One call. `began` and `ended` are commit indexes. `ended` is infinite while the call may still take effect."""
 
     name: str
@@ -88,7 +88,7 @@ class Call:
         return f"{self.name} ({goals}) on n{self.node}, from index {self.began} to {self.ended}"
 
 
-def check_history(calls: Sequence[Call], log: Sequence[bytes], lost_writes: Mapping[Failover, int]) -> None:
+def check_history(calls: Sequence[ChangeCall], log: Sequence[bytes], lost_writes: Mapping[Failover, int]) -> None:
     """Raises BrokenInvariant if the calls break a rule.
 
     `log` has the committed lines by index. `lost_writes` says how many writes the replica lacked at a failover.
@@ -119,7 +119,7 @@ def check_history(calls: Sequence[Call], log: Sequence[bytes], lost_writes: Mapp
         _check_answer(call, states[bisect_right(indexes, call.began) - 1 : bisect_right(indexes, call.ended)])
 
 
-def _may_take_effect_at(call: Call, index: int) -> bool:
+def _may_take_effect_at(call: ChangeCall, index: int) -> bool:
     # `forget` takes the vote first, and may be refused afterwards (PROTOCOL 8).
     may_take_effect = call.error is None or call.error.may_take_effect or call.name == "forget"
     return may_take_effect and call.began < index <= call.ended
@@ -142,7 +142,7 @@ def _effects(entry: Entry, before: ClusterState, after: ClusterState) -> Iterato
         yield Goal("member", entry.node_id, False)
 
 
-def _find_cause(effect: Goal, index: int, before: ClusterState, lasting: Sequence[Call]) -> None:
+def _find_cause(effect: Goal, index: int, before: ClusterState, lasting: Sequence[ChangeCall]) -> None:
     """Gives an effect to the call that ends first among those that can have caused it."""
     if effect.kind == "voter" and any(Goal("member", effect.subject, False) in call.goals for call in lasting):
         return
@@ -153,7 +153,7 @@ def _find_cause(effect: Goal, index: int, before: ClusterState, lasting: Sequenc
     min(causes, key=lambda call: call.ended).effects.add(effect)
 
 
-def _asks_for(call: Call, effect: Goal, before: ClusterState) -> bool:
+def _asks_for(call: ChangeCall, effect: Goal, before: ClusterState) -> bool:
     if effect.kind != "primary" or effect.value is None:
         return effect in call.goals
     # A node that becomes a replica moves its own replicas first. The primary that it named may be a replica by now.
@@ -162,7 +162,7 @@ def _asks_for(call: Call, effect: Goal, before: ClusterState) -> bool:
     return call.name == "replicate" and is_mover and effect.value == (before.primary_of(str(value)) or value)
 
 
-def _check_answer(call: Call, states: Sequence[ClusterState]) -> None:
+def _check_answer(call: ChangeCall, states: Sequence[ClusterState]) -> None:
     """Checks a success or a refusal against the states while the call lasted."""
     if call.has_succeeded and not all(any(map(goal.holds, states)) for goal in call.goals):
         raise BrokenInvariant(f"{call} succeeded, but what it asked for never held then")
@@ -171,7 +171,7 @@ def _check_answer(call: Call, states: Sequence[ClusterState]) -> None:
         raise BrokenInvariant(f"{call} was refused, but the reason never held then: {call.error}")
 
 
-def _is_refused(call: Call, goal: Goal, state: ClusterState) -> bool:
+def _is_refused(call: ChangeCall, goal: Goal, state: ClusterState) -> bool:
     if call.name == "add_slots":
         return state.owner_of(int(goal.subject)) not in (None, goal.value)
     return goal.holds(state)

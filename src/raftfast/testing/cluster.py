@@ -20,12 +20,12 @@ from ..node import Node
 from ..statemachine import StateMachine
 from ..typed.state import State
 
-__all__ = ["LOOK_INTERVAL", "PATIENCE", "Cluster"]
+__all__ = ["DEFAULT_TIMEOUT", "POLL_INTERVAL", "Cluster"]
 
-PATIENCE = 60.0
+DEFAULT_TIMEOUT = 60.0
 """Default time limit in seconds. It is long because a machine may be slow; no method waits longer than it must."""
 
-LOOK_INTERVAL = 0.01
+POLL_INTERVAL = 0.01
 """Seconds between two checks of a condition that a caller waits for."""
 
 _HOST = "127.0.0.1"
@@ -110,12 +110,12 @@ class Cluster:
 
     async def _form(self) -> None:
         """Has the first node meet each node that is still alone. Repeats that, because a busy joiner may time out."""
-        deadline = asyncio.get_running_loop().time() + PATIENCE
+        deadline = asyncio.get_running_loop().time() + DEFAULT_TIMEOUT
         while True:
             for other in self.nodes[1:]:
                 if len(other.cluster.nodes) == 1:
                     await self._meet(self.nodes[0], other, deadline)
-            if await self._holds(self._is_formed, 5 * self.config.node_timeout):
+            if await self._poll_until(self._is_formed, 5 * self.config.node_timeout):
                 return
             if asyncio.get_running_loop().time() > deadline:
                 raise TimeoutError(f"the nodes did not form a cluster in time\n{self.describe()}")
@@ -143,7 +143,7 @@ class Cluster:
         leader = await self.leader()
         node = await self._start(number, 0)
         self.nodes.append(node)
-        await self._meet(leader, node, asyncio.get_running_loop().time() + PATIENCE)
+        await self._meet(leader, node, asyncio.get_running_loop().time() + DEFAULT_TIMEOUT)
         await self.wait_until(lambda: node.status().standing == "member")
         return node
 
@@ -183,13 +183,13 @@ class Cluster:
         """Returns the state machine of a node."""
         return self.machines[self._number_of(node)]
 
-    async def leader(self, timeout: float = PATIENCE) -> Node:
+    async def leader(self, timeout: float = DEFAULT_TIMEOUT) -> Node:
         """Waits until all live nodes agree on a leader, and returns it. Raises TimeoutError."""
         await self.wait_until(lambda: self._agreed_leader() is not None, timeout)
         leader = self._agreed_leader()
         return leader if leader is not None else await self.leader(timeout)
 
-    async def followers(self, timeout: float = PATIENCE) -> list[Node]:
+    async def followers(self, timeout: float = DEFAULT_TIMEOUT) -> list[Node]:
         """Returns the live nodes that follow the leader. Waits for a leader; raises TimeoutError."""
         leader = await self.leader(timeout)
         return [node for node in self.live if node is not leader]
@@ -207,17 +207,17 @@ class Cluster:
         applied = {index for status in statuses for index in (status.last_applied, status.commit_index)}
         return len(applied) == 1 and len({node.state_digest() for node in self.live}) == 1
 
-    async def wait_until(self, condition: Callable[[], bool], timeout: float = PATIENCE) -> None:
+    async def wait_until(self, condition: Callable[[], bool], timeout: float = DEFAULT_TIMEOUT) -> None:
         """Waits until `condition()` returns true; checks it 100 times a second. Raises TimeoutError."""
-        if not await self._holds(condition, timeout):
+        if not await self._poll_until(condition, timeout):
             raise TimeoutError(f"the condition did not hold within {timeout} seconds\n{self.describe()}")
 
-    async def _holds(self, condition: Callable[[], bool], timeout: float) -> bool:
+    async def _poll_until(self, condition: Callable[[], bool], timeout: float) -> bool:
         deadline = asyncio.get_running_loop().time() + timeout
         while not condition():
             if asyncio.get_running_loop().time() > deadline:
                 return False
-            await asyncio.sleep(LOOK_INTERVAL)
+            await asyncio.sleep(POLL_INTERVAL)
         return True
 
     def describe(self) -> str:

@@ -23,13 +23,13 @@ class DiskThread:
         self,
         disk: SimulatedDisk,
         run: Callable[[Worker, Callable[[], Any], Done], None],
-        tell: Callable[[Lane], None],
+        notify: Callable[[Lane], None],
     ) -> None:
-        """`run` is that of a `World`. `tell` has `Driver.on_lane_progress` called later, unless the lane is gone."""
+        """`run` is that of a `World`. `notify` has `Driver.on_lane_progress` called later, unless the lane is gone."""
         self.lane: Lane | None = None
         self._disk = disk
         self._run = run
-        self._tell = tell
+        self._notify = notify
         self.link: Link | None = None
         self._waiting: list[Message] = []
         """Messages that came while the disk was writing."""
@@ -73,17 +73,17 @@ class DiskThread:
         self._part_size = 0
         return taken, begun, rest
 
-    def came(self, link: Link, messages: list[Message]) -> bool:
+    def on_messages(self, link: Link, messages: list[Message]) -> bool:
         """Takes messages of the lent link. Returns False if the link is not lent: the node must take them."""
         if self.lane is None or link is not self.link:
             return False
         self._waiting += messages
         if self._begun is None and not self.lane.has_ended:
-            self._go_on(self.lane)
+            self._feed_waiting(self.lane)
         return True
 
-    def take_part(self, link: Link, part: memoryview) -> bool:
-        """Takes all that has arrived of an incomplete frame. Returns as `came` does."""
+    def on_partial_frame(self, link: Link, part: memoryview) -> bool:
+        """Takes all that has arrived of an incomplete frame. Returns as `on_messages` does."""
         if self.lane is None or link is not self.link:
             return False
         if self._begun is None and not self._waiting and not self.lane.has_ended:
@@ -92,7 +92,7 @@ class DiskThread:
             self._feed(self.lane, data)
         return True
 
-    def _go_on(self, lane: Lane) -> None:
+    def _feed_waiting(self, lane: Lane) -> None:
         data = b"".join(map(wire.encode, self._waiting))[self._part_size :]
         self._waiting = []
         self._part_size = 0
@@ -102,7 +102,7 @@ class DiskThread:
         text = lane.feed(data)
         if text is None:
             if lane.has_ended:
-                self._tell(lane)  # the node must take the message
+                self._notify(lane)  # the node must take the message
         elif text:
             entries = [line.split(b" ", 3) for line in text.split(b"\n")[:-1]]
             begun = self._begun = _Write(lambda *result: self._stored(lane, *result))
@@ -115,17 +115,17 @@ class DiskThread:
             return  # `append` will ask for the result
         if error is not None:
             lane.has_ended = True
-            self._tell(lane)
+            self._notify(lane)
             return
         self._begun = None
         self._acknowledge(lane)
         if self._waiting and not lane.has_ended:
-            self._go_on(lane)
+            self._feed_waiting(lane)
 
     def _acknowledge(self, lane: Lane) -> None:
         if self.link is not None:
             self.link.send(wire.decode(lane.stored()[8:]))
-        self._tell(lane)
+        self._notify(lane)
 
 
 class _Write:

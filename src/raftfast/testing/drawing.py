@@ -29,7 +29,7 @@ _TEXTS = ("a", "b", "c", "d", "", "a longer one", "\n\\n\\", "é\0\"'")
 _PATHS = ("a", "b/c", "/", ".")
 _EPOCH = datetime(2001, 2, 3, tzinfo=UTC)
 
-_DEEPEST = 6
+_MAX_DEPTH = 6
 """The depth from which containers are empty, so that recursive values end."""
 
 _MAX_TRIES = 30
@@ -119,14 +119,14 @@ class _Drawing:
                 return self._container(shape, depth + 1)
             case Union():
                 alternatives = list(shape.alternatives.values())
-                ending = [each for each in alternatives if not _needs(each, shape)] if depth >= _DEEPEST else []
+                ending = [each for each in alternatives if not _needs(each, shape)] if depth >= _MAX_DEPTH else []
                 return self.value(rng.choice(ending or alternatives), depth + 1)
             case Json():
                 return self.value(rng.choice(list(shape.by_kind.values())), depth + 1)
         return _SINGLE[shape.kinds[0]](rng)
 
     def _container(self, shape: Many | Fixed | Mapping | Optional, depth: int) -> Any:
-        count = self._rng.randrange(4) if depth <= _DEEPEST else 0
+        count = self._rng.randrange(4) if depth <= _MAX_DEPTH else 0
         match shape:
             case Many():
                 return shape.kind(self.value(shape.item, depth) for _ in range(count))
@@ -134,7 +134,7 @@ class _Drawing:
                 return tuple(self.value(item, depth) for item in shape.items)
             case Mapping():
                 return {self.value(shape.key, depth): self.value(shape.item, depth) for _ in range(count)}
-        return self.value(shape.inner, depth) if self._rng.choice((depth <= _DEEPEST, False)) else None
+        return self.value(shape.inner, depth) if self._rng.choice((depth <= _MAX_DEPTH, False)) else None
 
     def _record(self, shape: Record, depth: int) -> Any:
         """Returns a record that its class accepts. If none is found, returns one that skips the checks."""
@@ -142,7 +142,7 @@ class _Drawing:
             values = {
                 name: self.value(field.shape, depth)
                 for name, field in shape.fields.items()
-                if not field.is_optional or (depth <= _DEEPEST and self._rng.random() < 0.5)
+                if not field.is_optional or (depth <= _MAX_DEPTH and self._rng.random() < 0.5)
             }
             try:
                 record = self._records[shape].construct(values)

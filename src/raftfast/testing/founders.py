@@ -24,7 +24,7 @@ _KINDS = ("crash", "lose", "lose", "pause", "cut", "stall", "drift")
 
 
 @dataclass(slots=True)
-class _Seen:
+class _SeenClusters:
     """The clusters that existed at any time while faults were injected.
 
     `begun` are those that may have begun: a node had more than the founding entries, or all founders have stored them.
@@ -43,7 +43,7 @@ def disturb_founding(simulation: Simulation) -> None:
     """
     rng = simulation.rng
     timeout = simulation.config.node_timeout
-    seen = _Seen()
+    seen = _SeenClusters()
     kinds = rng.choice((_KINDS, _KINDS, ("lose",)))
     twins = [rng.choice(simulation.nodes)] if simulation.size > 2 and rng.random() < 0.2 else []
     if twins:
@@ -51,7 +51,7 @@ def disturb_founding(simulation: Simulation) -> None:
         twins.append(simulation.add_twin(twins[0]))
     for _ in range(rng.randrange(_MAX_FAULTS)):
         simulation.run_for(rng.choice((0.01, 0.05, 0.2, 1.0)) * timeout * rng.random())
-        _strike(simulation, rng.choice(simulation.nodes), rng.choice(kinds), seen)
+        _inject_fault(simulation, rng.choice(simulation.nodes), rng.choice(kinds), seen)
     simulation.run_for(rng.choice((0.01, 0.1, 1.0)) * timeout * rng.random())
     if twins:
         ended = twins.pop(rng.randrange(2))
@@ -82,7 +82,7 @@ def _wipe_stuck_founder(simulation: Simulation, node: SimulatedNode) -> None:
             node.start()
 
 
-def _strike(simulation: Simulation, node: SimulatedNode, kind: str, seen: _Seen) -> None:
+def _inject_fault(simulation: Simulation, node: SimulatedNode, kind: str, seen: _SeenClusters) -> None:
     rng = simulation.rng
     timeout = simulation.config.node_timeout
     if kind == "lose" and _may_lose(simulation, node, seen):
@@ -104,7 +104,7 @@ def _strike(simulation: Simulation, node: SimulatedNode, kind: str, seen: _Seen)
         simulation.timeline.at(simulation.timeline.now + timeout * 3 * rng.random(), simulation.network.unblock, pairs)
 
 
-def _may_lose(simulation: Simulation, node: SimulatedNode, seen: _Seen) -> bool:
+def _may_lose(simulation: Simulation, node: SimulatedNode, seen: _SeenClusters) -> bool:
     """Returns whether the node's folder may be lost: no cluster has begun, or a majority of its voters keep theirs."""
     begun = _clusters(simulation, seen)
     if begun and len(simulation.nodes) > simulation.size:
@@ -113,13 +113,13 @@ def _may_lose(simulation: Simulation, node: SimulatedNode, seen: _Seen) -> bool:
 
 
 def _leaves_majority(simulation: Simulation, node: SimulatedNode, begun: set[str]) -> bool:
-    """Returns whether a majority of the voters of each cluster in `begun` have their folders without `node`."""
+    """Returns whether each cluster in `begun` keeps a majority if `node` loses its folder."""
     disks = {other.node_id: _cluster_on(other) for other in simulation.nodes}
     left = {node_id for node_id, (cluster, _, _) in disks.items() if cluster in begun} - {node.node_id}
     return all(is_majority(voters, left) for cluster, _, voters in disks.values() if cluster in begun)
 
 
-def _clusters(simulation: Simulation, seen: _Seen) -> set[str]:
+def _clusters(simulation: Simulation, seen: _SeenClusters) -> set[str]:
     """Returns the clusters that may have begun by now, except those of which nothing is left."""
     disks = {other.node_id: _cluster_on(other) for other in simulation.nodes}
     begun = seen.begun

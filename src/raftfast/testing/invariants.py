@@ -32,7 +32,7 @@ from .machine import Watch, split_command
 from .network import End
 from .oracles import BrokenInvariant, SessionOracle, ShardOracle
 from .readiness import ReadinessCheck
-from .second_process import Step
+from .second_process import RecordedCommand
 from .simulated_disk import SimulatedDisk, term_of
 from .states import KnownStates, MachineLife, different_answers
 
@@ -131,10 +131,10 @@ class ClusterTruth:
                 return self.sessions.may_repeat(line)
         return False
 
-    def steps(self) -> list[Step]:
+    def steps(self) -> list[RecordedCommand]:
         """Returns all applied commands, to apply them again in a second process."""
         return [
-            Step(each.at, each.inner, each.level, each.result, each.where, self.states.hash_at(each.at))
+            RecordedCommand(each.at, each.inner, each.level, each.result, each.where, self.states.hash_at(each.at))
             for each in self.applied
         ]
 
@@ -144,8 +144,8 @@ class ClusterTruth:
         return self.digests[position] if position >= 0 else bytes(16)
 
 
-class _Seen:
-    """What the checks last saw of one node."""
+class _LastSeen:
+    """The state of one node at its last check."""
 
     __slots__ = ("applied", "beginnings", "commit", "matches", "state_index", "term", "turns", "verified", "voters")
 
@@ -166,7 +166,7 @@ class Checks:
         self.forgiven_criticals = ("the disk has stopped responding: stepping down as leader",)
         self.readiness = ReadinessCheck()
         self._nodes = nodes
-        self._seen: dict[int, _Seen] = {}
+        self._seen: dict[int, _LastSeen] = {}
         self._max_sessions = max_sessions
         self._destroyed: dict[str, list[SimulatedDisk]] = {}
 
@@ -204,8 +204,8 @@ class Checks:
                 f"node {node.number} started with {member.raft.hard_state}, but its disk holds {node.disk.hard}"
             )
 
-    def _baseline(self, node: SimulatedNode) -> _Seen:
-        seen = self._seen[node.number] = _Seen()
+    def _baseline(self, node: SimulatedNode) -> _LastSeen:
+        seen = self._seen[node.number] = _LastSeen()
         if node.member is not None:
             raft = node.member.raft
             seen.beginnings = raft.reset_count
@@ -256,7 +256,7 @@ class Checks:
             raise BrokenInvariant(f"node {node.number} committed an entry in a second cluster")
         seen.commit = raft.commit_index
 
-    def turned(self, node: SimulatedNode, member: Member) -> None:
+    def check_turn(self, node: SimulatedNode, member: Member) -> None:
         """Checks what a turn of this node may have changed."""
         raft = member.raft
         seen = self._seen[node.number]
@@ -363,7 +363,7 @@ class Checks:
         if open_changes > 1:
             raise BrokenInvariant(f"node {node.number} has {open_changes} voter changes under way at once")
 
-    def _check_leader(self, node: SimulatedNode, member: Member, truth: ClusterTruth, seen: _Seen) -> None:
+    def _check_leader(self, node: SimulatedNode, member: Member, truth: ClusterTruth, seen: _LastSeen) -> None:
         raft = member.raft
         leadership = member.raft.leadership
         if leadership is None:
@@ -445,7 +445,7 @@ class Checks:
                 f"{len(raft.voters)} voters have stored"
             )
 
-    def _check_state(self, node: SimulatedNode, member: Member, truth: ClusterTruth, seen: _Seen) -> None:
+    def _check_state(self, node: SimulatedNode, member: Member, truth: ClusterTruth, seen: _LastSeen) -> None:
         """Checks state machine safety: at the same index, all nodes have the same state."""
         applied = member.raft.last_applied
         newest = truth.state_indexes[bisect_right(truth.state_indexes, applied) - 1]
@@ -600,7 +600,7 @@ class MachineWatch(Watch):
         """Compares the machine's state after the command at `index` with that of other nodes."""
         truth = self._checks.truth_of(self._node)
         if truth is not None:
-            truth.states.see(index, state, self._where)
+            truth.states.record(index, state, self._where)
 
     def padding(self) -> int:
         """Returns the padding of the run."""

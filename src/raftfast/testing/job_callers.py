@@ -35,7 +35,7 @@ _Item = tuple[int, str]
 class JobCallers:
     """The producers and workers of one run."""
 
-    def __init__(self, simulation: Simulation, model: Model, take_number: Callable[[], int]) -> None:
+    def __init__(self, simulation: Simulation, model: Model, next_number: Callable[[], int]) -> None:
         self.is_calm = False
         """Whether jobs no longer harm their worker's process."""
         self.is_over = False
@@ -43,7 +43,7 @@ class JobCallers:
         self._simulation = simulation
         self._rng = simulation.rng
         self._model = model
-        self._take_number = take_number
+        self._next_number = next_number
         self._accepted = set[int]()
         self._unreadable = set[int]()
         self._ended = set[int]()
@@ -61,7 +61,7 @@ class JobCallers:
         while not self.is_over:
             await asyncio.sleep(rng.expovariate(1.5))
             name = rng.choice(QUEUES)
-            number = self._take_number()
+            number = self._next_number()
             kind = rng.choice(_KINDS)
             jobs = _queue(service, name)
             with suppress(RaftError):
@@ -162,7 +162,7 @@ class JobCallers:
 
     def _check_wake_up(self, service: Service) -> None:
         """Checks that a job wakes a worker that waits without a timeout."""
-        number = self._take_number()
+        number = self._next_number()
         self._simulation.run_for(2.0)
         service.loop.create_task(_queue(service, "endless").put((number, "good"), delay=0.5))
         if not self._simulation.run_until(lambda: number in self._ended, 10.0):

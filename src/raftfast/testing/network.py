@@ -186,9 +186,9 @@ class Network:
         end.unsent.clear()
         if reason is not None and not end.swallows and not end.other.closed:
             when = max(end.last_arrival, self._timeline.now + self.delay())
-            self._timeline.at(when, self._tell, end.other, reason)
+            self._timeline.at(when, self._report_closed, end.other, reason)
 
-    def _tell(self, end: End, reason: str) -> None:
+    def _report_closed(self, end: End, reason: str) -> None:
         if self.ends.pop(end.id, None) is not None:
             end.closed = True
             end.unsent.clear()
@@ -199,7 +199,7 @@ class Network:
         for side in (end, end.other):
             side.swallows = True
             if not side.closed:
-                self._timeline.at(self._timeline.now + self.delay(), self._tell, side, "reset")
+                self._timeline.at(self._timeline.now + self.delay(), self._report_closed, side, "reset")
 
     # ------------------------------------------------------------------ messages
 
@@ -294,7 +294,7 @@ class Network:
             end.unsent.clear()
         is_open = end.pair not in self.blocked
         if is_open and size and end.unsent.size:
-            self._travel(end, *end.unsent.take(size))
+            self._travel(end, *end.unsent.pop(size))
         if not end.unsent.size:
             self._finish_closing(end)
         end.is_sending = is_open and end.unsent.size > 0

@@ -107,7 +107,7 @@ class Operators:
         self.forget_lost()
         simulation.bring_in()
         alone = any(node.member is not None and node.member.phase is Phase.ALONE for node in simulation.nodes)
-        self._is_repairing = simulation.storm.raging and (alone or bool(self.lost))
+        self._is_repairing = simulation.storm.is_active and (alone or bool(self.lost))
         if self._is_repairing:
             self._schedule_repair()
 

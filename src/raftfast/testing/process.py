@@ -42,7 +42,7 @@ _TIME_SLICE = 0.002
 
 
 @dataclass(slots=True)
-class _Target:
+class _DialTarget:
     """An address that the node dials, and the link to it."""
 
     key: str
@@ -153,13 +153,13 @@ class SimulatedNode:
     def _clear(self) -> None:
         """Resets everything that belongs to one life of the process."""
         self.ends = {}
-        self._targets: dict[str, _Target] = {}
+        self._targets: dict[str, _DialTarget] = {}
         self._wake_at = float("inf")
         self._timer = 0
         self._held: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         self._held_timer: int | None = None
         self._procedures: list[Procedure[Any]] = []
-        self._thread = DiskThread(self.disk, self.run, self._tell)
+        self._thread = DiskThread(self.disk, self.run, self._report_lane_progress)
         self._workers: dict[Worker, SimulatedWorker] = {
             "disk": SimulatedWorker(self, may_take_long=False),
             "state": SimulatedWorker(self, may_take_long=True),
@@ -411,7 +411,7 @@ class SimulatedNode:
         and at each write. If a write does not fit, the node stops. It restarts after `restart_after` seconds, if given.
         """
         self.note("room", "unlimited" if room is None else f"{room} bytes")
-        self.disk.room = room
+        self.disk.space_left = room
         if room is not None:
             self.restart_after = restart_after
 
@@ -456,7 +456,7 @@ class SimulatedNode:
         self.disk_stalled_until = 0.0
         self.disk_slowness = 1.0
         self.disk.fails = False
-        if self.disk.room is not None:
+        if self.disk.space_left is not None:
             self.fill_disk(None)
         if not 0.5 <= self._rate <= 2.0:
             self.drift(1.0)
@@ -574,7 +574,7 @@ class SimulatedNode:
     def take_lane_entries(self, lane: Lane) -> AppendEntries | None:
         return self._thread.take_lane_entries(lane)
 
-    def _tell(self, lane: Lane) -> None:
+    def _report_lane_progress(self, lane: Lane) -> None:
         self.later(0.005 * self._rng.random(), self._on_lane_progress, lane)
 
     def _on_lane_progress(self, lane: Lane) -> None:
@@ -585,7 +585,7 @@ class SimulatedNode:
         end = cast(End, self._thread.link)
         taken, begun, rest = self._thread.end_offload(lane)
         if rest:
-            self._timeline.soon(self._arrive, self.life, self._take_messages, (end, rest))
+            self._timeline.soon(self._arrive, self.life, self._deliver_messages, (end, rest))
         return taken, begun
 
     def is_over(self, began: float) -> bool:
@@ -593,7 +593,7 @@ class SimulatedNode:
 
     def turn_is_over(self) -> bool:
         if self.member is not None:
-            self._checks.turned(self, self.member)
+            self._checks.check_turn(self, self.member)
         if self._procedures:
             waiting = self._procedures
             self._procedures = []
@@ -635,16 +635,16 @@ class SimulatedNode:
     def _read(self, end: End, messages: list[Message], part: memoryview) -> None:
         end.part_size = len(part)
         if messages:
-            self._take_messages(end, messages)
+            self._deliver_messages(end, messages)
         if part and not end.closed:
-            self._thread.take_part(end, part)
+            self._thread.on_partial_frame(end, part)
 
-    def _take_messages(self, end: End, messages: list[Message]) -> None:
+    def _deliver_messages(self, end: End, messages: list[Message]) -> None:
         if end.closed:
             return
         for message in messages:
             self.note(type(message).__name__, (end.origin, message))
-        if not self._thread.came(end, messages):
+        if not self._thread.on_messages(end, messages):
             self.driver.link_messages(end, messages)
 
     def send(self, end: End, messages: list[Message]) -> None:
@@ -685,7 +685,7 @@ class SimulatedNode:
                 if target.end is not None:
                     target.end.close("no longer wanted")
         for key in sorted(targets.keys() - self._targets.keys()):
-            self._targets[key] = _Target(key, targets[key])
+            self._targets[key] = _DialTarget(key, targets[key])
             self._dial(self._targets[key])
 
     def meet(self, other: SimulatedNode, token: Any) -> None:
@@ -702,10 +702,10 @@ class SimulatedNode:
         self.member.meet(token, (other.ip, 17000), self.clock())
         self.driver.schedule()
 
-    def _dial(self, target: _Target) -> None:
+    def _dial(self, target: _DialTarget) -> None:
         self.later(self.simulation.network.delay(), self._connect, target)
 
-    def _connect(self, target: _Target) -> None:
+    def _connect(self, target: _DialTarget) -> None:
         if self._targets.get(target.key) is not target:
             return
         simulation = self.simulation
@@ -717,12 +717,12 @@ class SimulatedNode:
         target.end = end
         self.link_is_open(end)
 
-    def _dial_failed(self, target: _Target) -> None:
+    def _dial_failed(self, target: _DialTarget) -> None:
         if self._targets.get(target.key) is target:
             self.driver.dial_failed(target.key, "no node is listening there")
             self._dial_again(target)
 
-    def _dial_again(self, target: _Target) -> None:
+    def _dial_again(self, target: _DialTarget) -> None:
         delay = backoff_delay(target.failures, self._rng, 0.05, 1.0)
         target.failures += 1
         self.later(delay, self._connect, target)

@@ -59,7 +59,7 @@ class ReadinessCheck:
 
     def __init__(self) -> None:
         self._committed: dict[tuple[str, int, int | None], int] = {}
-        """What was committed when a round began, by leader, term and round."""
+        """The commit index at the start of each round, by leader, term and round."""
         self._following: dict[tuple[int, int, str, int], _Following] = {}
 
     def on_sent(self, member: Member, message: Message) -> None:

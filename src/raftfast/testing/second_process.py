@@ -22,13 +22,13 @@ from .carried import carried, received
 from .machine import Watch, WatchedMachine
 from .states import SECOND_PROCESS, MachineFault, MachineLife, different_answers, different_states, hash_of
 
-__all__ = ["Step", "compare", "start"]
+__all__ = ["RecordedCommand", "compare", "start"]
 
 _New: TypeAlias = Callable[[], StateMachine]
 _StateOf: TypeAlias = Callable[[StateMachine], bytes] | None
 
 
-class Step(NamedTuple):
+class RecordedCommand(NamedTuple):
     """A command of the run, the level of the cluster at that moment, and what the command gave on the first node."""
 
     number: int
@@ -41,7 +41,7 @@ class Step(NamedTuple):
 
 
 class _Difference(NamedTuple):
-    """What the second process has after the first step that differs. `state` is None if the answer differs."""
+    """The second process's result of the first step that differs. `state` is None if the answer differs."""
 
     at: int
     answer: bytes
@@ -51,7 +51,7 @@ class _Difference(NamedTuple):
 # ---------------------------------------------------------------------- in the process of the simulation
 
 
-def compare(new: _New, state_of: _StateOf, steps: Sequence[Step]) -> None:
+def compare(new: _New, state_of: _StateOf, steps: Sequence[RecordedCommand]) -> None:
     """Applies the commands of a run again in the second process.
 
     Raises MachineFault for the first command after which the answer or the state differs. Warns if the state machine
@@ -71,7 +71,9 @@ def compare(new: _New, state_of: _StateOf, steps: Sequence[Step]) -> None:
         raise _fault(machine, new, state_of, steps, found)
 
 
-def _fault(machine: bytes, new: _New, state_of: _StateOf, steps: Sequence[Step], found: _Difference) -> MachineFault:
+def _fault(
+    machine: bytes, new: _New, state_of: _StateOf, steps: Sequence[RecordedCommand], found: _Difference
+) -> MachineFault:
     """Returns the error for a difference.
 
     The run compared the state after some commands only. So this looks for the first command after which it differs.
@@ -80,11 +82,11 @@ def _fault(machine: bytes, new: _New, state_of: _StateOf, steps: Sequence[Step],
     same = max((at for at, step in enumerate(steps[:-1]) if step.state is not None), default=-1)
     closer = [
         step if at <= same else step._replace(state=hash_of(watched.look()))
-        for at, (step, (_, watched)) in enumerate(zip(steps, _played(new, state_of, steps), strict=True))
+        for at, (step, (_, watched)) in enumerate(zip(steps, _replay(new, state_of, steps), strict=True))
     ]
     again = _ask(machine, closer)
     found = again if isinstance(again, _Difference) else found
-    *_, (_, watched) = _played(new, state_of, steps[: found.at + 1])
+    *_, (_, watched) = _replay(new, state_of, steps[: found.at + 1])
     number, command, _, answer, where, _ = steps[found.at]
     if found.state is None:
         return different_answers(number, command, answer, where, found.answer, SECOND_PROCESS)
@@ -137,7 +139,7 @@ def _stop() -> None:
 atexit.register(_stop)
 
 
-def _ask(machine: bytes, steps: Sequence[Step]) -> _Difference | Exception | None:
+def _ask(machine: bytes, steps: Sequence[RecordedCommand]) -> _Difference | Exception | None:
     """Returns the first difference, None if there is none, or the reason why the state machine can't be created."""
     process = _running()
     question = cast(IO[bytes], process.stdin)
@@ -157,7 +159,7 @@ def _ask(machine: bytes, steps: Sequence[Step]) -> _Difference | Exception | Non
 # ---------------------------------------------------------------------- in both
 
 
-def _played(new: _New, state_of: _StateOf, steps: Sequence[Step]) -> Iterator[tuple[bytes, WatchedMachine]]:
+def _replay(new: _New, state_of: _StateOf, steps: Sequence[RecordedCommand]) -> Iterator[tuple[bytes, WatchedMachine]]:
     """Applies commands to a new state machine. Yields each answer, and the machine as it is then."""
     level = 1
     machine = WatchedMachine(new, Watch(), state_of)
@@ -187,7 +189,7 @@ def serve() -> None:
             answers.flush()
 
 
-def _first_difference(machine: bytes, steps: Sequence[Step]) -> Any:
+def _first_difference(machine: bytes, steps: Sequence[RecordedCommand]) -> Any:
     try:
         new, state_of = received(machine)
         new()
@@ -195,7 +197,7 @@ def _first_difference(machine: bytes, steps: Sequence[Step]) -> Any:
         return ImportError(str(error) or repr(error))
     at = -1
     try:
-        for at, (answer, watched) in enumerate(_played(new, state_of, steps)):
+        for at, (answer, watched) in enumerate(_replay(new, state_of, steps)):
             if answer != steps[at].answer:
                 return _Difference(at, answer, None)
             if steps[at].state is not None and hash_of(state := watched.look()) != steps[at].state:

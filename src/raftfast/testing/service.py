@@ -24,7 +24,7 @@ class Service:
     It stands in for an `Engine`.
     """
 
-    def __init__(self, node: SimulatedNode, take_number: Callable[[], int]) -> None:
+    def __init__(self, node: SimulatedNode, next_number: Callable[[], int]) -> None:
         tables = cast(Router, node.state_machine).tables
         self.node = node
         self.loop = NodeLoop(node)
@@ -32,7 +32,7 @@ class Service:
         self.lease_clock = self.loop.time
         self.log = node.log
         self.member = cast(Member, node.member)
-        self._take_number = take_number
+        self._next_number = next_number
         tables.belong(self._propose)
         tables.begin(cast(Engine, self))
         self.access = TableAccess(tables, self._running, self._barrier)
@@ -50,7 +50,7 @@ class Service:
     async def _propose(self, command: bytes) -> bytes | None:
         proposals = self._running().member.proposals
         future = self.loop.create_future()
-        for part, size in proposals.intake.cut([b"%d %s%s" % (self._take_number(), TABLES, command)]):
+        for part, size in proposals.intake.cut([b"%d %s%s" % (self._next_number(), TABLES, command)]):
             proposals.take_in(future, part, size, self.node.clock(), as_list=False)
         _, said_something, answer = (await future).partition(b" ")
         return answer if said_something else None

@@ -64,7 +64,7 @@ class SimulatedDisk:
         self.hard = _NO_STATE
         self.lines: list[bytes] = []
         self.apps: dict[str, bytes] = {}
-        self.room: int | None = None
+        self.space_left: int | None = None
         """Bytes that may still be written; None: unlimited."""
         self.fails = False
         """Whether the next write fails."""
@@ -130,7 +130,7 @@ class SimulatedDisk:
         return True
 
     def free_bytes(self) -> int:
-        return _UNLIMITED_BYTES if self.room is None else max(self.room, 0)
+        return _UNLIMITED_BYTES if self.space_left is None else max(self.space_left, 0)
 
     # ------------------------------------------------------------------ application state and snapshots
 
@@ -190,10 +190,10 @@ class SimulatedDisk:
         if self.fails:
             self.fails = False
             raise DiskFault("the disk reported an error")
-        if self.room is not None:
-            if nbytes > self.room:
+        if self.space_left is not None:
+            if nbytes > self.space_left:
                 raise DiskFault(f"{self.path}: no space left for {nbytes} bytes")
-            self.room -= nbytes
+            self.space_left -= nbytes
 
     def rewrite(
         self,
@@ -211,8 +211,8 @@ class SimulatedDisk:
         if self._is_crashing and self._rng.random() < 0.4:
             raise _ProcessDied  # the rename was not durable
         gone = len(self.lines) if keep_above is None else min(keep_above - self.stored_index, len(self.lines))
-        if self.room is not None:
-            self.room += self._ends[gone] - self._ends[0]
+        if self.space_left is not None:
+            self.space_left += self._ends[gone] - self._ends[0]
         old = self.stored.app if self.stored is not None else None
         self.stored = stored
         self.hard = self._hard_in_head = hard

@@ -78,7 +78,7 @@ class KnownStates:
         self._commands += 1
         return self._commands * _BYTES_PER_COMMAND >= self._size
 
-    def see(self, index: int, state: bytes, where: MachineLife) -> None:
+    def record(self, index: int, state: bytes, where: MachineLife) -> None:
         """Records the state after the command at `index`. Raises MachineFault if another node had a different one."""
         hashed = hash_of(state)
         known = self._known.get(index)

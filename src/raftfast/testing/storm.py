@@ -19,7 +19,7 @@ __all__ = ["Storm"]
 _MAX_NODES = 9
 
 _BYTES_PER_TIMEOUT = (2000, 5000, 20_000, 100_000)
-"""What a slow link carries in a node timeout. The commands and states of a run are small, so these are too."""
+"""Bytes that a slow link carries in a node timeout. The commands and states of a run are small, so these are too."""
 
 
 class Storm:
@@ -27,28 +27,28 @@ class Storm:
 
     def __init__(self, simulation: Simulation) -> None:
         self.simulation = simulation
-        self.raging = False
+        self.is_active = False
         faults = simulation.faults
         self._kinds = [(kind, getattr(faults, kind)) for kind in faults.kinds() if getattr(faults, kind) > 0]
 
     def begin(self) -> None:
         """Starts to inject faults."""
-        self.raging = bool(self._kinds)
+        self.is_active = bool(self._kinds)
         self._wait()
 
     def end(self) -> None:
         """Stops injecting faults. Faults that have begun go on until they end or are healed."""
-        self.raging = False
+        self.is_active = False
 
     def _wait(self) -> None:
-        if self.raging:
+        if self.is_active:
             timeline = self.simulation.timeline
             rng = self.simulation.rng
             rate = sum(rate for _, rate in self._kinds) / self.simulation.config.node_timeout
-            timeline.at(timeline.now + rng.expovariate(rate), self._strike)
+            timeline.at(timeline.now + rng.expovariate(rate), self._inject_fault)
 
-    def _strike(self) -> None:
-        if not self.raging:
+    def _inject_fault(self) -> None:
+        if not self.is_active:
             return
         self._wait()
         rng = self.simulation.rng
@@ -82,7 +82,7 @@ class Storm:
 
         def cut() -> None:
             victims = simulation.nodes if simulation.rng.random() < 0.2 else [node]
-            for victim in [each for each in victims if each.is_up and self.raging]:
+            for victim in [each for each in victims if each.is_up and self.is_active]:
                 victim.crash(power=True)
                 simulation.restart_later(victim, self._time(0.01, 1.0))
 

@@ -93,7 +93,7 @@ class Operation(_Token):
 
     @property
     def answer(self) -> bytes | None:
-        """What the state machine answered, once the operation is `done`."""
+        """The answer of the state machine, once the operation is `done`."""
         _, said_something, answer = (self.result or b"").partition(b" ")
         return answer if said_something else None
 
@@ -176,7 +176,7 @@ class Workload:
 
     @property
     def truth(self) -> ClusterTruth:
-        """What is known about the cluster that the clients use. Raises ValueError if there is none yet."""
+        """The `ClusterTruth` of the cluster that the clients use. Raises ValueError if there is none yet."""
         cluster_id = self.simulation.cluster_id
         if cluster_id is None:
             raise ValueError("there is no cluster yet")

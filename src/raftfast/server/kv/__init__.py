@@ -1,1 +1,1 @@
-"""What the client port does only for the built-in store: its commands, waiting clients, scripts, and its one shard."""
+"""The client port's parts for the built-in store: its commands, waiting clients, scripts, and its one shard."""

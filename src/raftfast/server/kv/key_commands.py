@@ -19,7 +19,7 @@ from ..resp import Parts, Reply, gathered
 __all__ = [
     "COMMANDS",
     "WITHOUT_STORE",
-    "as_one",
+    "as_transaction",
     "indexed",
     "propose",
     "propose_and_wait",
@@ -28,11 +28,11 @@ __all__ = [
     "read_or_propose",
 ]
 
-_SMALL = 64 << 10
-_MOST_ARGUMENTS = 100_000
+_MAX_DIRECT_REPLY_BYTES = 64 << 10
+_MAX_TRANSACTION_ARGUMENTS = 100_000
 """Maximum number of arguments in a transaction. Every member applies it in one step, which blocks its event loop."""
 
-_ENTRY_ROOM = 128
+_ENTRY_OVERHEAD_BYTES = 128
 """Maximum size of the rest of an entry's line: term, type, client id and sequence number."""
 
 COMMANDS, command = commands("generic")
@@ -47,22 +47,22 @@ def propose(client: Client, line: list[bytes]) -> asyncio.Future[bytes | None]:
     proposal = pack(line, now_ms(), resp3=client.resp3)
     if len(proposal) > MAX_KEY_BYTES:
         check_keys(find(COMMANDS_OF_STORE, line), line)
-    if len(proposal) > MAX_ENTRY_BYTES - _ENTRY_ROOM:
+    if len(proposal) > MAX_ENTRY_BYTES - _ENTRY_OVERHEAD_BYTES:
         raise ReplyError(f"ERR the command is too long to be replicated: the limit is {MAX_ENTRY_BYTES >> 20} MiB")
     return client.node.submit(proposal)
 
 
 async def propose_and_wait(client: Client, line: list[bytes]) -> Encoded:
     """Proposes a command of the store and waits for its reply."""
-    if len(line) > _MOST_ARGUMENTS:
-        raise ReplyError(f"ERR the transaction is too large: the limit is {_MOST_ARGUMENTS} arguments")
+    if len(line) > _MAX_TRANSACTION_ARGUMENTS:
+        raise ReplyError(f"ERR the transaction is too large: the limit is {_MAX_TRANSACTION_ARGUMENTS} arguments")
     future = propose(client, line)
     future.add_done_callback(retrieve_exception)  # this coroutine may be cancelled while it waits
     await asyncio.wait([future])
     return Encoded(result_of(future))
 
 
-def as_one(lines: list[list[bytes]], watched: dict[bytes, int]) -> list[bytes]:
+def as_transaction(lines: list[list[bytes]], watched: dict[bytes, int]) -> list[bytes]:
     """Returns the store command that runs all `lines`, unless a watched key has changed."""
     whole = [b"EXEC", b"%d" % len(watched)]
     for key, since in watched.items():
@@ -80,12 +80,12 @@ def read(client: Client, line: list[bytes]) -> Reply:
     size = size_of(value)
     if size > client.port.limits.max_reply_bytes:
         raise ReplyError("ERR the reply is too large")
-    return value if size <= _SMALL else Parts(pieces_of(value, client.resp3), size)
+    return value if size <= _MAX_DIRECT_REPLY_BYTES else Parts(pieces_of(value, client.resp3), size)
 
 
 async def read_or_propose(client: Client, line: list[bytes]) -> Reply:
     """Returns the reply of a read-only command, which sees all writes acknowledged before this call."""
-    await client.port.catch_up()
+    await client.port.wait_until_current()
     return await read_now(client, line)
 
 
@@ -101,7 +101,7 @@ async def read_now(client: Client, line: list[bytes]) -> Reply:
 async def keys(client: Client, pattern: bytes) -> Reply:
     """Returns all keys that match a pattern."""
     check_pattern(pattern)
-    await client.port.catch_up()
+    await client.port.wait_until_current()
     return gathered(client.store.keys_in_parts(pattern, client.store.clock()))
 
 

@@ -23,20 +23,20 @@ from ...commands import OK, KeyCount, ReplyError, Row, Value, find, integer, siz
 from ...messages import Publish
 from ...pubsub import CHANNELS, new_message
 from ...store import SCRIPTS, KeyValueStore, View, check_pattern, digest_of
-from ..command import Client, ClientCommand, Port, commands, refusal_of, refuse_if_not_allowed
+from ..command import Client, ClientCommand, PortState, commands, refusal_of, refuse_if_not_allowed
 from ..resp import Reply
 from .interpreter import CompileError, Interpreter
-from .key_commands import as_one, propose_and_wait
+from .key_commands import as_transaction, propose_and_wait
 
 __all__ = ["COMMANDS", "ScriptRunner", "is_store_command", "needs_lua"]
 
-_MOST_TEXTS = 1000
+_MAX_CACHED_SCRIPTS = 1000
 """How many scripts a member remembers that were sent with EVAL."""
 
-_MOST_TOGETHER = 32
+_MAX_SCRIPTS_PER_TRANSACTION = 32
 """How many clients' scripts may be one transaction."""
 
-_MOST_KEYS = 5000
+_MAX_KEYS = 5000
 """How many keys a transaction with scripts may use. The store records the changes of 10,000 keys."""
 
 _MAX_SECONDS = 10.0
@@ -58,13 +58,13 @@ class _Job:
     """Gets the replies, or None if a key that the client watches has changed."""
     replies: list[Value] | None = None
     messages: list[Publish] = field(default_factory=list)
-    """What the scripts have published. It is sent once the changes have taken effect."""
+    """The messages that the scripts have published. They are sent once the changes have taken effect."""
 
 
 class ScriptRunner:
     """Runs the scripts of all clients of a port."""
 
-    def __init__(self, port: Port, store: KeyValueStore) -> None:
+    def __init__(self, port: PortState, store: KeyValueStore) -> None:
         self._port = port
         self._store = store
         self._interpreter = Interpreter()
@@ -80,11 +80,11 @@ class ScriptRunner:
             task.cancel()
         self._interpreter.close()
 
-    def keep(self, script: bytes) -> bytes:
+    def remember(self, script: bytes) -> bytes:
         """Remembers a script, so that EVALSHA finds it. Returns its digest."""
         digest = digest_of(script)
         self.texts[digest] = self.texts.pop(digest, script)
-        if len(self.texts) > _MOST_TEXTS:
+        if len(self.texts) > _MAX_CACHED_SCRIPTS:
             del self.texts[next(iter(self.texts))]
         return digest
 
@@ -117,8 +117,8 @@ class ScriptRunner:
         jobs: list[_Job] = []
         try:
             while waiting:
-                jobs = waiting[:_MOST_TOGETHER]
-                del waiting[:_MOST_TOGETHER]
+                jobs = waiting[:_MAX_SCRIPTS_PER_TRANSACTION]
+                del waiting[:_MAX_SCRIPTS_PER_TRANSACTION]
                 await self._run_together(jobs)
         finally:
             del self._waiting[first]
@@ -160,19 +160,19 @@ class ScriptRunner:
                 if reply[:1] == b"-":
                     return _error_of(reply)
             else:
-                await self._port.catch_up()
+                await self._port.wait_until_current()
             view = View(self._store, self._store.clock())
             for job in jobs:
-                await self._try(job, view)
-            if len(view.used) > _MOST_KEYS:
-                raise ReplyError(f"ERR a script may use at most {_MOST_KEYS} keys")
+                await self._run_job(job, view)
+            if len(view.used) > _MAX_KEYS:
+                raise ReplyError(f"ERR a script may use at most {_MAX_KEYS} keys")
             unknown = {key for key, since in view.used.items() if since is None}
             used = {key: since for key, since in view.used.items() if since is not None}
             if unknown or self._have_changed(used):
                 continue
             if not view.changes:
                 return None
-            reply = await propose_and_wait(client, as_one(view.changes, used))
+            reply = await propose_and_wait(client, as_transaction(view.changes, used))
             if reply not in _DROPPED:
                 return _error_of(reply) if reply[:1] == b"-" else None
         raise ReplyError("ERR the script had no effect, because other clients kept changing its keys")
@@ -184,7 +184,7 @@ class ScriptRunner:
 
     # -- one job -----------------------------------------------------------------------------------------------------
 
-    async def _try(self, job: _Job, view: View) -> None:
+    async def _run_job(self, job: _Job, view: View) -> None:
         """Runs the commands of a job on the view."""
         job.replies = None
         job.messages = []
@@ -210,7 +210,7 @@ class ScriptRunner:
         except CompileError as refusal:
             return refusal
         if line[0].upper() == b"EVAL":
-            self.keep(script)
+            self.remember(script)
         return reply
 
     def _call(self, job: _Job, view: View, line: list[bytes]) -> Value:
@@ -302,7 +302,7 @@ async def evalsha(client: Client, sha1: bytes, numkeys: KeyCount, *arguments: by
 @command("connection")
 async def script_exists(client: Client, sha1: bytes, *more: bytes) -> Value:
     """Returns which scripts are known: sha1 [sha1 ...]."""
-    await client.port.catch_up()
+    await client.port.wait_until_current()
     runner: ScriptRunner = client.port.scripts
     return [int(digest.lower() in SCRIPTS or runner.text_of(digest) is not None) for digest in (sha1, *more)]
 
@@ -326,4 +326,4 @@ async def script_load(client: Client, script: bytes) -> Reply:
     reply = await propose_and_wait(client, [b"SCRIPTLOAD", script])
     if client.store.cluster_level() >= 2:  # asked afterwards, because the first command of a node alone raises it
         return reply
-    return cast(bytes, client.port.scripts.keep(script))  # older members can't keep it
+    return cast(bytes, client.port.scripts.remember(script))  # older members can't keep it

@@ -13,7 +13,7 @@ from ...commands import NO_LIST, ReplyError, Value, text
 from ...errors import NodeClosed
 from ...messages import Publish
 from ..cluster_views import announced, endpoint
-from ..command import Client, Port, commands
+from ..command import Client, PortState, commands
 
 __all__ = ["COMMANDS", "announce_switches"]
 
@@ -22,7 +22,7 @@ _NAME = "mymaster"
 COMMANDS, command = commands("sentinel")
 
 
-async def announce_switches(port: Port) -> None:
+async def announce_switches(port: PortState) -> None:
     """Tells this node's own subscribers when another member becomes the primary, as a Sentinel does.
 
     Jedis needs this message to leave a primary that has failed. Runs until the node ends.
@@ -39,7 +39,7 @@ async def announce_switches(port: Port) -> None:
                 before = leader
 
 
-def _leader(port: Port) -> tuple[str, int] | None:
+def _leader(port: PortState) -> tuple[str, int] | None:
     """Returns the host and port at which clients reach the leader, or None if that is not known."""
     leader = port.node.cluster.nodes.get(port.node.status().leader_id or "")
     if leader is None:
@@ -61,14 +61,14 @@ def _primary(client: Client, master: bytes = _NAME.encode()) -> ClusterMember:
     return found
 
 
-def _place(client: Client, member: ClusterMember) -> tuple[str, int]:
+def _client_address(client: Client, member: ClusterMember) -> tuple[str, int]:
     """Returns the host and port at which clients reach a member: its host name if that is preferred, or its ip."""
     ip, port = endpoint(member.address, client)
     return (client.port.endpoint_type == "hostname" and member.address.hostname) or ip, port
 
 
 def _state(client: Client, member: ClusterMember, flags: str, **more: object) -> Value:
-    ip, port = _place(client, member)
+    ip, port = _client_address(client, member)
     name = _NAME if flags == "master" else f"{ip}:{port}"
     flags = f"{flags},s_down" if member.failed else flags
     fields = {"name": name, "ip": ip, "port": port, "runid": member.id, "flags": flags, **more}
@@ -94,7 +94,7 @@ def sentinel_get_master_addr_by_name(client: Client, master: bytes) -> Value:
     """Returns the address of the primary, or null for another name, as Sentinels do."""
     if text(master) != _NAME:
         return NO_LIST
-    ip, port = _place(client, _primary(client, master))
+    ip, port = _client_address(client, _primary(client, master))
     return [ip, str(port)]
 
 
@@ -102,7 +102,7 @@ def sentinel_get_master_addr_by_name(client: Client, master: bytes) -> Value:
 def sentinel_replicas(client: Client, master: bytes) -> Value:
     """Returns information about the other members."""
     primary = _primary(client, master)
-    host, port = _place(client, primary)
+    host, port = _client_address(client, primary)
     link = {"master_link_status": "ok", "master_host": host, "master_port": port}
     return [_state(client, each, "slave", **link) for each in client.topology.replicas_of(primary.id)]
 

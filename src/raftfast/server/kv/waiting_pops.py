@@ -86,9 +86,9 @@ class _Reader(_Wakeup):
         self._answered_at = 0
 
     def __call__(self) -> None:
-        self._client.store.readers[self._look] = None
+        self._client.store.readers[self._check_streams] = None
 
-    def _look(self, index: int) -> None:
+    def _check_streams(self, index: int) -> None:
         store = self._client.store
         if self.answer is NO_LIST:
             self.answer = store.arrived(self._line)
@@ -162,8 +162,8 @@ async def _read(client: Client, row: Row, line: list[bytes], wait: int | None) -
     reader = _Reader(client, line)
     with _queued(client, b"stream", row.keys_of(line), reader):
         index = await client.node._read_index()
-        now = reader.confirm(0 if line == client.followed else index)
-        client.followed = line if b"$" in line else []
+        now = reader.confirm(0 if line == client.last_xread else index)
+        client.last_xread = line if b"$" in line else []
         if reader.answer is NO_LIST and (reply := await read_now(client, now)) not in _NOTHING:
             return reply
         while reader.answer is NO_LIST:
