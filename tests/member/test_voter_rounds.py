@@ -72,3 +72,15 @@ def test_status_names_recover_if_one_of_two_voters_has_lost_its_folder() -> None
     removed.start()
     world.run(5.0)
     assert "1 of 2 voters respond: bring the folders back, or see `raftfast recover`" in waits_for(leader.member)
+
+
+def test_new_leader_promotes_one_learner_in_a_heartbeat_interval() -> None:
+    world = Wiring("abc", machine=lambda: None, steady=False)
+    a = world["a"]
+    world.run(0.04)  # the first MEET begins a leadership between two ticks
+    for name in "bc":
+        world.done(a.meet(world[name]))
+    world.until(lambda: len(a.member.raft.voters) == 2)
+    since = world.now
+    world.until(lambda: len(a.member.raft.voters) == 3)
+    assert world.now - since > world.config.heartbeat_interval - 0.001

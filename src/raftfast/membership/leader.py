@@ -71,6 +71,8 @@ class LeaderWork:
         self._waiting_bytes = 0
         self._wanted: tuple[AddVoter | DelVoter, _ProposalRequest] | None = None
         """The voter change that the policy chose at the last heartbeat, while it waits for its round."""
+        self._next_change_at = 0.0
+        """When the policy may choose its next voter change. A new leader's first tick may come before its heartbeat."""
         self._beat_at = 0.0
         self.leadership = context.raft.leadership
         self._common_level = (1, 0.0)
@@ -446,10 +448,12 @@ class LeaderWork:
         for replica, primary in failovers(view, live, heard, context.repl_offsets):
             epoch = state.shard_epoch(primary.shard_id)
             self._changes.add_as_leader(Failover(replica.id, primary.id, primary.shard_id, epoch).encode(), now)
-        is_free = not (self._waiting or context.raft.voter_change_pending)
+        is_free = not (self._waiting or context.raft.voter_change_pending) and now >= self._next_change_at
         change = voter_entry(view, config.max_voters, config.replace_timeout) if is_free else None
         if self._wanted is None or self._wanted[0] != change:
             self._wanted = None if change is None else (change, _ProposalRequest(change.encode(), None))
+        if change is not None:
+            self._next_change_at = now + config.heartbeat_interval
         self._try_wanted(now)
         for gone in nodes_to_forget(view, config.max_voters, config.replace_timeout):
             forget = NodeForget(gone, state.shard_epoch(state.nodes[gone].shard_id))
