@@ -226,7 +226,7 @@ class Lifecycle:
         if isinstance(entry, (AddVoter, DelVoter, NodeInfo, NodeJoin, NodeForget)):
             self._peers.moved = True
         if isinstance(entry, SlotChange) and entry.source_id == context.node_id and context.state_machine is None:
-            self._follow_last_slot(entry.target_id, now)
+            self._follow_last_slot(index, entry.target_id, now)
         if isinstance(entry, SetReplicaOf):
             self._on_shard_change(entry.replica_id, index)
         if isinstance(entry, SlotChange) and context.claimed_slots and context.phase.is_inside:
@@ -242,19 +242,26 @@ class Lifecycle:
             elif reaction_to(Trigger.FORGET, context.phase) is Reaction.LEAVE:
                 self.on_forgotten(now)
 
-    def _follow_last_slot(self, target_id: str | None, now: float) -> None:
+    def _follow_last_slot(self, index: int, target_id: str | None, now: float) -> None:
         """Proposes that this primary replicates the node that has just taken its last slot, as in Valkey.
 
         Its own replicas move first, because members with raftfast 0.1 refuse to move a primary that has replicas.
         """
         state = self._context.state
         mine = state.nodes[self._context.node_id]
-        if target_id is not None and mine.is_primary and not mine.slot_bits:
+        if target_id is not None and mine.is_primary and not mine.slot_bits and not self._gets_slots_after(index):
             target = state.nodes[target_id].shard_id
             epochs = state.shard_epoch(mine.shard_id), state.shard_epoch(target)
             for moves, node_id in enumerate((*state.replicas_of(mine.id), mine.id)):  # each move raises both epochs
                 entry = SetReplicaOf(node_id, mine.shard_id, epochs[0] + moves, target_id, target, epochs[1] + moves)
                 self._changes.add_wanted(entry.encode(), now)
+
+    def _gets_slots_after(self, index: int) -> bool:
+        """Returns whether a later entry gives this node a slot. A node that catches up has it in its log."""
+        log = self._context.raft.log
+        moves = (line.split(b" ") for _, line in log.cluster_lines(index + 1, log.last_index + 1))
+        node_id = self._context.node_id.encode()
+        return any(words[1] == b"SLOT_CHANGE" and words[4:5] == [node_id] for words in moves)
 
     def _on_shard_change(self, node_id: str, index: int) -> None:
         """Forgets the replication offset of a member that the entry at `index` has moved to another shard."""
