@@ -1,4 +1,5 @@
-"""A member tells a client of a refusal only if the client's entry can't take effect (PROTOCOL 17)."""
+"""A member tells a client of a refusal only if the client's entry can't take effect, and no other member would
+take it (PROTOCOL 17)."""
 
 from __future__ import annotations
 
@@ -16,7 +17,7 @@ from raftfast.runtime.feeds import _reject
     [
         (Rejected("no"), ["rejected"]),
         (StorageError("full"), ["full"]),
-        (Forgotten("forgotten").once_sent(False), ["rejected"]),
+        (Forgotten("forgotten").once_sent(False), []),
         (Forgotten("forgotten").once_sent(True), []),
     ],
 )

@@ -311,8 +311,9 @@ class Client(Member):
         for source in list(self._sources.values()):
             if now - source.heard_at > self.config.node_timeout:
                 self._close(source, "no answer within the node timeout")
-        self.proposals.expire(now)
-        self.barriers.expire(now)
+        if not self.pause.excuses(now):
+            self.proposals.expire(now)
+            self.barriers.expire(now)
 
     # ------------------------------------------------------------------ output
 

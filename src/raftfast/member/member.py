@@ -587,7 +587,7 @@ class Member(Context):
         if update.reads or update.reads_failed:
             self._on_read_results(update, now)
         if not self.installing:  # another thread is replacing the state machine
-            self.barriers.serve(self.raft.last_applied)
+            self.barriers.serve(self.raft.last_applied, self.raft.commit_index)
         self.snapshot_sender.serve(self.raft.leadership, update.needs_snapshot, now)
         self._notice_leader()
         if self.peers.moved:

@@ -29,6 +29,7 @@ class RemoteRead(NamedTuple):
 class _Waiting(NamedTuple):
     token: Any
     deadline: float
+    is_forwarded: bool = False
 
 
 class Barriers:
@@ -55,6 +56,10 @@ class Barriers:
         for reads in self.intake.take_batches():
             self.waiting.append(_Waiting(reads, now + self._config.proposal_timeout))
 
+    def add_forwarded(self, token: Any, now: float) -> None:
+        """Adds the read of a client. `token` gets its index once that is committed here: the client applies it."""
+        self.waiting.append(_Waiting(token, now + self._config.proposal_timeout, is_forwarded=True))
+
     def may_ask(self, now: float) -> bool:
         """Returns whether to send READ_INDEX now. Only one is outstanding at a time; later reads share the next one."""
         return bool(self.waiting) and not self._asked and now >= self._not_before
@@ -79,8 +84,8 @@ class Barriers:
         if batch is not None:
             self.confirmed_reads.append((index, batch))
 
-    def serve(self, last_applied: int) -> None:
-        """Answers the confirmed reads whose index is applied, each with that index.
+    def serve(self, last_applied: int, commit_index: int = 0) -> None:
+        """Answers the confirmed reads whose index is applied, and the forwarded ones up to `commit_index`.
 
         Deliver the answers before any other input.
         """
@@ -88,11 +93,14 @@ class Barriers:
             return
         still = []
         for index, batch in self.confirmed_reads:
-            if index > last_applied:
-                still.append((index, batch))
-                continue
+            left = []
             for read in batch:
-                self._answer((read.token, [index] * read.token.count, None))
+                if index > (commit_index if read.is_forwarded else last_applied):
+                    left.append(read)
+                else:
+                    self._answer((read.token, index if read.is_forwarded else [index] * read.token.count, None))
+            if left:
+                still.append((index, left))
         self.confirmed_reads = still
 
     def on_refused(self, number: int, not_before: float = 0.0) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 from ..cluster.sessions import CLOSING, Duplicate, Sessions
@@ -362,13 +363,14 @@ class Proposals:
     def expire(self, now: float) -> None:
         """Gives up proposals that are too old. Their outcome is unknown, unless they were never sent.
 
-        The opening of a client stays while other entries of that client are outstanding, because they have no effect
-        without it.
+        The opening of a session stays while other entries of that session are outstanding, because they have no effect
+        without it. This includes the sessions of clients whose entries this node forwards.
         """
         self._pack(now, _MAX_ENTRY_BYTES)
+        needed_openings = cache(self._needed_openings)  # only computed if there is an opening
         late = []
         for proposal in self.pending:
-            if proposal.client is not None and not proposal.sequence and proposal.client.outstanding:
+            if proposal.key.endswith(b":0") and proposal.key in needed_openings():
                 continue
             if proposal.deadline > now:
                 break
@@ -378,6 +380,11 @@ class Proposals:
                 self._fail(proposal, Expired("the proposal was not decided in time"))
             else:
                 self._fail(proposal, Dropped("no leader was found in time; the command was never sent"))
+
+    def _needed_openings(self) -> set[bytes]:
+        """Returns the keys of the openings of all sessions that have other outstanding entries."""
+        keys = (proposal.key.partition(b":") for proposal in self.pending)
+        return {client_id + b":0" for client_id, _, sequence in keys if sequence != b"0"}
 
     def fail_all(self, error: Callable[[bool], Exception]) -> None:
         """Fails everything, because the node is closed or reset. `error(sent)` creates the error for one proposal."""

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from ..cluster.sessions import CLOSING_LEVEL
-from ..errors import EntryError, RaftError, Rejected, StorageError
+from ..errors import EntryError, NodeClosed, RaftError, Rejected, StorageError
 from ..hot import batch
 from ..member import Member
 from ..messages import AppendEntries, Message, Module, Propose, Publish, ReadIndex, ReadIndexNo, ReadIndexOk, Reject
@@ -281,10 +281,7 @@ class Feeds:
             send(ReadIndexOk(number, index))
 
         request = _Request(feed, confirm, lambda _: send(ReadIndexNo(number)))
-        try:
-            self._member.barriers.intake.submit(b"", request)
-        except RaftError as error:
-            request.set_exception(error)
+        self._member.barriers.add_forwarded(request, self._clock())
         self._driver.schedule()
 
     # ------------------------------------------------------------------ sessions
@@ -481,6 +478,7 @@ class Feeds:
             if was_paused or feed.link.partial_bytes != feed.partial_bytes:
                 feed.partial_bytes = feed.link.partial_bytes
                 feed.heard_at = now
+                feed.link.send(ReadIndexNo(0))  # the client's polls may wait behind a long frame
             if feed.heard_at < long_ago:
                 self._member.count("clients_silent")
                 self._close(feed, "the client is silent")
@@ -502,7 +500,8 @@ class Feeds:
 
 def _reject(link: Link, entry: bytes, error: Exception) -> None:
     """Tells a client that its entry was refused. The client finds other outcomes in the log, or by its own timeout."""
-    # A member that is forgotten fails the entries that it has passed on too, and the leader may have these.
+    if isinstance(error, NodeClosed):  # also if this member is forgotten: the client sends the entry to another one
+        return
     if isinstance(error, Rejected | StorageError) and not error.may_take_effect:
         link.send(Reject("full" if isinstance(error, StorageError) else "rejected", entry))
 
