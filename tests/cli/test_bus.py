@@ -15,7 +15,7 @@ from raftfast import Config, State, blocking, command
 from raftfast.cli import bus, run
 from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.cli.view import ClusterReport, table
-from raftfast.net import Trust, key_of, listen
+from raftfast.net import PeerAuth, key_of, listen
 from raftfast.storage import BackupFile
 
 SECRET = "a secret of all members"
@@ -133,8 +133,8 @@ def test_status_of_a_node_with_raftfast_0_1_gives_a_clear_error(patience, reason
             pass
 
     async def serve() -> None:
-        trust = Trust.by_secrets((key_of(SECRET.encode()),))
-        listener = await listen(HOST, 0, Old(), Config(), trust=trust)
+        auth = PeerAuth.by_secrets((key_of(SECRET.encode()),))
+        listener = await listen(HOST, 0, Old(), Config(), auth=auth)
         ports.append(listener.port)
         ready.set()
         await asyncio.to_thread(done.wait)

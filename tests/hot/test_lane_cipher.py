@@ -22,7 +22,7 @@ from test_lane import LEADER, OTHERS, TERM, commands, needs_thread
 
 from raftfast.hot import wire
 from raftfast.messages import AppendEntriesAck, Message
-from raftfast.net import Trust, key_of
+from raftfast.net import PeerAuth, key_of
 from raftfast.net.cipher import Cipher
 from twins import leaf
 
@@ -31,7 +31,7 @@ pytestmark = needs_thread
 
 def connected_ciphers(kind: type[Cipher]) -> tuple[Cipher, Cipher]:
     """Returns the ciphers of a leader and a follower after their handshake. The follower's is of the class `kind`."""
-    contexts = Trust.by_secrets((key_of(b"the secret of this test"),)).contexts
+    contexts = PeerAuth.by_secrets((key_of(b"the secret of this test"),)).contexts
     ends = []
     for side in ("dialer", "listener"):
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()

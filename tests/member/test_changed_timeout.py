@@ -10,7 +10,7 @@ from wiring import Wiring
 from raftfast import Config
 from raftfast.cluster.entries import SlotChange
 from raftfast.errors import Expired
-from raftfast.net import LinkStats, Trust
+from raftfast.net import LinkStats, PeerAuth
 from raftfast.net.strangers import Strangers
 
 
@@ -34,7 +34,7 @@ def test_proposals_wait_for_three_of_the_new_timeouts(steady: bool) -> None:
 def test_strangers_get_the_new_timeout() -> None:
     async def main() -> None:
         config = Config(node_timeout=0.3)
-        strangers = Strangers(Trust.by_secrets((b"k" * 32,)), config, LinkStats())
+        strangers = Strangers(PeerAuth.by_secrets((b"k" * 32,)), config, LinkStats())
         config.change_node_timeout(2.0)
         assert strangers.limit == 2.0
 

@@ -13,19 +13,19 @@ import trustme
 from cryptography.hazmat.primitives import serialization
 from recorder import CONFIG, HELLO, Recorder
 
-from raftfast.net import Dialer, Trust, listen
+from raftfast.net import Dialer, PeerAuth, listen
 
 HOST = "127.0.0.1"
 
 
-def certified(folder: Path, ca: trustme.CA, trusted: trustme.CA) -> Trust:
-    """Returns the trust of a node that has a certificate of `ca` and accepts those of `trusted`."""
+def certified(folder: Path, ca: trustme.CA, trusted: trustme.CA) -> PeerAuth:
+    """Returns the `PeerAuth` of a node that has a certificate of `ca` and accepts those of `trusted`."""
     folder.mkdir()
     issued = ca.issue_cert("some.node")
     issued.cert_chain_pems[0].write_to_path(folder / "cert")
     issued.private_key_pem.write_to_path(folder / "key")
     trusted.cert_pem.write_to_path(folder / "ca")
-    return Trust.by_certificates(*(folder / name for name in ("cert", "key", "ca")))
+    return PeerAuth.by_certificates(*(folder / name for name in ("cert", "key", "ca")))
 
 
 def test_nodes_with_certificates_of_one_ca_connect_without_a_secret(run: Any, tmp_path: Path) -> None:
@@ -34,8 +34,8 @@ def test_nodes_with_certificates_of_one_ca_connect_without_a_secret(run: Any, tm
 
     async def main() -> None:
         ours, theirs = Recorder(), Recorder()
-        listener = await listen(HOST, 0, theirs, CONFIG, trust=there)
-        dialer = Dialer(ours, CONFIG, rng=random.Random(1), trust=here)
+        listener = await listen(HOST, 0, theirs, CONFIG, auth=there)
+        dialer = Dialer(ours, CONFIG, rng=random.Random(1), auth=here)
         ours.on_opened = lambda link: link.send(HELLO)
         dialer.want({"n": (HOST, listener.port)})
         await theirs.until(lambda: theirs.messages)
@@ -56,15 +56,15 @@ def test_node_without_a_certificate_of_the_ca_gets_no_link(run: Any, tmp_path: P
     ca, other = trustme.CA(), trustme.CA()
     member = certified(tmp_path / "a", ca, ca)
     stranger = {
-        "secret": Trust.by_secrets((b"k" * 32,)),
+        "secret": PeerAuth.by_secrets((b"k" * 32,)),
         "plain": None,
     }.get(who, certified(tmp_path / "b", other, ca))
 
     async def main() -> None:
         ours, theirs = Recorder(), Recorder()
         here, there = (member, stranger) if who == "listener" else (stranger, member)
-        listener = await listen(HOST, 0, theirs, CONFIG, trust=there)
-        dialer = Dialer(ours, CONFIG, rng=random.Random(1), trust=here, backoff=(0.001, 0.004))
+        listener = await listen(HOST, 0, theirs, CONFIG, auth=there)
+        dialer = Dialer(ours, CONFIG, rng=random.Random(1), auth=here, backoff=(0.001, 0.004))
         ours.on_opened = lambda link: link.send(HELLO)
         dialer.want({"n": (HOST, listener.port)})
         await ours.until(lambda: len(ours.failed) + len(ours.closed) > 2)
@@ -86,7 +86,7 @@ def test_key_with_a_pass_phrase_is_refused_without_a_prompt(tmp_path: Path) -> N
     plain = serialization.load_pem_private_key(Path(key).read_bytes(), None)
     locked = serialization.BestAvailableEncryption(b"secret")
     Path(key).write_bytes(plain.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, locked))
-    call = f"from pathlib import *; from raftfast.net import *; Trust.by_certificates(*map(Path, {[cert, key, ca]}))"
+    call = f"from pathlib import *; from raftfast.net import *; PeerAuth.by_certificates(*map(Path, {[cert, key, ca]}))"
     # without a terminal, the pass phrase would be read from standard input
     asked = subprocess.run(
         [sys.executable, "-c", call], input=b"secret\n", stderr=subprocess.PIPE, start_new_session=True, check=False

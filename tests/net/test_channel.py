@@ -17,7 +17,7 @@ from recorder import CONFIG, HELLO, PATIENCE, Recorder, entries
 
 from raftfast.hot import wire
 from raftfast.messages import Message
-from raftfast.net import Dialer, Listener, Trust, key_of, listen
+from raftfast.net import Dialer, Listener, PeerAuth, key_of, listen
 from raftfast.net.trust import proof, proof_frame
 
 HOST = "127.0.0.1"
@@ -25,26 +25,26 @@ OLD, NEW = key_of(b"the secret of before"), key_of(b"the secret of today")
 Pipe = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
-def trusting(*keys: bytes) -> Trust:
-    return Trust.by_secrets(keys or (OLD,))
+def trusting(*keys: bytes) -> PeerAuth:
+    return PeerAuth.by_secrets(keys or (OLD,))
 
 
-def of_release_0_1(*keys: bytes) -> Trust:
-    """Returns the trust of a member with raftfast 0.1. It uses no ALPN, and only the channel binding `tls-unique`."""
-    trust = trusting(*keys)
-    for context in trust.contexts.values():
+def of_release_0_1(*keys: bytes) -> PeerAuth:
+    """Returns the `PeerAuth` of raftfast 0.1. It uses no ALPN, and only the channel binding `tls-unique`."""
+    auth = trusting(*keys)
+    for context in auth.contexts.values():
         context.set_alpn_protocols([])
-    return trust
+    return auth
 
 
-def new_dialer(owner: Recorder, trust: Trust | None, port: int) -> Dialer:
-    dialer = Dialer(owner, CONFIG, rng=random.Random(1), trust=trust, backoff=(0.001, 0.004))
+def new_dialer(owner: Recorder, auth: PeerAuth | None, port: int) -> Dialer:
+    dialer = Dialer(owner, CONFIG, rng=random.Random(1), auth=auth, backoff=(0.001, 0.004))
     dialer.want({"n": (HOST, port)})
     return dialer
 
 
-async def linked(ours: Recorder, theirs: Recorder, here: Trust, there: Trust) -> tuple[Dialer, Listener]:
-    listener = await listen(HOST, 0, theirs, CONFIG, trust=there)
+async def linked(ours: Recorder, theirs: Recorder, here: PeerAuth, there: PeerAuth) -> tuple[Dialer, Listener]:
+    listener = await listen(HOST, 0, theirs, CONFIG, auth=there)
     dialer = new_dialer(ours, here, listener.port)
     await ours.until(lambda: ours.opened)
     await theirs.until(lambda: theirs.opened)
@@ -163,7 +163,7 @@ def test_members_use_the_best_channel_binding_that_both_have(
                 await close_all(*await linked(ours, theirs, here, there))
                 assert used == {expected}
                 continue
-            listener = await listen(HOST, 0, theirs, CONFIG, trust=there)
+            listener = await listen(HOST, 0, theirs, CONFIG, auth=there)
             dialer = new_dialer(ours, here, listener.port)
             await ours.until(lambda ours=ours: ours.failed)
             assert "update Python" in ours.failed[0][1]
@@ -263,7 +263,7 @@ def test_nodes_without_a_common_secret_get_no_link(run: Any, plain: bool, caplog
         trusts = (trusting(OLD), None if plain else trusting(NEW))
         ends: list[Dialer | Listener] = []
         for here, there in (trusts, trusts[::-1]):
-            listener = await listen(HOST, 0, other, CONFIG, trust=there)
+            listener = await listen(HOST, 0, other, CONFIG, auth=there)
             ends += [new_dialer(one, here, listener.port), listener]
         if plain:
             await one.until(lambda: len(one.failed) > 2 and len(one.closed) > 2)
@@ -292,10 +292,10 @@ def test_nodes_without_a_common_secret_get_no_link(run: Any, plain: bool, caplog
     assert len(caplog.records) <= 4, "each is said once"
 
 
-async def refused(trust: Trust, say: Callable[[int], Any]) -> tuple[bytes, Recorder, Listener]:
+async def refused(auth: PeerAuth, say: Callable[[int], Any]) -> tuple[bytes, Recorder, Listener]:
     """Lets `say` connect to a listener as a stranger. Returns the answer, the owner and the listener."""
     owner = Recorder()
-    listener = await listen(HOST, 0, owner, CONFIG, trust=trust)
+    listener = await listen(HOST, 0, owner, CONFIG, auth=auth)
     answer = await say(listener.port)
     assert listener.stats.strangers_refused == 1
     assert not owner.told
@@ -434,7 +434,7 @@ def test_link_is_made_again_if_the_secrets_change_during_its_handshake(run: Any)
     run(main())
 
 
-async def relay(port: int, flip_after: int | None, make: Callable[..., Trust] = trusting) -> asyncio.Server:
+async def relay(port: int, flip_after: int | None, make: Callable[..., PeerAuth] = trusting) -> asyncio.Server:
     """Starts a relay between a dialler and the listener at `port`.
 
     If `flip_after` is None, the relay ends TLS itself, on both sides. Otherwise it passes bytes on, and changes one bit
@@ -470,7 +470,7 @@ def test_relay_that_ends_tls_itself_gets_no_link(run: Any, make: Any, monkeypatc
 
     async def main() -> None:
         ours, theirs = Recorder(), Recorder()
-        listener = await listen(HOST, 0, theirs, CONFIG, trust=trusting())
+        listener = await listen(HOST, 0, theirs, CONFIG, auth=trusting())
         between = await relay(listener.port, None, make)
         dialer = new_dialer(ours, trusting(), between.sockets[0].getsockname()[1])
         await ours.until(lambda: len(ours.failed) > 1)
@@ -486,7 +486,7 @@ def test_relay_that_ends_tls_itself_gets_no_link(run: Any, make: Any, monkeypatc
 def test_link_is_closed_if_a_relay_changes_one_bit(run: Any) -> None:
     async def main() -> None:
         ours, theirs = Recorder(), Recorder()
-        listener = await listen(HOST, 0, theirs, CONFIG, trust=trusting())
+        listener = await listen(HOST, 0, theirs, CONFIG, auth=trusting())
         between = await relay(listener.port, 5000)
         dialer = new_dialer(ours, trusting(), between.sockets[0].getsockname()[1])
         await ours.until(lambda: ours.opened)
@@ -510,7 +510,7 @@ def test_answer_to_a_message_before_a_damaged_record_is_dropped(run: Any) -> Non
     async def main() -> None:
         theirs = Recorder()
         theirs.on_messages = lambda link, messages: link.send(HELLO)
-        listener = await listen(HOST, 0, theirs, CONFIG, trust=trusting())
+        listener = await listen(HOST, 0, theirs, CONFIG, auth=trusting())
         writer, record = await member_by_hand(listener.port)
         good, changed = record(wire.encode(HELLO)), bytearray(record(wire.encode(HELLO)))
         changed[-1] ^= 1

@@ -17,21 +17,21 @@ from recorder import CONFIG, HELLO, PATIENCE, Recorder, entries
 from loop_turns import cancelled_after, turns
 from raftfast.config import Config
 from raftfast.errors import NodeClosed
-from raftfast.net import Dialer, Listener, Trust, listen
+from raftfast.net import Dialer, Listener, PeerAuth, listen
 from raftfast.net import link as link_module
 from raftfast.net.dialer import backoff_delay
 
 HOST = "127.0.0.1"
-SECRET = Trust.by_secrets((b"k" * 32,))
-TRUST: ContextVar[Trust | None] = ContextVar("TRUST")
+SECRET = PeerAuth.by_secrets((b"k" * 32,))
+AUTH: ContextVar[PeerAuth | None] = ContextVar("AUTH")
 
 
 @pytest.fixture(autouse=True, params=[None, SECRET], ids=["plain", "secret"])
-def trust(request: pytest.FixtureRequest) -> Iterator[None]:
-    """The trust that both ends use, unless a test passes another."""
-    token = TRUST.set(request.param)
+def auth(request: pytest.FixtureRequest) -> Iterator[None]:
+    """The `PeerAuth` that both ends use, unless a test passes another."""
+    token = AUTH.set(request.param)
     yield
-    TRUST.reset(token)
+    AUTH.reset(token)
 
 
 class NotedRandom(random.Random):
@@ -47,12 +47,12 @@ class NotedRandom(random.Random):
 
 
 def new_dialer(owner: Recorder, **knobs: Any) -> Dialer:
-    knobs = {"rng": random.Random(1), "backoff": (0.001, 0.004), "trust": TRUST.get()} | knobs
+    knobs = {"rng": random.Random(1), "backoff": (0.001, 0.004), "auth": AUTH.get()} | knobs
     return Dialer(owner, CONFIG, **knobs)
 
 
 async def open_port(owner: Recorder, port: int = 0) -> Listener:
-    return await listen(HOST, port, owner, CONFIG, trust=TRUST.get())
+    return await listen(HOST, port, owner, CONFIG, auth=AUTH.get())
 
 
 async def closed_port() -> int:
@@ -288,7 +288,7 @@ def test_dial_without_an_answer_fails_after_the_timeout(run: Any) -> None:
     async def main() -> None:
         ours = Recorder()
         with silent_port() as port:
-            dialer = new_dialer(ours, trust=SECRET, connect_timeout=0.02)
+            dialer = new_dialer(ours, auth=SECRET, connect_timeout=0.02)
             dialer.want({"meet": port.getsockname()})
             await ours.until(lambda: ours.failed)
             assert ours.failed[0] == ("meet", "no connection in time")
@@ -302,7 +302,7 @@ def test_dial_that_is_given_up_is_not_reported_to_the_owner(run: Any) -> None:
     async def main() -> None:
         ours = Recorder()
         with silent_port() as port:
-            dialer = new_dialer(ours, trust=SECRET)
+            dialer = new_dialer(ours, auth=SECRET)
             dialer.want({"n": port.getsockname()})
             await turns()
             dialer.want({"meet": port.getsockname()})
@@ -367,7 +367,7 @@ def test_close_also_waits_for_links_that_are_no_longer_wanted(run: Any, monkeypa
     async def main() -> None:
         ours = Recorder()
         with silent_port() as port:
-            dialer = new_dialer(ours, trust=None)
+            dialer = new_dialer(ours, auth=None)
             dialer.want({"n": port.getsockname()})
             await ours.until(lambda: ours.opened)
             await turns()  # a target that is removed while its link opens is cut off instead
@@ -411,7 +411,7 @@ def test_cancelled_close_still_ends_the_links(run: Any, monkeypatch: Any) -> Non
         with socket.create_server((HOST, 0)) as silent:
             for count in range(6):
                 owner = Recorder()
-                dialer = new_dialer(owner, trust=None)
+                dialer = new_dialer(owner, auth=None)
                 dialer.want({"n": (HOST, silent.getsockname()[1])})
                 await owner.until(lambda owner=owner: owner.opened)
                 (link,) = owner.opened

@@ -15,15 +15,15 @@ from recorder import CONFIG, NoSocket, Recorder, new_link
 
 from loop_turns import turns
 from raftfast.eviction import choose_victim, source_of
-from raftfast.net import Dialer, LinkStats, Trust, listen, strangers
+from raftfast.net import Dialer, LinkStats, PeerAuth, listen, strangers
 from raftfast.net.strangers import Stranger, Strangers
 
 HOST = "127.0.0.1"
 
 
-def new_trust() -> Trust:
-    """Returns the trust of a node that has not met any other."""
-    return Trust.by_secrets((b"k" * 32,))
+def new_auth() -> PeerAuth:
+    """Returns the `PeerAuth` of a node that has not met any other."""
+    return PeerAuth.by_secrets((b"k" * 32,))
 
 
 @pytest.mark.parametrize(
@@ -61,17 +61,17 @@ def test_silent_strangers_do_not_keep_members_out(run: Any) -> None:
     """If there are more strangers than allowed, the oldest are closed. A member can connect, and stays connected."""
 
     async def main() -> None:
-        trust = new_trust()
+        auth = new_auth()
         config = replace(CONFIG, max_unknown_links=4)
         ours, theirs = Recorder(), Recorder()
-        listener = await listen(HOST, 0, theirs, config, trust=trust)
+        listener = await listen(HOST, 0, theirs, config, auth=auth)
         new, met = listener._strangers
         peers = [silent(listener.port) for _ in range(6)]
         while listener.stats.strangers_refused < 2:
             await asyncio.sleep(0)
         await turns()
         assert [is_cut(peer) for peer in peers] == [True] * 2 + [False] * 4
-        dialer = Dialer(ours, config, rng=random.Random(1), trust=trust)
+        dialer = Dialer(ours, config, rng=random.Random(1), auth=auth)
         dialer.want({"n": (HOST, listener.port)})
         await ours.until(lambda: ours.opened)
         peers += [silent(listener.port) for _ in range(6)]
@@ -91,11 +91,11 @@ def test_both_ends_list_the_sockets_of_handshakes(run: Any) -> None:
     """A forked child closes these sockets. Otherwise the peer would not notice when the link ends."""
 
     async def main() -> None:
-        trust = new_trust()
+        auth = new_auth()
         ours, theirs = Recorder(), Recorder()
-        listener = await listen(HOST, 0, theirs, CONFIG, trust=trust)
+        listener = await listen(HOST, 0, theirs, CONFIG, auth=auth)
         listener._strangers[0]._tokens = -1e9
-        dialer = Dialer(ours, CONFIG, rng=random.Random(1), trust=trust)
+        dialer = Dialer(ours, CONFIG, rng=random.Random(1), auth=auth)
         dialer.want({"n": (HOST, listener.port)})
         while not listener._strangers[0]._waiting:
             await asyncio.sleep(0)
@@ -114,9 +114,9 @@ def test_stranger_that_does_not_authenticate_in_time_is_disconnected(
     monkeypatch.setattr(strangers, "_MAX_HANDSHAKE_SECONDS", 0.02)
 
     async def main() -> None:
-        trust = new_trust()
+        auth = new_auth()
         owner = Recorder()
-        listener = await listen(HOST, 0, owner, CONFIG, trust=trust)
+        listener = await listen(HOST, 0, owner, CONFIG, auth=auth)
         reader, writer = await asyncio.open_connection(HOST, listener.port)
         assert await reader.read() == b""
         writer.close()
@@ -133,9 +133,9 @@ def test_closed_connections_are_freed_without_the_garbage_collector(run: Any) ->
     """In a process with many objects the collector runs seldom, and each connection has buffers for TLS."""
 
     async def main() -> None:
-        trust = new_trust()
+        auth = new_auth()
         ours, theirs = Recorder(), Recorder()
-        listener = await listen(HOST, 0, theirs, CONFIG, trust=trust)
+        listener = await listen(HOST, 0, theirs, CONFIG, auth=auth)
         there = listener._strangers[0]._connections
         peer = silent(listener.port)
         while not there:
@@ -144,7 +144,7 @@ def test_closed_connections_are_freed_without_the_garbage_collector(run: Any) ->
         peer.close()
         while there:
             await asyncio.sleep(0)
-        dialer = Dialer(ours, CONFIG, rng=random.Random(1), trust=trust)
+        dialer = Dialer(ours, CONFIG, rng=random.Random(1), auth=auth)
         dialer.want({"n": (HOST, listener.port)})
         while not there:
             await asyncio.sleep(0)
@@ -179,8 +179,8 @@ def test_handshakes_alternate_between_sources(run: Any, monkeypatch: pytest.Monk
     monkeypatch.setattr(strangers, "_HANDSHAKES_PER_SECOND", 1e-6)
 
     async def main() -> None:
-        trust = new_trust()
-        there, served = Strangers(trust, CONFIG, LinkStats()), []
+        auth = new_auth()
+        there, served = Strangers(auth, CONFIG, LinkStats()), []
         crowd = [Told(there, "10.0.0.1", served) for _ in range(30)]
         for each in crowd:
             each.data_received(b"\x16")
@@ -203,11 +203,11 @@ def test_crowd_of_strangers_does_not_keep_out_a_returning_member(run: Any) -> No
     """A crowd from many addresses can take all places and turns of strangers. A known member needs none of them."""
 
     async def main() -> None:
-        trust = new_trust()
+        auth = new_auth()
         ours, theirs = Recorder(), Recorder()
-        listener = await listen(HOST, 0, theirs, CONFIG, trust=trust)
+        listener = await listen(HOST, 0, theirs, CONFIG, auth=auth)
         for _ in range(2):
-            dialer = Dialer(ours, CONFIG, rng=random.Random(1), trust=trust)
+            dialer = Dialer(ours, CONFIG, rng=random.Random(1), auth=auth)
             dialer.want({"n": (HOST, listener.port)})
             await ours.until(lambda: len(ours.opened) > len(ours.closed))
             await dialer.close()
@@ -219,21 +219,21 @@ def test_crowd_of_strangers_does_not_keep_out_a_returning_member(run: Any) -> No
 
 
 def test_number_of_addresses_that_a_node_remembers_is_limited() -> None:
-    trust = new_trust()
+    auth = new_auth()
     for number in range(2000):
-        trust.remember(f"10.0.{number // 250}.{number % 250}")
-        trust.remember("10.1.0.1")
-    assert [trust.is_known(ip) for ip in ("10.0.0.0", "10.0.7.249", "10.1.0.1")] == [False, True, True]
-    assert len(trust._known) == 1024
+        auth.remember(f"10.0.{number // 250}.{number % 250}")
+        auth.remember("10.1.0.1")
+    assert [auth.is_known(ip) for ip in ("10.0.0.0", "10.0.7.249", "10.1.0.1")] == [False, True, True]
+    assert len(auth._known) == 1024
 
 
 def test_connection_that_waits_for_its_handshake_gets_it(run: Any) -> None:
     async def main() -> None:
-        trust = new_trust()
+        auth = new_auth()
         ours, theirs = Recorder(), Recorder()
-        listener = await listen(HOST, 0, theirs, CONFIG, trust=trust)
+        listener = await listen(HOST, 0, theirs, CONFIG, auth=auth)
         listener._strangers[0]._tokens = -1.0
-        dialer = Dialer(ours, CONFIG, rng=random.Random(1), trust=trust)
+        dialer = Dialer(ours, CONFIG, rng=random.Random(1), auth=auth)
         dialer.want({"n": (HOST, listener.port)})
         await ours.until(lambda: ours.opened)
         assert not ours.failed
@@ -245,8 +245,8 @@ def test_connection_that_waits_for_its_handshake_gets_it(run: Any) -> None:
 
 def test_stranger_that_sends_too_much_is_disconnected(run: Any) -> None:
     async def main() -> None:
-        trust = new_trust()
-        there = Strangers(trust, CONFIG, LinkStats())
+        auth = new_auth()
+        there = Strangers(auth, CONFIG, LinkStats())
         there._tokens = 0.0
         one = Told(there, "10.0.0.1", [])
         one.data_received(b"\x16" + b"x" * 16383)

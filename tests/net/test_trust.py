@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftfast.errors import ConfigError
-from raftfast.net import Trust, key_of
+from raftfast.net import PeerAuth, key_of
 from raftfast.net.trust import Side, binding_of, proof, proof_frame
 
 BINDING = bytes(range(48))
@@ -58,8 +58,8 @@ def test_invalid_alpn_protocol_gives_no_channel_binding() -> None:
     assert binding_of(tls) == b""
 
 
-def trusting(*secrets: bytes) -> Trust:
-    return Trust.by_secrets(tuple(map(key_of, secrets)))
+def trusting(*secrets: bytes) -> PeerAuth:
+    return PeerAuth.by_secrets(tuple(map(key_of, secrets)))
 
 
 @pytest.mark.parametrize(
@@ -91,22 +91,22 @@ def test_listener_uses_its_first_secret_that_the_dialer_also_has(
     ],
 )
 def test_invalid_proof_frame_is_refused(change) -> None:
-    trust = trusting(OLD)
-    frame = proof_frame(trust.proofs("dialer", BINDING))
-    assert trust.verify_proof("dialer", BINDING, frame)
-    assert trust.verify_proof("dialer", BINDING, change(frame)) is None
+    auth = trusting(OLD)
+    frame = proof_frame(auth.proofs("dialer", BINDING))
+    assert auth.verify_proof("dialer", BINDING, frame)
+    assert auth.verify_proof("dialer", BINDING, change(frame)) is None
 
 
 @pytest.mark.parametrize(("side", "binding"), [("listener", BINDING), ("dialer", BINDING[::-1])])
 def test_proof_of_the_other_side_or_of_another_channel_is_refused(side: Side, binding: bytes) -> None:
-    trust = trusting(OLD)
-    said = proof_frame(trust.proofs("dialer", BINDING))
-    assert trust.verify_proof(side, binding, said) is None
+    auth = trusting(OLD)
+    said = proof_frame(auth.proofs("dialer", BINDING))
+    assert auth.verify_proof(side, binding, said) is None
 
 
 def test_listener_that_sends_two_proofs_is_refused() -> None:
-    trust = trusting(NEW, OLD)
-    assert trust.verify_proof("listener", BINDING, proof_frame(trust.proofs("listener", BINDING))) is None
+    auth = trusting(NEW, OLD)
+    assert auth.verify_proof("listener", BINDING, proof_frame(auth.proofs("listener", BINDING))) is None
 
 
 @pytest.mark.parametrize("ours", ["dialer", "listener"])
@@ -123,6 +123,6 @@ def test_peer_cannot_choose_a_costly_key_exchange(ours: Side) -> None:
         listener.do_handshake()
 
 
-def test_trust_needs_at_least_one_secret() -> None:
+def test_authentication_needs_at_least_one_secret() -> None:
     with pytest.raises(ConfigError):
-        Trust.by_secrets(())
+        PeerAuth.by_secrets(())

@@ -93,16 +93,16 @@ def test_watched_file_never_makes_a_comment_the_secret(file: Path, monkeypatch, 
 
     async def main() -> None:
         access = Access(None, file, (), False)
-        trust = await access.open()
-        watching = asyncio.create_task(access.watch(trust))
+        auth = await access.open()
+        watching = asyncio.create_task(access.watch(auth))
         replace(COMMENT)
-        while "only comments" not in caplog.text and trust.keys == (key_of(SECRET),):
+        while "only comments" not in caplog.text and auth.keys == (key_of(SECRET),):
             await asyncio.sleep(0.001)
-        assert trust.keys == (key_of(SECRET),)
+        assert auth.keys == (key_of(SECRET),)
         replace(b"\n".join([COMMENT, OTHER, b"# the old one", SECRET]))
-        while len(trust.keys) == 1:
+        while len(auth.keys) == 1:
             await asyncio.sleep(0.001)
-        assert trust.keys == (key_of(OTHER), key_of(SECRET))
+        assert auth.keys == (key_of(OTHER), key_of(SECRET))
         watching.cancel()
 
     asyncio.run(asyncio.wait_for(main(), 30))

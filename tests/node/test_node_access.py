@@ -261,8 +261,8 @@ def test_secret_is_in_no_repr_log_line_or_file_of_the_node(run, tmp_path: Path, 
     async def main() -> None:
         node = Node(tmp_path / "n", host=HOST, port=1, bus_port=unused_ports(1)[0], secret=OLD)
         async with node:
-            key = next(iter(node._engine.trust.keys))
-            shown = f"{node!r} {node._access!r} {node._engine.trust!r} {node.status()!r} {vars(node.__class__)!r}"
+            key = next(iter(node._engine.auth.keys))
+            shown = f"{node!r} {node._access!r} {node._engine.auth!r} {node.status()!r} {vars(node.__class__)!r}"
             assert OLD not in shown
             assert key.hex() not in shown
         for file in (tmp_path / "n").iterdir():

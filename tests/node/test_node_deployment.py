@@ -97,7 +97,7 @@ def test_one_node_can_have_several_lifespans(new_loop, tmp_path: Path) -> None:
         async with node.lifespan():
             assert await visits.add() == expected
             assert node._engine is not None
-            assert node._engine.trust is not None, "it asks for the secret each time"
+            assert node._engine.auth is not None, "it asks for the secret each time"
             await sessions.set("a", expected, ttl=0.01)
             async for change in sessions.watch():
                 if change.value is None:

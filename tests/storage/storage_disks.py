@@ -60,9 +60,9 @@ class QuickDisk(Disk):
 def write(storage: Storage, first_index: int, lines: Sequence[bytes]) -> None:
     """Does `storage.append(None, None, first_index, lines)` as an event loop does, with a thread for the write."""
     writer = storage.writer
-    writer.write(*storage.prepare(first_index, lines))
+    writer.write(*storage.begin_append(first_index, lines))
     select.select([writer], [], [])
-    storage.wrote(writer.take())
+    storage.finish_append(writer.take())
 
 
 CALLS = (

@@ -156,7 +156,7 @@ def assert_refuses_everything(storage: Storage, disk: FaultyDisk) -> None:
     calls: list[Callable[[], object]] = [
         lambda: storage.append(None, None, storage.last_index + 1, [line(1)]),
         lambda: storage.append(None, None, 1, []),
-        lambda: storage.prepare(storage.last_index + 1, [line(1)]),
+        lambda: storage.begin_append(storage.last_index + 1, [line(1)]),
         lambda: storage.rewrite(state_of(9, 2), 9),
         lambda: storage.write_app(9, [b"x"]),
         lambda: storage.incoming(9, 9),

@@ -269,11 +269,11 @@ def test_writer_makes_the_same_calls_and_bytes_as_append(tmp_path):
 def test_write_counts_only_after_it_is_durable(tmp_path):
     storage = filled(tmp_path, 3)
     before = storage.last_index, storage.log_bytes, storage.bytes_up_to(3)
-    writing = storage.prepare(4, entries("d"))
+    writing = storage.begin_append(4, entries("d"))
     storage.writer.write(*writing)
     select.select([storage.writer], [], [])
     assert (storage.last_index, storage.log_bytes, storage.bytes_up_to(3)) == before
-    storage.wrote(storage.writer.take())
+    storage.finish_append(storage.writer.take())
     assert (storage.last_index, storage.log_bytes) == (4, before[1] + len(writing[2]))
     storage.check()
     storage.close()
@@ -291,9 +291,9 @@ def test_writer_works_on_the_real_disk(tmp_path):
 def test_invalid_write_raises_an_error_and_changes_nothing(tmp_path, case):
     storage = filled(tmp_path, 3)
     with pytest.raises(InvariantViolation):
-        storage.prepare(*BAD_APPENDS[case][2:])
+        storage.begin_append(*BAD_APPENDS[case][2:])
     with pytest.raises(ValueError):
-        storage.prepare(4, [b"1 NOOP\n"])
+        storage.begin_append(4, [b"1 NOOP\n"])
     write(storage, 4, entries("d"))
     storage.check()
     storage.close()
@@ -312,15 +312,15 @@ def test_lines_that_the_stored_state_covers_are_not_written(tmp_path):
 def test_only_one_append_or_rewrite_can_run_at_a_time(tmp_path):
     def called_meanwhile(fd: int) -> None:
         with pytest.raises(InvariantViolation, match="at a time"):
-            storage.prepare(5, entries("e"))
+            storage.begin_append(5, entries("e"))
 
     disk = QuickDisk()
     storage = filled(tmp_path, 3, disk)
     with pytest.raises(InvariantViolation, match="no append was prepared"):
-        storage.wrote(0)
-    writing = storage.prepare(4, entries("d"))
+        storage.finish_append(0)
+    writing = storage.begin_append(4, entries("d"))
     calls = (
-        lambda: storage.prepare(5, entries("e")),
+        lambda: storage.begin_append(5, entries("e")),
         lambda: storage.append(None, None, 5, entries("e")),
         lambda: storage.rewrite(state_of(3, 1), 3),
     )
@@ -330,7 +330,7 @@ def test_only_one_append_or_rewrite_can_run_at_a_time(tmp_path):
     storage.discard_app(storage.write_app(3, [b"meanwhile"]))
     storage.writer.write(*writing)
     select.select([storage.writer], [], [])
-    storage.wrote(storage.writer.take())
+    storage.finish_append(storage.writer.take())
     storage.check()
     disk.fdatasync = called_meanwhile  # type: ignore[method-assign]
     storage.append(None, None, 5, entries("e"))
@@ -341,7 +341,7 @@ def test_close_waits_for_a_write_before_it_closes_the_file(tmp_path):
     disk = CountingDisk()
     storage = filled(tmp_path, 3, disk)
     disk.calls.clear()
-    storage.writer.write(*storage.prepare(4, entries("d" * 1_000_000)))
+    storage.writer.write(*storage.begin_append(4, entries("d" * 1_000_000)))
     storage.close()
     assert disk.calls[:3] == ["pwrite", "fdatasync", "close"]
     assert facts_of(tmp_path) == (FIRST, 0, 0, None, entries("e1", "e2", "e3", "d" * 1_000_000))

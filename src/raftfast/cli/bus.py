@@ -18,14 +18,14 @@ import click
 
 from ..config import Config
 from ..messages import Message, Module
-from ..net import Dialer, Link, Trust
+from ..net import Dialer, Link, PeerAuth
 from ..net.link import BEFORE_HI
 from ..node.access import Access
 from ..node.desk import ANSWER, PIECE, QUESTION
 from ..node.environment import arguments_in_environment
 from ..replica.links import TOOLS
 
-__all__ = ["Bus", "Refused", "Unanswered", "access_options", "at_most_one", "endpoint", "open_bus", "path_of"]
+__all__ = ["Bus", "RequestRefused", "Unanswered", "access_options", "at_most_one", "endpoint", "open_bus", "path_of"]
 
 _CONNECT_SECONDS = 2.0
 _ANSWER_SECONDS = 60.0
@@ -43,7 +43,7 @@ class Unanswered(click.ClickException):
     """Raised if a node can't be asked, or refuses to answer. The text names its address."""
 
 
-class Refused(Unanswered):
+class RequestRefused(Unanswered):
     """Raised if a node has answered with an error."""
 
 
@@ -112,10 +112,10 @@ def open_bus(access: Access) -> Iterator[Bus]:
 class Bus:
     """Connections to nodes, one for each address. `run` runs a coroutine that uses them, and returns its result."""
 
-    def __init__(self, runner: asyncio.Runner, trust: Trust | None) -> None:
+    def __init__(self, runner: asyncio.Runner, auth: PeerAuth | None) -> None:
         self.run = runner.run
         self._loop = runner.get_loop()
-        self._dialer = Dialer(self, Config(), rng=random.Random(), trust=trust, connect_timeout=_CONNECT_SECONDS)
+        self._dialer = Dialer(self, Config(), rng=random.Random(), auth=auth, connect_timeout=_CONNECT_SECONDS)
         self._wanted: dict[str, tuple[str, int]] = {}
         self._links: dict[str, asyncio.Future[Link]] = {}
         self._opened_at: dict[str, float] = {}
@@ -172,7 +172,7 @@ class Bus:
             return found.data
         if found.type == ANSWER:
             return json.loads(found.data)
-        raise Refused(f"{address}: {found.data.decode(errors='replace')}")
+        raise RequestRefused(f"{address}: {found.data.decode(errors='replace')}")
 
     def _failed(self, key: str, reason: str) -> None:
         """Fails the question that waits for this node. The next question dials it again."""

@@ -9,7 +9,7 @@ import click
 
 from ..hot.codec_record import MARK
 from ..node.access import Access
-from .bus import Bus, Refused, Unanswered, access_options, at_most_one, open_bus, path_of
+from .bus import Bus, RequestRefused, Unanswered, access_options, at_most_one, open_bus, path_of
 from .flag_types import Duration
 from .stored import read_stored, value_of
 from .text import json_line
@@ -119,7 +119,7 @@ def _write(bus: Bus, address: str, **details: object) -> Any:
     """Asks a member that is connected already for a change. Returns the revision, or 0 if nothing has changed."""
     try:
         return bus.run(bus.ask(address, "write", **details))
-    except Refused:
+    except RequestRefused:
         raise
     except Unanswered:
         raise click.ClickException(f"{address}: no answer came, so the change may or may not take effect") from None

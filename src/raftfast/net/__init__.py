@@ -11,7 +11,7 @@ from .link import Link
 from .listener import Listener, check_free, listen
 from .names import is_ours
 from .stats import LinkStats
-from .trust import Trust, key_of, load_certificates
+from .trust import PeerAuth, key_of, load_certificates
 
 __all__ = [
     "Acceptor",
@@ -19,7 +19,7 @@ __all__ = [
     "Link",
     "LinkStats",
     "Listener",
-    "Trust",
+    "PeerAuth",
     "check_free",
     "is_ours",
     "key_of",

@@ -14,7 +14,7 @@ from typing import cast
 from ..errors import ProtocolError
 from .cipher import CLOSED, Cipher, describe
 from .link import Link, descriptor_of, ip_of
-from .trust import MAX_PROOF_BYTES, Side, Trust, binding_of, proof, proof_frame
+from .trust import MAX_PROOF_BYTES, PeerAuth, Side, binding_of, proof, proof_frame
 
 __all__ = ["ANOTHER_SECRET", "CLOSED", "Channel", "Handshake"]
 
@@ -34,11 +34,11 @@ class Channel(asyncio.Protocol):
     """An authenticated TLS connection. `key` is the key that the peer has proved to have, or None with certificates."""
 
     def __init__(
-        self, transport: asyncio.Transport, cipher: Cipher, link: Link, key: bytes | None, trust: Trust
+        self, transport: asyncio.Transport, cipher: Cipher, link: Link, key: bytes | None, auth: PeerAuth
     ) -> None:
         self.link = link
         self.key = key
-        self._trust = trust
+        self._auth = auth
         self._transport = transport
         self._cipher = cipher
         link.cipher = cipher
@@ -88,7 +88,7 @@ class Channel(asyncio.Protocol):
         self.link.resume_writing()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        self._trust.channels.discard(self)
+        self._auth.channels.discard(self)
         self.link.connection_lost(exc)
 
 
@@ -99,9 +99,9 @@ class Handshake(asyncio.Protocol):
     """
 
     def __init__(
-        self, trust: Trust, side: Side, new_link: Callable[[], Link], on_done: Callable[[str | None], None]
+        self, auth: PeerAuth, side: Side, new_link: Callable[[], Link], on_done: Callable[[str | None], None]
     ) -> None:
-        self._trust = trust
+        self._auth = auth
         self._side: Side = side
         self._new_link = new_link
         self._on_done: Callable[[str | None], None] | None = on_done
@@ -109,9 +109,9 @@ class Handshake(asyncio.Protocol):
         self._bytes = 0
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
-        self._tls = trust.contexts[side].wrap_bio(self._incoming, self._outgoing, side == "listener")
+        self._tls = auth.contexts[side].wrap_bio(self._incoming, self._outgoing, side == "listener")
         self._transport: asyncio.Transport | None = None
-        self._keys = trust.keys  # to notice if they change during the handshake
+        self._keys = auth.keys  # to notice if they change during the handshake
         self._binding = b""
         """See `binding_of`. Empty until TLS is established, and with certificates."""
         self._proof_frame = b""
@@ -163,9 +163,9 @@ class Handshake(asyncio.Protocol):
             if not self._is_established:
                 self._tls.do_handshake()
                 self._is_established = True
-                if self._trust.keys:
+                if self._auth.keys:
                     self._begin_proof()
-            key = self._read_proof() if self._trust.keys else None
+            key = self._read_proof() if self._auth.keys else None
         except ssl.SSLWantReadError:
             self._flush()
         except ssl.SSLError as error:
@@ -181,7 +181,7 @@ class Handshake(asyncio.Protocol):
         if not self._binding:
             raise ProtocolError("it shares no TLS channel binding with this node; update Python and raftfast on both")
         if self._side == "dialer":
-            self._tls.write(proof_frame(self._trust.proofs("dialer", self._binding)))
+            self._tls.write(proof_frame(self._auth.proofs("dialer", self._binding)))
 
     def _read_proof(self) -> bytes:
         """Returns the key that the peer has, when its PROOF is complete.
@@ -197,7 +197,7 @@ class Handshake(asyncio.Protocol):
             if not piece:
                 raise ProtocolError(CLOSED)
             self._proof_frame += piece
-        key = self._trust.verify_proof(
+        key = self._auth.verify_proof(
             "dialer" if self._side == "listener" else "listener", self._binding, self._proof_frame
         )
         if key is None:
@@ -205,7 +205,7 @@ class Handshake(asyncio.Protocol):
         if self._side == "listener":
             self._tls.write(proof_frame([proof(key, "listener", self._binding)]))
         # otherwise the link would remain authenticated by an old secret although both sides have a newer one
-        elif self._keys is not self._trust.keys:
+        elif self._keys is not self._auth.keys:
             raise ProtocolError("the secrets changed during the handshake")
         return key
 
@@ -218,9 +218,9 @@ class Handshake(asyncio.Protocol):
         self._flush()
         transport = cast(asyncio.Transport, self._transport)
         link = self._new_link()
-        channel = Channel(transport, Cipher(self._tls, self._incoming, self._outgoing), link, key, self._trust)
-        self._trust.channels.add(channel)
-        self._trust.remember(ip_of(transport.get_extra_info("peername")))
+        channel = Channel(transport, Cipher(self._tls, self._incoming, self._outgoing), link, key, self._auth)
+        self._auth.channels.add(channel)
+        self._auth.remember(ip_of(transport.get_extra_info("peername")))
         transport.set_protocol(channel)
         self._finish(None)
         link.connection_made(cast(asyncio.Transport, channel))

@@ -20,7 +20,7 @@ from .channel import ANOTHER_SECRET, CLOSED, Handshake
 from .link import BEFORE_HI, Link, LinkOwner, call_owner, reason_of
 from .names import is_shared, leads_elsewhere_too, look_up
 from .stats import LinkStats
-from .trust import Trust
+from .trust import PeerAuth
 
 __all__ = ["DialOwner", "Dialer", "backoff_delay"]
 
@@ -102,7 +102,7 @@ class _Target:
 class Dialer:
     """Keeps one outbound link to each wanted address.
 
-    - `trust`: if given, a link opens only after its peer has authenticated itself.
+    - `auth`: if given, a link opens only after its peer has authenticated itself.
     - `rng`: varies the delays.
     - `connect_timeout`: seconds for name resolution, TCP, TLS and authentication together. None means T / 2.
     - `backoff`: the shortest and the longest delay between dials in seconds (PROTOCOL 9).
@@ -119,7 +119,7 @@ class Dialer:
         config: Config,
         *,
         rng: random.Random,
-        trust: Trust | None = None,
+        auth: PeerAuth | None = None,
         connect_timeout: float | None = None,
         backoff: tuple[float, float] = (_FIRST_DELAY, _MAX_DELAY),
     ) -> None:
@@ -129,7 +129,7 @@ class Dialer:
         self._owner = owner
         self._config = config
         self._rng = rng
-        self._trust = trust
+        self._auth = auth
         self._connect_timeout = connect_timeout
         self._backoff = backoff
         self._wanted: dict[str, _Target] = {}
@@ -253,12 +253,12 @@ class Dialer:
         """Connects a link, and authenticates its peer if required."""
         descriptors.ensure_free(_DESCRIPTORS_PER_DIAL)
         async with asyncio.timeout(self._connect_timeout or self._config.node_timeout / 2):
-            if self._trust is None:
+            if self._auth is None:
                 link.unanswered = True
                 await _connect(lambda: link, *address, self.own_addresses)
                 return
             over: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
-            handshake = Handshake(self._trust, "dialer", lambda: link, over.set_result)
+            handshake = Handshake(self._auth, "dialer", lambda: link, over.set_result)
             self._handshakes.add(handshake)
             try:
                 await _connect(lambda: handshake, *address, self.own_addresses)
@@ -266,5 +266,5 @@ class Dialer:
             finally:
                 handshake.end(CLOSED)
         if reason is not None:
-            no_common = self._trust.keys and reason in (CLOSED, ANOTHER_SECRET)
+            no_common = self._auth.keys and reason in (CLOSED, ANOTHER_SECRET)
             raise ConnectionError(_NO_COMMON_SECRET if no_common else reason)

@@ -19,7 +19,7 @@ from .link import Link, LinkOwner, reason_of
 from .names import look_up
 from .stats import LinkStats
 from .strangers import Stranger, Strangers
-from .trust import Trust
+from .trust import PeerAuth
 
 __all__ = ["Listener", "check_free", "listen"]
 
@@ -31,7 +31,7 @@ _BACKLOG = 100
 class Listener:
     """An open bus port and its inbound links. Created by `listen`."""
 
-    def __init__(self, owner: LinkOwner, config: Config, stats: LinkStats, trust: Trust | None) -> None:
+    def __init__(self, owner: LinkOwner, config: Config, stats: LinkStats, auth: PeerAuth | None) -> None:
         self._owner = owner
         self._config = config
         self.stats = stats
@@ -39,7 +39,7 @@ class Listener:
         self._closed = False
         # One for new addresses and one for addresses where a peer has authenticated itself before. So new connections
         # can't keep out a member that returns.
-        self._strangers = () if trust is None else (Strangers(trust, config, stats), Strangers(trust, config, stats))
+        self._strangers = () if auth is None else (Strangers(auth, config, stats), Strangers(auth, config, stats))
         # weak, because a connection may die before its link has a transport, and then nobody is notified
         self._links: weakref.WeakSet[Link] = weakref.WeakSet()
 
@@ -149,18 +149,18 @@ async def listen(
     owner: LinkOwner,
     config: Config,
     *,
-    trust: Trust | None = None,
+    auth: PeerAuth | None = None,
     stats: LinkStats | None = None,
 ) -> Listener:
     """Opens the bus port, and reports a link to `owner` for each connection.
 
-    With `trust`, only peers that have authenticated themselves get a link. An empty `host` means all addresses, and
+    With `auth`, only peers that have authenticated themselves get a link. An empty `host` means all addresses, and
     port 0 any free port (see `Listener.port`). **Raises** ConfigError for an invalid port number, and OSError with a
     readable text if the port can't be opened.
     """
     if not 0 <= port <= 65535:
         raise ConfigError(f"a port must be from 0 to 65535, not {port}")
-    listener = Listener(owner, config, LinkStats() if stats is None else stats, trust)
+    listener = Listener(owner, config, LinkStats() if stats is None else stats, auth)
     try:
         await listener._open(host, port)
     except (OSError, UnicodeError) as exc:

@@ -15,7 +15,7 @@ from ..eviction import choose_victim, source_of
 from .channel import CLOSED, Handshake
 from .link import Link, ip_of
 from .stats import LinkStats
-from .trust import Trust
+from .trust import PeerAuth
 
 __all__ = ["Stranger", "Strangers"]
 
@@ -31,7 +31,7 @@ class Stranger(Handshake):
     """
 
     def __init__(self, strangers: Strangers, known: Strangers, new_link: Callable[[], Link]) -> None:
-        super().__init__(strangers.trust, "listener", new_link, self._on_end)
+        super().__init__(strangers.auth, "listener", new_link, self._on_end)
         self._known = known
         self.ip = ""
         self._strangers = strangers
@@ -41,7 +41,7 @@ class Stranger(Handshake):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.ip = ip_of(transport.get_extra_info("peername"))
-        if self._trust.is_known(self.ip):
+        if self._auth.is_known(self.ip):
             self._strangers = self._known
         limit = self._strangers.timeout
         self._timer = asyncio.get_running_loop().call_later(
@@ -81,8 +81,8 @@ class Strangers:
     newest connection of a source comes first.
     """
 
-    def __init__(self, trust: Trust, config: Config, stats: LinkStats) -> None:
-        self.trust = trust
+    def __init__(self, auth: PeerAuth, config: Config, stats: LinkStats) -> None:
+        self.auth = auth
         self._config = config
         self._capacity = config.max_unknown_links
         self._stats = stats

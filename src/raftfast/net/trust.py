@@ -18,7 +18,7 @@ from ..errors import ConfigError
 from ..eviction import source_of
 from .link import Link
 
-__all__ = ["MAX_PROOF_BYTES", "Side", "Trust", "binding_of", "key_of", "load_certificates", "proof", "proof_frame"]
+__all__ = ["MAX_PROOF_BYTES", "PeerAuth", "Side", "binding_of", "key_of", "load_certificates", "proof", "proof_frame"]
 
 Side = Literal["dialer", "listener"]
 
@@ -115,7 +115,7 @@ class AuthenticatedChannel(Protocol):
     key: bytes | None
 
 
-class Trust:
+class PeerAuth:
     """The credentials that a node requires of its peers, and the open channels that they authenticated.
 
     `keys` belong to the secrets, the newest first. They are empty with certificates. They may change while the node
@@ -130,7 +130,7 @@ class Trust:
         """Sources at which a peer has authenticated itself, the latest last."""
 
     @classmethod
-    def by_secrets(cls, keys: tuple[bytes, ...]) -> Trust:
+    def by_secrets(cls, keys: tuple[bytes, ...]) -> PeerAuth:
         """Trusts peers that have one of the secrets. **Raises** ConfigError if there is none."""
         if not keys:
             raise ConfigError("at least one secret is required")
@@ -142,7 +142,7 @@ class Trust:
         return cls(keys, contexts)
 
     @classmethod
-    def by_certificates(cls, cert: Path, key: Path, ca: Path) -> Trust:
+    def by_certificates(cls, cert: Path, key: Path, ca: Path) -> PeerAuth:
         """Trusts peers that have a certificate of that CA. Blocking. **Raises** ConfigError for invalid files."""
         contexts = _contexts(ssl.TLSVersion.TLSv1_2)
         for context in contexts.values():
@@ -182,7 +182,7 @@ class Trust:
         """Number of open links that were authenticated with a secret other than the newest."""
         return sum(channel.key != self.keys[0] for channel in self.channels) if self.keys else 0
 
-    def update_from(self, other: Trust) -> list[AuthenticatedChannel]:
+    def update_from(self, other: PeerAuth) -> list[AuthenticatedChannel]:
         """Adopts the secrets or certificates of `other`. Closes links whose secret was removed.
 
         Returns the channels that must be opened again because they use an old secret.

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 from ..errors import ConfigError
-from ..net import Trust, key_of
+from ..net import PeerAuth, key_of
 from ..net.threads import in_own_thread
 from ..records import is_loopback
 from ..spelling import parse_bool
@@ -102,7 +102,7 @@ class Access:
         self._secrets = None if secret is None else _given_secrets(secret)
         self._files = [Path(file).absolute() for file in (given if secret_file is None else [secret_file])]
         self._by_certificates = bool(given)
-        self._watched: Watched[Trust] | None = None
+        self._watched: Watched[PeerAuth] | None = None
         self.is_guarded = self._secrets is not None or bool(self._files)
         """Whether there is a secret or a certificate."""
         self._insecure = _is_insecure(insecure)
@@ -120,7 +120,7 @@ class Access:
                 "give it to all members (--secret-file FILE), or use --insecure"
             )
 
-    async def open(self) -> Trust | None:
+    async def open(self) -> PeerAuth | None:
         """Returns what authenticates the node's links; None if they are plain.
 
         Raises ConfigError if a file can't be used.
@@ -138,19 +138,19 @@ class Access:
             raise ConfigError(f"{error}: create it with `raftfast secret FILE`, once for all members") from None
         return self._watched.now
 
-    def open_in_child(self) -> Trust | None:
+    def open_in_child(self) -> PeerAuth | None:
         """Does the same as `open` in a forked child, which can't share the parent's links. Blocking."""
         if not self.is_guarded:
             return None
         self._watched = Watched(self._files, self._read)
         return self._watched.now
 
-    async def watch(self, trust: Trust) -> None:
+    async def watch(self, auth: PeerAuth) -> None:
         """Applies changes of the files while the node runs."""
         while self._watched is not None:
             found = await self._watched.change()
             self._log_change(len(found.keys))
-            for channel in trust.update_from(found):
+            for channel in auth.update_from(found):
                 channel.link.close("reconnecting with the newest secret")
                 await asyncio.sleep(RELINK_INTERVAL)
 
@@ -160,13 +160,13 @@ class Access:
         else:
             _log.info("the secret file has changed: %d secret%s", secrets, "" if secrets == 1 else "s")
 
-    def _read(self) -> Trust:
+    def _read(self) -> PeerAuth:
         if self._by_certificates:
-            return Trust.by_certificates(*self._files)
+            return PeerAuth.by_certificates(*self._files)
         secrets = self._secrets
         if secrets is None:
             (file,) = self._files
             secrets = secrets_of(file.read_bytes(), str(file))
             if file.stat().st_mode & 0o044:
                 _log.warning("%s: other users of this machine can read the secret; restrict its permissions", file)
-        return Trust.by_secrets(tuple(map(key_of, secrets)))
+        return PeerAuth.by_secrets(tuple(map(key_of, secrets)))

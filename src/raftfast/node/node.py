@@ -26,7 +26,7 @@ from ..config import BUS_PORT_OFFSET, Config
 from ..errors import ClusterReset, ConfigError, NodeClosed, NotLinearizable, StorageError
 from ..hot import COMPILED
 from ..member import Client, DataPlane, Event, Member
-from ..net import Listener, Trust, check_free, listen
+from ..net import Listener, PeerAuth, check_free, listen
 from ..pubsub import Messages, PubSub, encoded, new_message
 from ..records import NodeRecord, OpenSlots
 from ..runtime import procedures
@@ -327,15 +327,15 @@ class Node(Changes, Shared[S]):
             await self._end("the node did not start")
             raise
 
-    def _run_client(self, trust: Trust | None) -> Engine:
+    def _run_client(self, auth: PeerAuth | None) -> Engine:
         """Begins to run as a client. Calls wait from now on until a member serves it."""
         loop = asyncio.get_running_loop()
         seen = 0 if self._inherited is None else self._inherited.member.raft.last_applied
-        config = self._member_config(trust)
+        config = self._member_config(auth)
         machine = self._machine.machine
         client = Client(config, self._rng, new_id, machine, self._names, now=loop.time(), least_index=seen)
         client.program = self._machine.program
-        engine = self._run(client, ThreadPoolExecutor(1, "raftfast-disk"), trust)
+        engine = self._run(client, ThreadPoolExecutor(1, "raftfast-disk"), auth)
         if self.mode == "auto":
             self._takeover = Takeover(engine, client, self.directory, self._place.address(self._names), self._rng)
             self._tasks.append(loop.create_task(self._take_over(engine, self._takeover)))
@@ -374,11 +374,11 @@ class Node(Changes, Shared[S]):
         finally:
             takeover.settled.set()
 
-    def _member_config(self, trust: Trust | None) -> Config:
-        return self.config if trust is None else replace(self.config, max_unknown_links=_MAX_AUTHENTICATED_LINKS)
+    def _member_config(self, auth: PeerAuth | None) -> Config:
+        return self.config if auth is None else replace(self.config, max_unknown_links=_MAX_AUTHENTICATED_LINKS)
 
     async def _start_member(self) -> None:
-        trust = await self._access.open()
+        auth = await self._access.open()
         await wait_for_former_worker(self.directory)
         if self.bus_port:
             try:
@@ -389,12 +389,12 @@ class Node(Changes, Shared[S]):
         disk_worker = ThreadPoolExecutor(1, "raftfast-disk")
         address = self._place.address(self._names)
         now = asyncio.get_running_loop().time()
-        config = self._member_config(trust)
+        config = self._member_config(auth)
         opening = disk_worker.submit(
             open_member, self.directory, address, self._machine.machine, config, self._rng, self._names, now
         )
         try:
-            engine = self._run(await asyncio.wrap_future(opening), disk_worker, trust)
+            engine = self._run(await asyncio.wrap_future(opening), disk_worker, auth)
             await self._serve(engine)
             if self._names.listed or engine.member.raft.voters == {engine.member.node_id}:
                 await engine.until_ready(self._ready_timeout)
@@ -425,15 +425,15 @@ class Node(Changes, Shared[S]):
             self._closed = True
             self._subscribers.end()
 
-    def _run(self, opened: Opened | Client, disk_worker: ThreadPoolExecutor, trust: Trust | None) -> Engine:
+    def _run(self, opened: Opened | Client, disk_worker: ThreadPoolExecutor, auth: PeerAuth | None) -> Engine:
         """Starts what members and clients have in common."""
-        engine = self._engine = Engine(opened, self._rng, disk_worker, self._on_event, trust)
+        engine = self._engine = Engine(opened, self._rng, disk_worker, self._on_event, auth)
         forked.watch(self)
         if not self._is_copy_inherited:
             self._machine.begin(engine)
         engine.failed.add_done_callback(lambda _: self._subscribers.end())
-        if trust is not None:
-            self._tasks.append(engine.loop.create_task(self._access.watch(trust)))
+        if auth is not None:
+            self._tasks.append(engine.loop.create_task(self._access.watch(auth)))
         if engine.is_client and not self._machine.is_typed:
             self._submit = engine.member.proposals.intake.submit
         return engine
@@ -446,7 +446,7 @@ class Node(Changes, Shared[S]):
     async def _serve(self, engine: Engine) -> None:
         """Opens the port of a member, and stores what it has loaded."""
         loop = engine.loop
-        trust = engine.trust
+        auth = engine.auth
         member = engine.member
         member.roles.data_plane = self._data_plane
         if not self._machine.is_typed:
@@ -456,7 +456,7 @@ class Node(Changes, Shared[S]):
         Comparison(engine, modules)
         self._desk = Desk(self, engine)
         self._listener = await listen(
-            self.host, self.bus_port, engine.driver, self.config, trust=trust, stats=engine.dialer.stats
+            self.host, self.bus_port, engine.driver, self.config, auth=auth, stats=engine.dialer.stats
         )
         if len(self._names.listed) == 1:  # whoever reaches itself under that name founds a cluster without asking
             engine.dialer.own_addresses = self._listener.addresses

@@ -47,7 +47,7 @@ def status_of(engine: Engine, clock_offsets: dict[str, float]) -> Status:
         waits_for=waits_for(member),
         peers=tuple(_peers(engine, clock_offsets)),
         links=tuple(_links(engine)),
-        links_by_old_secret=0 if engine.trust is None else engine.trust.links_by_old_secret,
+        links_by_old_secret=0 if engine.auth is None else engine.auth.links_by_old_secret,
         counters={**member.counters, **engine.dialer.stats.counters(), "publish_undelivered": engine.pubsub.lost},
         level=member.state.level,
         own_level=member.own_level,

@@ -21,7 +21,7 @@ from ..errors import NodeClosed, RaftError, StorageError, TimedOut
 from ..hot import Lane, batch, wire
 from ..member import Client, Event, Member
 from ..messages import AppendEntries, Publish
-from ..net import Dialer, Link, Trust
+from ..net import Dialer, Link, PeerAuth
 from ..pubsub import PubSub
 from .client_driver import ClientDriver
 from .driver import Driver
@@ -55,7 +55,7 @@ class Engine:
         rng: random.Random,
         disk_worker: ThreadPoolExecutor,
         on_event: Callable[[Event], None],
-        trust: Trust | None,
+        auth: PeerAuth | None,
     ) -> None:
         self._rng = rng
         self.loop = asyncio.get_running_loop()
@@ -82,7 +82,7 @@ class Engine:
         self._on_appended: Done
         self._lent: Link | None = None
         """The leader's link, while the writer's thread has it."""
-        self.trust = trust
+        self.auth = auth
         self.pubsub = PubSub(self._pubsub_links)
         self._drive(opened)
 
@@ -96,7 +96,7 @@ class Engine:
         self.member: Member = self.driver.member
         self.schedule = self.driver.schedule
         self.links = cast(dict[int, Link], self.driver.links)
-        self.dialer = Dialer(self.driver, self.member.config, rng=self._rng, trust=self.trust)
+        self.dialer = Dialer(self.driver, self.member.config, rng=self._rng, auth=self.auth)
         self.dial = self.dialer.want
         self.greeted = self.dialer.succeeded
         self.member.on_publish = self._on_publish
@@ -155,7 +155,7 @@ class Engine:
 
     def append(self, first_index: int, lines: Sequence[bytes], done: Done) -> None:
         self._on_appended = done
-        self._writer.write(*self.driver.storage.prepare(first_index, lines))
+        self._writer.write(*self.driver.storage.begin_append(first_index, lines))
 
     def lend(self, lent: WorldLink, lane: Lane) -> bool:
         link = cast(Link, lent)
@@ -177,7 +177,7 @@ class Engine:
         message = lane.take()
         nbytes = 0
         if message is not None and message.lines:
-            self.driver.storage.took(message.prev_log_index + 1, lane.taken_text)
+            self.driver.storage.record_appended(message.prev_log_index + 1, lane.taken_text)
             nbytes = len(lane.taken_text)
         *counts, times = lane.counts()
         self.dialer.stats.count_lent(*counts)
@@ -202,7 +202,7 @@ class Engine:
         if result is None:  # the event was about what `end_offload` has returned meanwhile
             return
         try:
-            self.driver.storage.wrote(result)
+            self.driver.storage.finish_append(result)
         except StorageError as error:
             self._on_appended(0, error)
         else:

@@ -1,8 +1,8 @@
 """The storage of a node: `nodes.conf` with the stored state, the log lines after it, and the term and vote.
 
 The app state is in files beside it. The methods of `Storage` block and are called by one worker thread, one after the
-other. Only the methods for app state files and snapshots may run in other threads at the same time. `prepare` and
-`wrote` do not block; the event loop calls them while the worker is idle.
+other. Only the methods for app state files and snapshots may run in other threads at the same time. `begin_append` and
+`finish_append` do not block; the event loop calls them while the worker is idle.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class Storage(Folder):
         self._writer: Writer | None = None
         self._next_fd = -1
         """Descriptor of the new file during a rewrite."""
-        self._prepared: bytes | None = None  # text being written between `prepare` and `wrote`
+        self._prepared: bytes | None = None  # text being written between `begin_append` and `finish_append`
         self._is_storing = False  # whether a blocking call is storing something
         self._is_unchanged = False  # whether that call has not changed the node's file yet
 
@@ -290,7 +290,7 @@ class Storage(Folder):
 
     @property
     def writer(self) -> Writer:
-        """The thread that writes what `prepare` returns. It starts at the first access, and `close` ends it."""
+        """The thread that writes what `begin_append` returns. It starts at the first access, and `close` ends it."""
         if self._writer is None:
             self._writer = self.disk.writer()
         return self._writer
@@ -301,10 +301,10 @@ class Storage(Folder):
         conf = self._require_file()
         return conf.fd, conf.size, conf.salt
 
-    def prepare(self, first_index: int, lines: Sequence[bytes]) -> tuple[int, int, bytes, int]:
-        """Starts to append log lines without blocking. Pass the result to `writer.write`, and call `wrote` at the end.
+    def begin_append(self, first_index: int, lines: Sequence[bytes]) -> tuple[int, int, bytes, int]:
+        """Starts to append log lines without blocking. Pass the result to `writer.write`, then call `finish_append`.
 
-        Until then nothing is stored, and `prepare`, `append` and `rewrite` are refused.
+        Until then nothing is stored, and `begin_append`, `append` and `rewrite` are refused.
 
         **Raises** the errors of `append`; the storage is then unchanged.
         """
@@ -334,8 +334,8 @@ class Storage(Folder):
             )
         return text
 
-    def wrote(self, result: int) -> None:
-        """Ends what `prepare` started. `result` comes from `writer.take`. Raises StorageError if the disk failed."""
+    def finish_append(self, result: int) -> None:
+        """Ends what `begin_append` started. `result` is from `writer.take`. Raises StorageError if the disk failed."""
         text = self._prepared
         conf = self._conf
         if text is None or conf is None:
@@ -346,7 +346,7 @@ class Storage(Folder):
         self._prepared = None
         conf.grow(text, conf.seal_bytes)
 
-    def took(self, first_index: int, text: bytes) -> None:
+    def record_appended(self, first_index: int, text: bytes) -> None:
         """Records the log lines and seals that the writer has stored by itself at `end`."""
         conf = self._require_file()
         if first_index != conf.last_index + 1:

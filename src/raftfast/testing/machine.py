@@ -120,10 +120,10 @@ class WatchedMachine(LeveledMachine):
         self.index = index
         self.digest = blake2b(b"%d " % index + command + result, digest_size=16, key=self.digest).digest()
         if self._watch.applied(index, command, self.digest, result):
-            self.look()
+            self.compare_state()
         return result
 
-    def look(self) -> bytes:
+    def compare_state(self) -> bytes:
         """Compares the machine's state with that of other nodes, and returns it."""
         state = self._state(self.inner)
         self._watch.state_seen(self.index, state)
@@ -138,7 +138,7 @@ class WatchedMachine(LeveledMachine):
 
     def snapshot(self) -> Iterable[bytes]:
         """Returns the hash and the machine's state, both as of now."""
-        state = self.look()
+        state = self.compare_state()
         head = b"%d %s%s\n" % (self.index, self.digest.hex().encode(), b" " * self._watch.padding())
         if self.is_large:
             return LiveSnapshot((), self._live(head, self.index, state))
@@ -199,4 +199,4 @@ class WatchedMachine(LeveledMachine):
                 f"restore(()) left the state {excerpt(state)}, but a new machine has {excerpt(new)}: restore() without "
                 "pieces must reset the machine to its initial state"
             )
-        self.look()
+        self.compare_state()

@@ -33,8 +33,8 @@ from .process import SimulatedNode
 from .states import MachineFault
 from .storm import Storm
 from .timeline import Timeline, Trace
-from .updating import Update
-from .workload import Barrier, Change, Operation, Workload, default_command
+from .updating import RollingUpdate
+from .workload import Barrier, ChangeRequest, Operation, Workload, default_command
 
 __all__ = ["Simulation", "SimulationFailure", "drawn_machine"]
 
@@ -101,9 +101,9 @@ class Simulation:
         again: str | None = None,
     ) -> None:
         """Raises ValueError if only one of `state_machine` and `command` is given, or a single node has no machine."""
-        self._update: Update | None = None
+        self._update: RollingUpdate | None = None
         if state is not None and updated_from is not None:
-            self._update = Update(self, updated_from, state)
+            self._update = RollingUpdate(self, updated_from, state)
             state_machine = self._update.new_machine
             command = self._update.command
         elif state is not None:
@@ -258,9 +258,9 @@ class Simulation:
         first = self.nodes[0]
         for node in self.nodes[1:]:
             if self.rng.random() < 0.5:
-                first.meet(node, Change())
+                first.meet(node, ChangeRequest())
             else:
-                node.meet(first, Change())
+                node.meet(first, ChangeRequest())
             if self.rng.random() < 0.5:
                 self.run_for(0.2 * self.rng.random())
         if self.size == 1:
@@ -329,9 +329,9 @@ class Simulation:
             other = self.rng.choice(members)
             if node.is_up and other.is_up and node.member.phase is Phase.ALONE:
                 if self.rng.random() < 0.5:
-                    other.meet(node, Change())
+                    other.meet(node, ChangeRequest())
                 else:
-                    node.meet(other, Change())
+                    node.meet(other, ChangeRequest())
 
     def _is_forgotten(self, node: SimulatedNode) -> bool:
         """Returns whether the cluster has forgotten a node that still considers itself a member."""
@@ -466,7 +466,7 @@ class Simulation:
     def _wait_for_convergence(self) -> None:
         timeout = self.config.node_timeout
         limit = self.timeline.now + 60 * timeout
-        marker: Operation | Change | None = None
+        marker: Operation | ChangeRequest | None = None
         while True:
             self.run_for(timeout)
             self.bring_in_lost()
@@ -487,7 +487,7 @@ class Simulation:
         if self.new_machine is None:
             return
         for machine in machines:
-            machine.look()
+            machine.compare_state()
         data = b"".join(machines[0].snapshot())
         machine = WatchedMachine(self.new_machine, MachineWatch(self.checks, self.nodes[0]), self.state_of)
         size = 1 + len(data) // 1000

@@ -16,10 +16,10 @@ from .drawing import commands_of
 if TYPE_CHECKING:
     from .simulation import Simulation
 
-__all__ = ["Update"]
+__all__ = ["RollingUpdate"]
 
 
-class Update:
+class RollingUpdate:
     """Chooses the version of each node, and commands that all members can read.
 
     It stands in for `typed.versions`, which needs a real node.

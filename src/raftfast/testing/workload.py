@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from .process import SimulatedNode
     from .simulation import Simulation
 
-__all__ = ["Barrier", "Change", "Operation", "Workload", "default_command"]
+__all__ = ["Barrier", "ChangeRequest", "Operation", "Workload", "default_command"]
 
 
 def default_command(rng: Random) -> bytes:
@@ -132,7 +132,7 @@ class Barrier(_Token):
             self.workload.read(self, self.node)
 
 
-class Change(_Token):
+class ChangeRequest(_Token):
     """A cluster entry, or a MEET if `entry` is None. It must get one answer, and a success only if it took effect."""
 
     def __init__(self, workload: Workload | None = None, entry: Entry | None = None) -> None:
@@ -161,7 +161,7 @@ class Workload:
         """Takes a function that draws commands. If None, there is no state machine: clients change cluster metadata."""
         self.simulation = simulation
         self.greatest = 0
-        self.open: dict[Operation | Barrier | Change, None] = {}
+        self.open: dict[Operation | Barrier | ChangeRequest, None] = {}
         self.counts = {"done": 0, "never": 0, "unknown": 0, "reads": 0}
         self.running = False
         self.removal_at = float("-inf")
@@ -224,7 +224,7 @@ class Workload:
             raise ValueError("this run has no state machine that takes commands")
         return self._command(self.simulation.rng)
 
-    def mark(self, node: SimulatedNode) -> Operation | Change | None:
+    def mark(self, node: SimulatedNode) -> Operation | ChangeRequest | None:
         """Starts an operation that must succeed in a working cluster. Returns None if the node's state lacks it."""
         if self._command is not None:
             return self.propose(node, self.new_command())
@@ -324,17 +324,17 @@ class Workload:
         else:
             barrier.answered(None, NotLinearizable("the node is no longer in this cluster"))
 
-    def change(self, node: SimulatedNode, entry: Entry) -> Change:
+    def change(self, node: SimulatedNode, entry: Entry) -> ChangeRequest:
         """Proposes a cluster entry at a node."""
         if isinstance(entry, (DelVoter, NodeForget)):
             self.removal_at = self.simulation.timeline.now
-        change = Change(self, entry)
+        change = ChangeRequest(self, entry)
         change.node = node
         self.open[change] = None
         node.now(self._change, change, node, entry)
         return change
 
-    def _change(self, change: Change, node: SimulatedNode, entry: Entry) -> None:
+    def _change(self, change: ChangeRequest, node: SimulatedNode, entry: Entry) -> None:
         member = node.member
         if member is None:
             return
@@ -448,7 +448,7 @@ class Workload:
         for operation in list(self.open):
             if operation.node is not node:
                 continue
-            if isinstance(operation, Change):
+            if isinstance(operation, ChangeRequest):
                 operation.state = "failed"
                 self.open.pop(operation)
             elif isinstance(operation, Operation) and operation.session is not None:
