@@ -111,7 +111,7 @@ def table_of(batch: ModuleType, window: int, result_bytes: int) -> Any:
         def mark(self, session: Any, client_id: str, sequence: int) -> None:
             raise ValueError(sequence)
 
-        def make_room(self, session: Any) -> None:
+        def evict_results(self, session: Any) -> None:
             session.result_bytes = 0
 
     table = Table(window, result_bytes)
