@@ -165,7 +165,7 @@ def test_durable_index_never_exceeds_what_the_disk_has(steps: list[tuple[str, in
         elif kind == "cut" and len(disk.log) >= number:
             index = len(disk.log) - number + 1
             del disk.log[index - 1 :]
-            durability.fall_to(index - 1)
+            durability.truncate_to(index - 1)
             handed = min(handed, index - 1)
         elif kind == "issue":
             ticket = durability.issue(len(disk.log), None)

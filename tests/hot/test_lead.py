@@ -216,7 +216,7 @@ def test_steady_leader_ignores_refusals_other_terms_and_unknown_links(impl: str)
 def test_finished_write_does_not_count_entries_that_were_dropped(impl: str) -> None:
     writes = leaf(impl, "lead").Writes(3)
     assert [writes.begin(index, float(index)) for index in (5, 9, 10)] == [1, 2, 3]
-    writes.fall_to(7)
+    writes.truncate_to(7)
     assert (writes.index, writes.issued_index, writes.last_ticket) == (3, 10, 3)
     writes.end(2, 20.0)
     assert (writes.index, len(writes), writes.progressed_at) == (7, 1, 20.0)

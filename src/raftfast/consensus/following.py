@@ -76,7 +76,7 @@ class FollowerRules(Elections):
         # Committed entries agree with every snapshot of the cluster, so they stay durable. Entries above them may
         # differ, on disk or in flight, and no ticket may count them as durable. The ticket of the rewrite will cover
         # `index`.
-        self._durability.fall_to(min(self.commit_index, index))
+        self._durability.truncate_to(min(self.commit_index, index))
         self.log.reset(index, term)
         self._durability.issued_index = index
         self._update.truncate_from = None
@@ -226,7 +226,7 @@ class FollowerRules(Elections):
         return False
 
     def _on_truncated(self, index: int) -> None:
-        self._durability.fall_to(index - 1)
+        self._durability.truncate_to(index - 1)
         self._voters.on_truncated(index)
         self.verified_index = min(self.verified_index, index - 1)
         if index <= self._durability.issued_index:

@@ -40,9 +40,9 @@ cdef enum:
 cdef enum Kind:
     OTHER, NONE, BOOL, INT, FLOAT, STR, TEXT, CHOICE, OPTIONAL, LIST, TUPLE, SET, FIXED, OBJECT, PAIRS, RECORD, JSON
 
-cdef int OMIT = _records.Rule.OMIT
-cdef int REQUIRE_DEFAULT = _records.Rule.REQUIRE_DEFAULT
-cdef int MARK_DEFAULT = _records.Rule.MARK_DEFAULT
+cdef int OMIT = _records.FieldRule.OMIT
+cdef int REQUIRE_DEFAULT = _records.FieldRule.REQUIRE_DEFAULT
+cdef int MARK_DEFAULT = _records.FieldRule.MARK_DEFAULT
 cdef object ABSENT = _shapes.ABSENT
 cdef object new_object = object.__new__
 cdef dict SCALARS = {type(None): NONE, bool: BOOL, int: INT, float: FLOAT, str: STR}
@@ -98,36 +98,36 @@ cdef _Node node_of(object shape, dict made):
     made[shape] = node
     node.shape = shape
     node.kind = OTHER
-    if isinstance(shape, _shapes.Scalar):
+    if isinstance(shape, _shapes.ScalarShape):
         node.kind = SCALARS[shape.kind]
-    elif isinstance(shape, _shapes.Text):
+    elif isinstance(shape, _shapes.TextShape):
         node.kind = TEXT
         node.cls = shape.kind
         node.down = shape.to_text
         node.up = shape.from_text
-    elif isinstance(shape, _shapes.Choice) and shape.known is None:
+    elif isinstance(shape, _shapes.ChoiceShape) and shape.known is None:
         node.kind = CHOICE
-        node.texts = {id(value): packed(shape.write(value, 0, _shapes.Room())) for value, _ in shape.choices}
+        node.texts = {id(value): packed(shape.write(value, 0, _shapes.SizeBudget())) for value, _ in shape.choices}
         node.choices = {stored: value for value, stored in shape.choices if type(stored) is str}
-    elif isinstance(shape, _shapes.Optional):
+    elif isinstance(shape, _shapes.OptionalShape):
         node.kind = OPTIONAL
         node.item = node_of(shape.inner, made)
         node.is_plain = shape.is_allowed_here and shape.is_known
-    elif isinstance(shape, _shapes.Many):
+    elif isinstance(shape, _shapes.CollectionShape):
         node.kind = SET if shape.is_set else LIST if shape.kind is list else TUPLE
         node.cls = shape.kind
         node.item = node_of(shape.item, made)
-    elif isinstance(shape, _shapes.Fixed):
+    elif isinstance(shape, _shapes.TupleShape):
         node.kind = FIXED
         node.parts = tuple([node_of(item, made) for item in shape.items])
-    elif isinstance(shape, _shapes.Mapping):
+    elif isinstance(shape, _shapes.DictShape):
         node.kind = OBJECT if shape.is_object else PAIRS
         node.key = node_of(shape.key, made)
         node.item = node_of(shape.item, made)
-    elif isinstance(shape, _shapes.Json):
+    elif isinstance(shape, _shapes.JsonShape):
         node.kind = JSON
         node.parts = (node_of(shape.by_kind[list], made), node_of(shape.by_kind[dict], made))
-    elif isinstance(shape, _records.Record) and not shape.adapter.is_dict:
+    elif isinstance(shape, _records.RecordShape) and not shape.adapter.is_dict:
         node.kind = RECORD
         node.cls = shape.kind
         node.down = None if shape.adapter.has_attributes else shape.adapter.values
@@ -257,7 +257,7 @@ cdef class Codec:
             return written(self.root, value, min(depth, MAX_DEPTH), 0, True)
         except RETRIED:
             pass
-        return self.root.shape.write(value, depth, _shapes.Room())
+        return self.root.shape.write(value, depth, _shapes.SizeBudget())
 
     def encode(self, value, int depth, Py_ssize_t limit=0):
         """Returns a value as JSON in UTF-8. Raises Refused or Lacking.
@@ -269,7 +269,7 @@ cdef class Codec:
             return written(self.root, value, min(depth, MAX_DEPTH), limit, False)
         except RETRIED:
             pass
-        return packed(self.root.shape.write(value, depth, _shapes.Room(limit) if limit else _shapes.Room()))
+        return packed(self.root.shape.write(value, depth, _shapes.SizeBudget(limit) if limit else _shapes.SizeBudget()))
 
     def decode(self, data, int depth):
         """Returns the value of a JSON text. Raises ValueError if it is no JSON, and Unreadable if it does not fit."""

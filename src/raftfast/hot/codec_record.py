@@ -12,15 +12,15 @@ from .codec_shapes import (
     Malformed,
     Refused,
     Restore,
-    Room,
     Shape,
+    SizeBudget,
     Unreadable,
     check_opened,
     must_be,
     quoted,
 )
 
-__all__ = ["MARK", "Adapter", "Field", "Record", "Rule"]
+__all__ = ["MARK", "Adapter", "FieldRule", "RecordField", "RecordShape"]
 
 MARK = "?"
 """Ends the stored name of a field that is at its default. A program that lacks the field may skip it."""
@@ -28,7 +28,7 @@ MARK = "?"
 _set = object.__setattr__
 
 
-class Rule(IntEnum):
+class FieldRule(IntEnum):
     """How a field is written."""
 
     WRITE = 0
@@ -76,7 +76,7 @@ class Adapter:
         return record
 
 
-class Field:
+class RecordField:
     """A field of a record."""
 
     __slots__ = ("default", "is_optional", "key", "marked_key", "missing", "name", "rule", "shape")
@@ -88,14 +88,14 @@ class Field:
         """Returns a new value for a stored record that lacks the field. Raises Unreadable if there is none."""
         self.is_optional = is_optional
         """Whether the field may be ABSENT."""
-        self.rule = Rule.WRITE
+        self.rule = FieldRule.WRITE
         self.default = ""
         """The text of the default that the rule refers to. No value has the empty text."""
         self.key = f"{quoted(name)}:"
         self.marked_key = f"{quoted(name + MARK)}:"
 
 
-class Record(Shape):
+class RecordShape(Shape):
     """A dataclass or the like. `fields` is filled later, because a record may contain itself."""
 
     def __init__(self, name: str, adapter: Adapter, known: dict[str, list[Any]], *, constructs: bool = False) -> None:
@@ -108,10 +108,10 @@ class Record(Shape):
         self.kind = dict if adapter.is_dict else adapter.kind
         self.kinds = (self.kind,)
         self.constructs = constructs
-        self.fields: dict[str, Field] = {}
+        self.fields: dict[str, RecordField] = {}
         self._known = known
 
-    def entries(self, record: Any) -> list[tuple[Field, Any]]:
+    def entries(self, record: Any) -> list[tuple[RecordField, Any]]:
         """Returns the fields of a record with their values. That of a missing field is ABSENT."""
         if type(record) is not self.kind:
             raise Refused(must_be(self.kind.__name__, record))
@@ -125,27 +125,27 @@ class Record(Shape):
         missing = [(field, ABSENT) for name, field in fields.items() if name not in values and not field.is_optional]
         return [(fields[name], value) for name, value in values.items()] + missing
 
-    def key_of(self, field: Field, text: str | None) -> str:
+    def key_of(self, field: RecordField, text: str | None) -> str:
         """Returns the text in front of a field's value, or nothing if the field is left out.
 
         `text` is that of the value. It may be None if it is longer than that of the default.
         """
         rule = field.rule
-        if rule is Rule.OMIT:
+        if rule is FieldRule.OMIT:
             return ""
         if text == field.default:
-            return field.marked_key if rule is Rule.MARK_DEFAULT else ""
-        if rule is Rule.REQUIRE_DEFAULT:
+            return field.marked_key if rule is FieldRule.MARK_DEFAULT else ""
+        if rule is FieldRule.REQUIRE_DEFAULT:
             raise Lacking(f"{self.name}.{field.name}")
         return field.key
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         entries = self.entries(value)
-        room.open(len(entries), depth)
+        budget.open(len(entries), depth)
         texts = []
         for field, item in entries:
             try:
-                text = field.shape.write(item, depth - 1, room)
+                text = field.shape.write(item, depth - 1, budget)
             except Refused as refused:
                 refused.path.append(field.name)
                 raise
@@ -154,7 +154,7 @@ class Record(Shape):
                 texts.append(key + text)
         return f"{{{','.join(texts)}}}"
 
-    def field_of(self, key: str) -> Field | None:
+    def field_of(self, key: str) -> RecordField | None:
         """Returns the field with a stored name, or None if this program lacks it."""
         return self.fields.get(key) or self.fields.get(key.removesuffix(MARK))
 

@@ -18,25 +18,25 @@ from typing import Any, NamedTuple, TypeAlias
 
 __all__ = [
     "ABSENT",
-    "Choice",
-    "Converted",
-    "Fixed",
-    "Json",
-    "Key",
+    "ChoiceShape",
+    "CollectionShape",
+    "ConvertedShape",
+    "DictShape",
+    "JsonShape",
     "Lacking",
     "Malformed",
-    "Many",
-    "Mapping",
-    "Optional",
+    "OptionalShape",
+    "PathKey",
     "Refused",
     "Restore",
-    "Room",
-    "Scalar",
+    "ScalarShape",
     "Shape",
-    "Text",
+    "SizeBudget",
+    "TextShape",
     "TooDeep",
     "TooLarge",
-    "Union",
+    "TupleShape",
+    "UnionShape",
     "Unreadable",
     "packed",
     "parsed",
@@ -67,10 +67,10 @@ class Lacking(Exception):
 
 
 class TooLarge(Exception):
-    """Raised if a text exceeds its `Room`."""
+    """Raised if a text exceeds its `SizeBudget`."""
 
 
-class Key(NamedTuple):
+class PathKey(NamedTuple):
     """The key of a dict, as a step in the path to a refused value."""
 
     key: Any
@@ -83,7 +83,7 @@ class Refused(Exception):
         super().__init__(reason)
         self.kind = kind
         """The class of the error that the user gets."""
-        self.path: list[str | int | Key] = []
+        self.path: list[str | int | PathKey] = []
         """The names of fields, positions and keys that lead to the value, the innermost first."""
 
 
@@ -94,7 +94,7 @@ class TooDeep(Refused):
         super().__init__("is nested too deeply", ValueError)
 
 
-class Room:
+class SizeBudget:
     """Counts down the characters that a text may still have. It counts too few, never too many."""
 
     __slots__ = ("left",)
@@ -164,7 +164,7 @@ class Shape:
         """The `Codec` of this shape by twin, once it is needed."""
         return {}
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         """Returns a value as JSON. Raises Refused, Lacking or TooLarge."""
         raise NotImplementedError
 
@@ -183,7 +183,7 @@ _ACCEPTED: dict[type, tuple[type, ...]] = {float: (float, int)}
 _NOT_FINITE = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 
 
-class Scalar(Shape):
+class ScalarShape(Shape):
     """None, bool, int, float or str. A bool for an int, and an int for a float, are accepted and keep their type."""
 
     def __init__(self, kind: type) -> None:
@@ -193,15 +193,15 @@ class Scalar(Shape):
         self.name = "None" if kind is type(None) else kind.__name__
         self._accepted = _ACCEPTED.get(kind, (kind,))
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         kind = type(value)
         if kind is not self.kind:
             if not isinstance(value, self._accepted):
                 raise Refused(must_be(self.name, value))
             kind = next(each for each in (bool, int, float, str) if isinstance(value, each))
         if kind is str:
-            room.left -= len(value)
-            if room.left < 0:
+            budget.left -= len(value)
+            if budget.left < 0:
                 raise TooLarge
             return quoted(value)
         if kind is int:
@@ -220,7 +220,7 @@ class Scalar(Shape):
         return stored
 
 
-class Text(Shape):
+class TextShape(Shape):
     """An immutable value that is stored as a string. `from_text` raises Unreadable for an invalid one."""
 
     def __init__(
@@ -239,11 +239,11 @@ class Text(Shape):
         self.from_text = from_text
         self._takes_subclasses = takes_subclasses
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         if type(value) is not self.kind and not (self._takes_subclasses and isinstance(value, self.kind)):
             raise Refused(must_be(self.name, value))  # a datetime is a date, but would lose its time
         text = self.to_text(value)
-        room.spend(len(text))
+        budget.spend(len(text))
         return quoted(text)
 
     def read(self, stored: Any, depth: int) -> Any:
@@ -252,7 +252,7 @@ class Text(Shape):
         return self.from_text(stored)
 
 
-class Choice(Shape):
+class ChoiceShape(Shape):
     """One of a fixed set of values: a member of an enum, or a literal."""
 
     def __init__(self, name: str, head: str, choices: list[tuple[Any, Any]], known: list[Any] | None = None) -> None:
@@ -270,7 +270,7 @@ class Choice(Shape):
         self._exact = {(type(value), value): stored for value, stored in choices}
         self._equal = dict(choices)
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         try:
             exact = (type(value), value)
             stored = self._exact[exact] if exact in self._exact else self._equal[value]
@@ -291,18 +291,18 @@ class Choice(Shape):
 # -- containers --------------------------------------------------------------------------------------------------------
 
 
-def _write_items(shapes: Iterable[Shape], values: Iterable[Any], depth: int, room: Room) -> list[str]:
+def _write_items(shapes: Iterable[Shape], values: Iterable[Any], depth: int, budget: SizeBudget) -> list[str]:
     texts: list[str] = []
     try:
         for shape, value in zip(shapes, values, strict=True):
-            texts.append(shape.write(value, depth, room))
+            texts.append(shape.write(value, depth, budget))
     except Refused as refused:
         refused.path.append(len(texts))
         raise
     return texts
 
 
-class Many(Shape):
+class CollectionShape(Shape):
     """A list, tuple, set or frozenset whose items have one type.
 
     The items of a set are sorted by their text, because the order of a set differs between processes.
@@ -315,11 +315,11 @@ class Many(Shape):
         self.name = f"{kind.__name__}[{item.name}]"
         self.is_set = kind in (set, frozenset)
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         if not isinstance(value, self.kind):
             raise Refused(must_be(self.kind.__name__, value))
-        room.open(len(value), depth)
-        texts = _write_items([self.item] * len(value), value, depth - 1, room)
+        budget.open(len(value), depth)
+        texts = _write_items([self.item] * len(value), value, depth - 1, budget)
         return f"[{','.join(sorted(texts) if self.is_set else texts)}]"
 
     def read(self, stored: Any, depth: int) -> Any:
@@ -345,7 +345,7 @@ class Many(Shape):
         return restore
 
 
-class Fixed(Shape):
+class TupleShape(Shape):
     """A tuple with a fixed length, in which each position has its own type."""
 
     kinds = (tuple,)
@@ -354,11 +354,11 @@ class Fixed(Shape):
         self.items = items
         self.name = f"tuple[{','.join(item.name for item in items)},]"
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         if not isinstance(value, tuple) or len(value) != len(self.items):
             raise Refused(must_be(f"a tuple of {len(self.items)}", value))
-        room.open(len(value), depth)
-        return f"[{','.join(_write_items(self.items, value, depth - 1, room))}]"
+        budget.open(len(value), depth)
+        return f"[{','.join(_write_items(self.items, value, depth - 1, budget))}]"
 
     def read(self, stored: Any, depth: int) -> Any:
         check_opened(stored, list, "tuple", depth)
@@ -371,7 +371,7 @@ class Fixed(Shape):
         return lambda: tuple([item() for item in items])
 
 
-class Mapping(Shape):
+class DictShape(Shape):
     """A dict: a JSON object if the keys are `str`, else an array that alternates keys and values.
 
     It keeps the order of the keys, because a command may depend on it.
@@ -385,25 +385,25 @@ class Mapping(Shape):
         self.is_object = is_object
         self.name = f"dict[{key.name},{item.name}]"
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         if not isinstance(value, dict):
             raise Refused(must_be("dict", value))
-        room.open(len(value), depth)
+        budget.open(len(value), depth)
         colon = ":" if self.is_object else ","
         texts = []
         for key in value:
-            text = self.write_key(key, depth - 1, room)
+            text = self.write_key(key, depth - 1, budget)
             try:
-                texts.append(f"{text}{colon}{self.item.write(value[key], depth - 1, room)}")
+                texts.append(f"{text}{colon}{self.item.write(value[key], depth - 1, budget)}")
             except Refused as refused:
-                refused.path.append(Key(key))
+                refused.path.append(PathKey(key))
                 raise
         return f"{{{','.join(texts)}}}" if self.is_object else f"[{','.join(texts)}]"
 
-    def write_key(self, key: Any, depth: int, room: Room) -> str:
+    def write_key(self, key: Any, depth: int, budget: SizeBudget) -> str:
         """Returns a key as JSON."""
         try:
-            return self.key.write(key, depth, room)
+            return self.key.write(key, depth, budget)
         except Refused as refused:
             refused.path.append("keys()")
             raise
@@ -437,7 +437,7 @@ class Mapping(Shape):
 # -- alternatives ------------------------------------------------------------------------------------------------------
 
 
-class Optional(Shape):
+class OptionalShape(Shape):
     """A value or None. During an update, only one of two programs may allow None."""
 
     def __init__(self, inner: Shape, *, is_allowed_here: bool = True, is_known: bool = True) -> None:
@@ -448,9 +448,9 @@ class Optional(Shape):
         self.name = inner.name
         self.kinds = inner.kinds
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         if value is not None or not self.is_allowed_here:
-            return self.inner.write(value, depth, room)
+            return self.inner.write(value, depth, budget)
         if not self.is_known:
             raise Lacking("None")
         return "null"
@@ -466,7 +466,7 @@ class Optional(Shape):
         return super().keep(value, depth) if value is None else self.inner.keep(value, depth)
 
 
-class Union(Shape):
+class UnionShape(Shape):
     """A value of one of several types, stored as the name of that type and the value."""
 
     def __init__(self, alternatives: list[Shape], known: list[str] | None = None) -> None:
@@ -481,7 +481,7 @@ class Union(Shape):
         if float in self._by_kind:
             self._by_kind.setdefault(int, []).extend(self._by_kind[float])
         if int in self._by_kind:
-            self._by_kind.setdefault(bool, []).extend(each for each in self._by_kind[int] if type(each) is Scalar)
+            self._by_kind.setdefault(bool, []).extend(each for each in self._by_kind[int] if type(each) is ScalarShape)
 
     def candidates(self, value: Any) -> list[Shape]:
         """Returns the alternatives that read values of this class."""
@@ -495,12 +495,12 @@ class Union(Shape):
             raise Lacking(alternative.name)
         return f"[{quoted(alternative.name)},"
 
-    def choose(self, value: Any, depth: int, room: Room) -> tuple[Shape, str]:
+    def choose(self, value: Any, depth: int, budget: SizeBudget) -> tuple[Shape, str]:
         """Returns the first alternative that can write a value, and the text."""
         furthest = None
         for each in self.candidates(value):
             try:
-                return each, each.write(value, depth, room)
+                return each, each.write(value, depth, budget)
             except TooDeep:
                 raise
             except Refused as refused:
@@ -514,9 +514,9 @@ class Union(Shape):
             raise Unreadable(f"has the type {name!s:.80}, which this version of the program lacks")
         return self.alternatives[name]
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
-        room.open(2, depth)
-        alternative, text = self.choose(value, depth - 1, room)
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
+        budget.open(2, depth)
+        alternative, text = self.choose(value, depth - 1, budget)
         return f"{self.opening(alternative)}{text}]"
 
     def read(self, stored: Any, depth: int) -> Any:
@@ -527,19 +527,19 @@ class Union(Shape):
 
     def keep(self, value: Any, depth: int) -> Restore:
         found = self.candidates(value)
-        alternative = found[0] if len(found) == 1 else self.choose(value, depth - 1, Room())[0]
+        alternative = found[0] if len(found) == 1 else self.choose(value, depth - 1, SizeBudget())[0]
         return alternative.keep(value, depth - 1)
 
 
-class Json(Shape):
+class JsonShape(Shape):
     """Any value that JSON has. Subclasses and tuples are refused, because they would be read as another type."""
 
     name = "Any"
 
     def __init__(self) -> None:
-        self.by_kind: dict[type, Shape] = {kind: Scalar(kind) for kind in (type(None), bool, int, float, str)}
-        self.by_kind[list] = Many(list, self)
-        self.by_kind[dict] = Mapping(_ExactStr(str), self, is_object=True)
+        self.by_kind: dict[type, Shape] = {kind: ScalarShape(kind) for kind in (type(None), bool, int, float, str)}
+        self.by_kind[list] = CollectionShape(list, self)
+        self.by_kind[dict] = DictShape(_ExactStr(str), self, is_object=True)
         self.kinds = tuple(self.by_kind)
 
     def shape_of(self, value: Any) -> Shape:
@@ -548,8 +548,8 @@ class Json(Shape):
             raise Refused(must_be("a JSON value", value))
         return self.by_kind[type(value)]
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
-        return self.shape_of(value).write(value, depth, room)
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
+        return self.shape_of(value).write(value, depth, budget)
 
     def read(self, stored: Any, depth: int) -> Any:
         return self.by_kind[type(stored)].read(stored, depth)
@@ -558,14 +558,14 @@ class Json(Shape):
         return self.shape_of(value).keep(value, depth)
 
 
-class _ExactStr(Scalar):
-    def write(self, value: Any, depth: int, room: Room) -> str:
+class _ExactStr(ScalarShape):
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         if type(value) is not str:
             raise Refused(must_be("str", value))
-        return super().write(value, depth, room)
+        return super().write(value, depth, budget)
 
 
-class Converted(Shape):
+class ConvertedShape(Shape):
     """A value that is stored as a value of another shape.
 
     `down` converts to that shape and raises Refused. `up` converts back and raises Unreadable.
@@ -589,18 +589,18 @@ class Converted(Shape):
             raise Refused(must_be(self.kind.__name__, value))
         return self.down(value)
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
-        return self.inner.write(self.converted(value), depth, room)
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
+        return self.inner.write(self.converted(value), depth, budget)
 
     def read(self, stored: Any, depth: int) -> Any:
         return self.up(self.inner.read(stored, depth))
 
     def keep(self, value: Any, depth: int) -> Restore:
-        text = self.write(value, depth, Room())
+        text = self.write(value, depth, SizeBudget())
 
         def restore() -> Any:
             try:
-                if self.write(value, depth, Room()) == text:
+                if self.write(value, depth, SizeBudget()) == text:
                     return value
             except Refused:
                 pass

@@ -199,8 +199,8 @@ cdef int write_value(Output* out, _Node node, object value, int depth) except -1
             return write_fixed(out, node, <tuple>value, depth - 1)
     elif cls is node.cls:
         return write_set(out, node, value, depth - 1) if kind == SET else write_items(out, node, value, depth - 1)
-    room = _shapes.Room(out.limit - out.size) if out.limit else _shapes.Room()
-    return put_bytes(out, packed(node.shape.write(value, depth, room)))
+    budget = _shapes.SizeBudget(out.limit - out.size) if out.limit else _shapes.SizeBudget()
+    return put_bytes(out, packed(node.shape.write(value, depth, budget)))
 
 
 cdef int write_items(Output* out, _Node node, object items, int depth) except -1:

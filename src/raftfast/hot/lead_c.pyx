@@ -200,7 +200,7 @@ cdef class Writes:
             self.progressed_at = now
         return 0
 
-    def fall_to(self, uint64_t index):
+    def truncate_to(self, uint64_t index):
         """Records that entries above `index` were dropped, so that no job in flight counts them as durable."""
         self.index = min(self.index, index)
         self._jobs = deque([(min(last_index, index), issued_at) for last_index, issued_at in self._jobs])

@@ -193,7 +193,7 @@ class Writes:
             self.progressed_at = now
             self.index = max(self.index, self._jobs.popleft()[0])
 
-    def fall_to(self, index: int) -> None:
+    def truncate_to(self, index: int) -> None:
         """Records that entries above `index` were dropped, so that no job in flight counts them as durable."""
         self.index = min(self.index, index)
         self._jobs = deque((min(last_index, index), issued_at) for last_index, issued_at in self._jobs)

@@ -16,8 +16,20 @@ from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from ..hot.codec_record import Record
-from ..hot.codec_shapes import Choice, Converted, Fixed, Json, Many, Mapping, Optional, Refused, Room, Shape, Union
+from ..hot.codec_record import RecordShape
+from ..hot.codec_shapes import (
+    ChoiceShape,
+    CollectionShape,
+    ConvertedShape,
+    DictShape,
+    JsonShape,
+    OptionalShape,
+    Refused,
+    Shape,
+    SizeBudget,
+    TupleShape,
+    UnionShape,
+)
 from ..typed.builtin_types import Flags
 from ..typed.encoding import MAX_DEPTH, Form, form_of
 from ..typed.hints import HOOKS
@@ -105,38 +117,38 @@ class _Drawing:
         if depth > MAX_DEPTH // 2:
             raise ValueError(f"can't draw a {shape.name}: each one contains another")
         match shape:
-            case Choice():
+            case ChoiceShape():
                 return rng.choice(shape.choices)[0]
             case Flags():
                 return rng.choice(shape.members.choices)[0] | rng.choice(shape.members.choices)[0]
-            case Record():
+            case RecordShape():
                 return self._record(shape, depth + 1)
-            case Converted() if shape.head == "hook":
+            case ConvertedShape() if shape.head == "hook":
                 return self._hooked(shape, depth)
-            case Converted() if shape.kind is deque:
+            case ConvertedShape() if shape.kind is deque:
                 return deque(self.value(shape.inner, depth)[1], rng.choice((None, 3)))
-            case Many() | Fixed() | Mapping() | Optional():
+            case CollectionShape() | TupleShape() | DictShape() | OptionalShape():
                 return self._container(shape, depth + 1)
-            case Union():
+            case UnionShape():
                 alternatives = list(shape.alternatives.values())
                 ending = [each for each in alternatives if not _needs(each, shape)] if depth >= _MAX_DEPTH else []
                 return self.value(rng.choice(ending or alternatives), depth + 1)
-            case Json():
+            case JsonShape():
                 return self.value(rng.choice(list(shape.by_kind.values())), depth + 1)
         return _SINGLE[shape.kinds[0]](rng)
 
-    def _container(self, shape: Many | Fixed | Mapping | Optional, depth: int) -> Any:
+    def _container(self, shape: CollectionShape | TupleShape | DictShape | OptionalShape, depth: int) -> Any:
         count = self._rng.randrange(4) if depth <= _MAX_DEPTH else 0
         match shape:
-            case Many():
+            case CollectionShape():
                 return shape.kind(self.value(shape.item, depth) for _ in range(count))
-            case Fixed():
+            case TupleShape():
                 return tuple(self.value(item, depth) for item in shape.items)
-            case Mapping():
+            case DictShape():
                 return {self.value(shape.key, depth): self.value(shape.item, depth) for _ in range(count)}
         return self.value(shape.inner, depth) if self._rng.choice((depth <= _MAX_DEPTH, False)) else None
 
-    def _record(self, shape: Record, depth: int) -> Any:
+    def _record(self, shape: RecordShape, depth: int) -> Any:
         """Returns a record that its class accepts. If none is found, returns one that skips the checks."""
         for _ in range(_MAX_TRIES if depth <= 2 else 3):  # the attempts of nested records multiply
             values = {
@@ -146,20 +158,20 @@ class _Drawing:
             }
             try:
                 record = self._records[shape].construct(values)
-                shape.write(record, MAX_DEPTH, Room())  # a converter may have given a field another type
+                shape.write(record, MAX_DEPTH, SizeBudget())  # a converter may have given a field another type
             except Exception:
                 continue
             return record
         return shape.make(values, MAX_DEPTH)
 
-    def _hooked(self, shape: Converted, depth: int) -> Any:
+    def _hooked(self, shape: ConvertedShape, depth: int) -> Any:
         examples = HOOKS[shape.kind].examples
         if examples:
             return self._rng.choice(examples)
         for _ in range(_MAX_TRIES):
             try:
                 value = shape.up(self.value(shape.inner, depth + 1))
-                shape.write(value, MAX_DEPTH, Room())
+                shape.write(value, MAX_DEPTH, SizeBudget())
             except (TypeError, Refused):
                 continue
             return value
@@ -170,8 +182,8 @@ def _needs(shape: Shape, outer: Shape, seen: tuple[Shape, ...] = ()) -> bool:
     """Returns whether each value of a shape contains a value of `outer`, or of a record that contains itself."""
     if shape is outer or shape in seen:
         return True
-    if isinstance(shape, Record):
+    if isinstance(shape, RecordShape):
         return any(_needs(each.shape, outer, (*seen, shape)) for each in shape.fields.values() if not each.is_optional)
-    if isinstance(shape, Fixed):
+    if isinstance(shape, TupleShape):
         return any(_needs(item, outer, seen) for item in shape.items)
-    return isinstance(shape, Union) and all(_needs(each, outer, seen) for each in shape.alternatives.values())
+    return isinstance(shape, UnionShape) and all(_needs(each, outer, seen) for each in shape.alternatives.values())

@@ -15,17 +15,17 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from ..hot.codec_shapes import (
-    Choice,
-    Converted,
-    Fixed,
+    ChoiceShape,
+    CollectionShape,
+    ConvertedShape,
     Malformed,
-    Many,
-    Optional,
+    OptionalShape,
     Refused,
-    Room,
-    Scalar,
+    ScalarShape,
     Shape,
-    Text,
+    SizeBudget,
+    TextShape,
+    TupleShape,
     Unreadable,
     check_opened,
 )
@@ -33,14 +33,14 @@ from ..hot.codec_shapes import (
 __all__ = ["OLD_SHAPES", "SHAPES", "Flags", "Hook", "deque_of"]
 
 
-def _text(kind: type, to_text: Callable[[Any], str], parse: Callable[[str], Any], **options: Any) -> Text:
+def _text(kind: type, to_text: Callable[[Any], str], parse: Callable[[str], Any], **options: Any) -> TextShape:
     def from_text(text: str) -> Any:
         try:
             return parse(text)
         except (ValueError, ArithmeticError):
             raise Malformed(f"must be {kind.__name__}") from None
 
-    return Text(kind, to_text, from_text, **options)
+    return TextShape(kind, to_text, from_text, **options)
 
 
 # -- times -------------------------------------------------------------------------------------------------------------
@@ -106,7 +106,7 @@ def _write_decimal(value: Decimal) -> str:
 
 
 SHAPES: dict[Any, Shape] = {
-    **{kind: Scalar(kind) for kind in (type(None), bool, int, float, str)},
+    **{kind: ScalarShape(kind) for kind in (type(None), bool, int, float, str)},
     bytes: _text(bytes, _write_bytes, lambda text: binascii.a2b_base64(text, strict_mode=True), takes_subclasses=True),
     datetime: _text(datetime, _write_time, _read_time(datetime)),
     time: _text(time, _write_time, _read_time(time)),
@@ -116,8 +116,13 @@ SHAPES: dict[Any, Shape] = {
     **dict.fromkeys((Path, PosixPath), _text(PosixPath, str, PosixPath, name="Path")),
     **dict.fromkeys((PurePath, PurePosixPath), _text(PurePosixPath, str, PurePosixPath)),
     PureWindowsPath: _text(PureWindowsPath, str, PureWindowsPath),
-    timedelta: Converted(
-        "timedelta", "timedelta", timedelta, Scalar(int), lambda value: value // timedelta.resolution, _read_timedelta
+    timedelta: ConvertedShape(
+        "timedelta",
+        "timedelta",
+        timedelta,
+        ScalarShape(int),
+        lambda value: value // timedelta.resolution,
+        _read_timedelta,
     ),
 }
 """The shapes of the types without arguments."""
@@ -126,7 +131,7 @@ OLD_SHAPES: dict[Any, Shape] = {datetime: _text(datetime, datetime.isoformat, _r
 """Those that differ below level 3: a `datetime` keeps only its offset."""
 
 
-def deque_of(item: Shape) -> Converted:
+def deque_of(item: Shape) -> ConvertedShape:
     """Returns the shape of a deque, which is stored as its `maxlen` and its items."""
 
     def up(stored: tuple[int | None, list[Any]]) -> deque[Any]:
@@ -135,8 +140,8 @@ def deque_of(item: Shape) -> Converted:
         except (ValueError, OverflowError):
             raise Malformed("must be deque") from None
 
-    inner = Fixed([Optional(SHAPES[int]), Many(list, item)])
-    return Converted(f"deque[{item.name}]", "deque", deque, inner, lambda value: (value.maxlen, list(value)), up)
+    inner = TupleShape([OptionalShape(SHAPES[int]), CollectionShape(list, item)])
+    return ConvertedShape(f"deque[{item.name}]", "deque", deque, inner, lambda value: (value.maxlen, list(value)), up)
 
 
 class Flags(Shape):
@@ -145,7 +150,7 @@ class Flags(Shape):
     Any other value is a list of names, followed by the bits without a name if there are some. That needs level 3.
     """
 
-    def __init__(self, kind: type[Flag], members: Choice, *, may_combine: bool) -> None:
+    def __init__(self, kind: type[Flag], members: ChoiceShape, *, may_combine: bool) -> None:
         self.kind = kind
         self.kinds = (kind,)
         self.name = members.name
@@ -153,18 +158,18 @@ class Flags(Shape):
         self._may_combine = may_combine
         self._single = set(kind)
 
-    def write(self, value: Any, depth: int, room: Room) -> str:
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         if type(value) is not self.kind or value in self._single:
-            return self.members.write(value, depth, room)
+            return self.members.write(value, depth, budget)
         if not self._may_combine:
             raise Refused("combines flags, which needs raftfast 0.3 on all members", ValueError)
-        room.open(1, depth)
+        budget.open(1, depth)
         rest = value.value
         texts = []
         for member in self.kind:
             if rest & member.value:
                 rest &= ~member.value
-                texts.append(self.members.write(member, depth - 1, room))
+                texts.append(self.members.write(member, depth - 1, budget))
         return f"[{','.join([*texts, str(rest)] if rest else texts)}]"
 
     def read(self, stored: Any, depth: int) -> Any:
@@ -191,9 +196,9 @@ class Hook(NamedTuple):
     decode: Callable[[Any], Any]
     examples: tuple[Any, ...]
 
-    def shape(self, inner: Shape) -> Converted:
+    def shape(self, inner: Shape) -> ConvertedShape:
         """Returns the shape of the type. `inner` is that of `stored`."""
-        return Converted(self.kind.__name__, "hook", self.kind, inner, self._down, self._up)
+        return ConvertedShape(self.kind.__name__, "hook", self.kind, inner, self._down, self._up)
 
     def _down(self, value: Any) -> Any:
         """Encodes a value, and tries whether it can be read again. Later, nobody could be told."""

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, get_type_hints
 
 from ..errors import InvariantViolation
 from ..hot import codec, typed
-from ..hot.codec_shapes import Fixed
+from ..hot.codec_shapes import TupleShape
 from .encoding import (
     EXACT_LEVEL,
     MAX_DEPTH,
@@ -80,7 +80,7 @@ class CommandSpec(typed.Spec):
             function,
             packed(f"{verb} "),
             len(names),
-            codec.Codec(Fixed([form.shape for form in self.forms.values()])),
+            codec.Codec(TupleShape([form.shape for form in self.forms.values()])),
             self.result.codec,
             EXACT_LEVEL if uses_level else 0,
             (MAX_DEPTH, MAX_STORED_DEPTH),

@@ -22,8 +22,8 @@ from types import ModuleType
 from typing import Any, TypeVar
 
 from ..hot import codec
-from ..hot.codec_record import Record
-from ..hot.codec_shapes import Key, Lacking, Malformed, Optional, Refused, TooDeep, Unreadable, packed, parsed
+from ..hot.codec_record import RecordShape
+from ..hot.codec_shapes import Lacking, Malformed, OptionalShape, PathKey, Refused, TooDeep, Unreadable, packed, parsed
 from .builtin_types import SHAPES, Hook
 from .hints import HOOKS, MAX_DEPTH, MAX_STORED_DEPTH, Builder, Dialect, Tree, Unwritten
 from .pieces import PIECE_BYTES, Reader, Writer
@@ -144,16 +144,16 @@ class Form:
             reason = f"{reason}, or contains itself: the limit is {MAX_DEPTH} levels"
             steps = steps[:3]
         path = "".join(_step(step, shows_keys) for step in steps)
-        root = self.shape.inner if isinstance(self.shape, Optional) else self.shape
-        if path and isinstance(root, Record):
+        root = self.shape.inner if isinstance(self.shape, OptionalShape) else self.shape
+        if path and isinstance(root, RecordShape):
             name = f"{name}: {root.name}" if name else root.name
         elif path and not name:
             name = "value"
         return refused.kind(f"{name}{path} {reason}".lstrip())
 
 
-def _step(step: str | int | Key, shows_keys: bool) -> str:
-    if isinstance(step, Key):
+def _step(step: str | int | PathKey, shows_keys: bool) -> str:
+    if isinstance(step, PathKey):
         return f"[{step.key!r:.80}]" if shows_keys else "[...]"
     return f".{step}" if isinstance(step, str) else f"[{step}]"
 

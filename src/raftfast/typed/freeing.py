@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from ..hot.codec_record import Record
-from ..hot.codec_shapes import Fixed, Json, Many, Mapping, Optional, Shape, Union
+from ..hot.codec_record import RecordShape
+from ..hot.codec_shapes import CollectionShape, DictShape, JsonShape, OptionalShape, Shape, TupleShape, UnionShape
 from .hints import MAX_STORED_DEPTH
 
 __all__ = ["clear_in_steps", "free"]
 
 _STEP = 1000
 
-_CONTAINERS = (Fixed, Json, Many, Mapping, Optional, Record, Union)
+_CONTAINERS = (TupleShape, JsonShape, CollectionShape, DictShape, OptionalShape, RecordShape, UnionShape)
 
 
 def clear_in_steps(values: list[Any]) -> None:
@@ -38,23 +38,25 @@ def free(shape: Shape, values: list[Any], depth: int = MAX_STORED_DEPTH) -> None
 def _parts(shape: Shape, values: list[Any]) -> Iterator[tuple[Shape, list[Any]]]:
     """Yields what the values contain, by shape."""
     match shape:
-        case Optional():
+        case OptionalShape():
             yield from _parts(shape.inner, values)
-        case Union() | Json():
-            for each in (shape.alternatives if isinstance(shape, Union) else shape.by_kind).values():
+        case UnionShape() | JsonShape():
+            for each in (shape.alternatives if isinstance(shape, UnionShape) else shape.by_kind).values():
                 yield from _parts(each, values)
-        case Many():
+        case CollectionShape():
             yield shape.item, [item for value in values if type(value) is shape.kind for item in value]
-        case Mapping():
+        case DictShape():
             yield shape.key, [key for value in values if type(value) is dict for key in value]
             yield shape.item, [item for value in values if type(value) is dict for item in value.values()]
-        case Fixed():
+        case TupleShape():
             tuples = [value for value in values if type(value) is tuple and len(value) == len(shape.items)]
             for at, inner in enumerate(shape.items):
                 if isinstance(inner, _CONTAINERS):
                     yield inner, [value[at] for value in tuples]
-        case Record():
+        case RecordShape():
             get = shape.adapter.values
             for name, field in shape.fields.items():
-                if isinstance(field.shape.inner if isinstance(field.shape, Optional) else field.shape, _CONTAINERS):
+                if isinstance(
+                    field.shape.inner if isinstance(field.shape, OptionalShape) else field.shape, _CONTAINERS
+                ):
                     yield field.shape, [get(value).get(name) for value in values if type(value) is shape.kind]

@@ -16,21 +16,21 @@ from enum import Enum, Flag
 from functools import lru_cache
 from typing import Any, Literal, NamedTuple, TypeAlias, TypeVar, get_args, get_origin
 
-from ..hot.codec_record import MARK, Field, Record, Rule
+from ..hot.codec_record import MARK, FieldRule, RecordField, RecordShape
 from ..hot.codec_shapes import (
     ABSENT,
-    Choice,
-    Converted,
-    Fixed,
-    Json,
+    ChoiceShape,
+    CollectionShape,
+    ConvertedShape,
+    DictShape,
+    JsonShape,
     Lacking,
-    Many,
-    Mapping,
-    Optional,
+    OptionalShape,
     Refused,
-    Room,
     Shape,
-    Union,
+    SizeBudget,
+    TupleShape,
+    UnionShape,
     Unreadable,
     parsed,
 )
@@ -69,7 +69,7 @@ _CONSTANT_FACTORIES = (list, dict, set, frozenset, tuple, deque, str, bytes, int
 _CLOCK_STEP = 1e-5
 """Seconds between the two calls of a factory. Without a pause, `datetime.now` may give the same value twice."""
 
-_JSON = Json()
+_JSON = JsonShape()
 _WRAPPERS = ("Required", "NotRequired", "ReadOnly", "Final")
 _PYDANTIC_TYPES = {
     "JsonValue": Any,
@@ -124,7 +124,7 @@ def _sample(factory: Callable[[], Any]) -> tuple[Any, Any]:
 def _text_of(shape: Shape, value: Any) -> str:
     """Returns the text of a default. It is empty if there is none, or if it has another type than its hint."""
     try:
-        return "" if value is ABSENT else shape.write(value, MAX_STORED_DEPTH, Room())
+        return "" if value is ABSENT else shape.write(value, MAX_STORED_DEPTH, SizeBudget())
     except (Refused, Lacking):
         return ""
 
@@ -150,7 +150,7 @@ class _Scope(NamedTuple):
     """Where a hint stands."""
 
     path: str = ""
-    outer: tuple[tuple[Any, Record], ...] = ()
+    outer: tuple[tuple[Any, RecordShape], ...] = ()
     """The enclosing records with their hints."""
     variables: dict[Any, Any] = {}  # noqa: RUF012  # never changed
     """The arguments of a generic record."""
@@ -168,8 +168,8 @@ class Builder:
         """
         self._dialect = dialect
         self._is_recursive = False
-        self._known: dict[Record, dict[str, list[Any]]] = {}
-        self.records: dict[Record, Description] = {}
+        self._known: dict[RecordShape, dict[str, list[Any]]] = {}
+        self.records: dict[RecordShape, Description] = {}
         """The records in the type, the innermost first."""
         self.uses_level = False
         """Whether the old dialect differs for this type."""
@@ -192,7 +192,7 @@ class Builder:
     def _single(self, hint: Any, known: Tree, scope: _Scope) -> Shape:
         """Returns the shape of a resolved hint that is no union."""
         if _is_optional(known):
-            return Optional(self._single(hint, known[1], scope), is_allowed_here=False)
+            return OptionalShape(self._single(hint, known[1], scope), is_allowed_here=False)
         kind = get_origin(hint) or hint
         if kind is Literal:
             return self._choice("literal", _name(hint), [(each, _stored(each)) for each in get_args(hint)], known)
@@ -226,23 +226,23 @@ class Builder:
         """Returns the items of a tree that lists alternatives, if others must not be written."""
         return known[1:] if known is not None and self._dialect.unwritten is Unwritten.UNKNOWN_DEFAULTS else None
 
-    def _choice(self, head: str, name: str, choices: list[tuple[Any, Any]], known: Tree) -> Choice:
-        return Choice(name, head, choices, self._known_values(known))
+    def _choice(self, head: str, name: str, choices: list[tuple[Any, Any]], known: Tree) -> ChoiceShape:
+        return ChoiceShape(name, head, choices, self._known_values(known))
 
     def _container(self, kind: type, hint: Any, known: Tree, scope: _Scope) -> Shape:
         arguments = get_args(hint)
         if kind is tuple and hasattr(hint, "__args__") and ... not in arguments:
             trees = _inner(known, len(arguments))
-            return Fixed([self._build(each, tree, scope) for each, tree in zip(arguments, trees, strict=True)])
+            return TupleShape([self._build(each, tree, scope) for each, tree in zip(arguments, trees, strict=True)])
         if kind is dict:
             key_hint, item_hint = arguments or (str, Any)
             key_tree, item_tree = _inner(known, 2)
             key = self._build(key_hint, key_tree, scope)
-            return Mapping(key, self._build(item_hint, item_tree, scope), is_object=key is SHAPES[str])
+            return DictShape(key, self._build(item_hint, item_tree, scope), is_object=key is SHAPES[str])
         item_hint = arguments[0] if arguments else Any
         if kind is deque:
             return deque_of(self._build(item_hint, known and known[1][2][1], scope))
-        return Many(kind, self._build(item_hint, _inner(known, 1)[0], scope))
+        return CollectionShape(kind, self._build(item_hint, _inner(known, 1)[0], scope))
 
     def _union(self, hint: Any, known: Tree, scope: _Scope) -> Shape:
         hints = _alternatives(hint, scope)
@@ -253,10 +253,10 @@ class Builder:
         inner_tree = known[1] if _is_optional(known) else known
         inner = self._single(hints[0], inner_tree, scope) if len(hints) == 1 else self._tagged(hints, inner_tree, scope)
         if not has_none:
-            return Optional(inner, is_allowed_here=False) if _is_optional(known) else inner
-        return Optional(inner, is_known=_is_optional(known) or self._known_values(known) is None)
+            return OptionalShape(inner, is_allowed_here=False) if _is_optional(known) else inner
+        return OptionalShape(inner, is_known=_is_optional(known) or self._known_values(known) is None)
 
-    def _tagged(self, hints: list[Any], known: Tree, scope: _Scope) -> Union:
+    def _tagged(self, hints: list[Any], known: Tree, scope: _Scope) -> UnionShape:
         trees = dict(known[1:]) if known else {}
         literals = [value for each in hints if get_origin(each) is Literal for value in get_args(each)]
         shapes: list[Shape] = []
@@ -271,9 +271,9 @@ class Builder:
         if len(set(names)) < len(names):
             twice = max(names, key=names.count)
             raise TypeError(f"{scope.path or 'a union'} is not supported: two of its types have the name {twice}")
-        return Union(shapes, None if self._known_values(known) is None else list(trees))
+        return UnionShape(shapes, None if self._known_values(known) is None else list(trees))
 
-    def _record(self, kind: type, hint: Any, known: Tree, scope: _Scope) -> Record | None:
+    def _record(self, kind: type, hint: Any, known: Tree, scope: _Scope) -> RecordShape | None:
         arguments = tuple(_substituted(each, scope) for each in get_args(hint))
         for outer, record in scope.outer:
             if outer == (kind, arguments):
@@ -290,7 +290,7 @@ class Builder:
         known = known if isinstance(known, dict) else {}
         self.uses_level |= description.was_constructed
         constructs = self._dialect.is_old and description.was_constructed
-        record = Record(kind.__name__, description.adapter, known, constructs=constructs)
+        record = RecordShape(kind.__name__, description.adapter, known, constructs=constructs)
         self._known[record] = known
         enclosing = (*scope.outer, ((kind, arguments), record))
         for declared in description.fields:
@@ -300,7 +300,7 @@ class Builder:
             inside = _Scope(path, enclosing, _variables_of(kind, arguments, name), description.has_enum_values)
             shape = self._build(declared.hint, tree, inside)
             missing = self._missing(f"{kind.__name__}.{name}", declared, shape, recorded)
-            record.fields[name] = Field(name, shape, missing, is_optional=declared.is_optional)
+            record.fields[name] = RecordField(name, shape, missing, is_optional=declared.is_optional)
         self.records[record] = description
         return record
 
@@ -328,19 +328,19 @@ class Builder:
 
         return missing
 
-    def _set_rule(self, record: Record, declared: Declared) -> None:
+    def _set_rule(self, record: RecordShape, declared: Declared) -> None:
         field = record.fields[declared.name]
         known = self._known[record]
         unwritten = self._dialect.unwritten
         is_unknown = bool(known) and field.name not in known
         if field.name.endswith(MARK) and not record.adapter.is_dict:  # no field of the user, and readers may skip it
             self.uses_level = True
-            field.rule = Rule.OMIT if is_unknown or self._dialect.is_old else Rule.WRITE
+            field.rule = FieldRule.OMIT if is_unknown or self._dialect.is_old else FieldRule.WRITE
         elif is_unknown and unwritten is Unwritten.UNKNOWN:
-            field.rule = Rule.OMIT
+            field.rule = FieldRule.OMIT
         elif is_unknown and unwritten is Unwritten.UNKNOWN_DEFAULTS:
             field.default = _text_of(field.shape, _default_of(declared, field.shape).value)
-            field.rule = Rule.REQUIRE_DEFAULT
+            field.rule = FieldRule.REQUIRE_DEFAULT
         elif self._dialect.is_marked or unwritten is Unwritten.ALL_DEFAULTS:
             default = _default_of(declared, field.shape)
             recorded = known.get(field.name, [])[1:] and not declared.is_optional
@@ -349,7 +349,7 @@ class Builder:
             # Only what every reader gives the same value may be left out. `date.today` gives another one tomorrow.
             if text and not default.varies and (self._dialect.is_marked or is_constant):
                 field.default = text
-                field.rule = Rule.MARK_DEFAULT if self._dialect.is_marked else Rule.OMIT_DEFAULT
+                field.rule = FieldRule.MARK_DEFAULT if self._dialect.is_marked else FieldRule.OMIT_DEFAULT
 
     # ------------------------------------------------------------------ trees
 
@@ -360,7 +360,7 @@ class Builder:
             if shape in outer:
                 return ["outer", outer.index(shape)]
             match shape:
-                case Record():
+                case RecordShape():
                     return {
                         declared.name: [
                             tree_of(shape.fields[declared.name].shape, (shape, *outer)),
@@ -368,25 +368,25 @@ class Builder:
                         ]
                         for declared in self.records[shape].fields
                     }
-                case Optional():
+                case OptionalShape():
                     return (
                         ["optional", tree_of(shape.inner, outer)]
                         if shape.is_allowed_here
                         else tree_of(shape.inner, outer)
                     )
-                case Many():
+                case CollectionShape():
                     return [shape.kind.__name__, tree_of(shape.item, outer)]
-                case Fixed():
+                case TupleShape():
                     return ["fixed", *(tree_of(item, outer) for item in shape.items)]
-                case Mapping():
+                case DictShape():
                     return ["dict", tree_of(shape.key, outer), tree_of(shape.item, outer)]
-                case Union():
+                case UnionShape():
                     return ["union", *([name, tree_of(each, outer)] for name, each in shape.alternatives.items())]
-                case Converted():
+                case ConvertedShape():
                     return [shape.head, tree_of(shape.inner, outer)]
                 case Flags():
                     return tree_of(shape.members, outer)
-                case Choice():
+                case ChoiceShape():
                     return [shape.head, *(stored for _, stored in shape.choices)]
             return "NoneType" if shape is SHAPES[type(None)] else shape.name
 

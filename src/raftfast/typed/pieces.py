@@ -12,21 +12,21 @@ from itertools import islice
 from types import ModuleType
 from typing import Any
 
-from ..hot.codec_record import Record
+from ..hot.codec_record import RecordShape
 from ..hot.codec_shapes import (
-    Converted,
-    Fixed,
-    Json,
-    Key,
+    CollectionShape,
+    ConvertedShape,
+    DictShape,
+    JsonShape,
     Malformed,
-    Many,
-    Mapping,
-    Optional,
+    OptionalShape,
+    PathKey,
     Refused,
-    Room,
     Shape,
+    SizeBudget,
     TooLarge,
-    Union,
+    TupleShape,
+    UnionShape,
     packed,
     parsed,
 )
@@ -35,7 +35,7 @@ __all__ = ["PIECE_BYTES", "Reader", "Writer"]
 
 PIECE_BYTES = 1 << 18
 
-_JSON = Json()
+_JSON = JsonShape()
 
 
 class _Pass:
@@ -88,32 +88,32 @@ class Writer(_Pass):
     def _opened(self, shape: Shape, value: Any, depth: int) -> Iterator[bytes]:
         """Yields the parts of a value that is too large. The attempt has checked its class and its depth."""
         match shape:
-            case Optional():
+            case OptionalShape():
                 yield from self._opened(shape.inner, value, depth)
-            case Json():
+            case JsonShape():
                 yield from self._opened(shape.shape_of(value), value, depth)
-            case Converted():
+            case ConvertedShape():
                 yield from self.texts(shape.inner, shape.converted(value), depth)
-            case Union():
+            case UnionShape():
                 chosen = self._chosen(shape, value, depth - 1)
                 yield packed(shape.opening(chosen))
                 yield from self.texts(chosen, value, depth - 1)
                 yield b"]"
-            case Record():
+            case RecordShape():
                 yield from _enclosed(b"{}", self._fields(shape, value, depth - 1))
-            case Fixed():
+            case TupleShape():
                 pairs = enumerate(zip(shape.items, value, strict=True))
                 yield from _enclosed(b"[]", (self._at(at, item, each, depth - 1) for at, (item, each) in pairs))
-            case Many() if shape.is_set:
+            case CollectionShape() if shape.is_set:
                 yield from _enclosed(b"[]", self._sorted(shape.item, value, depth - 1))
-            case Many():
+            case CollectionShape():
                 yield from _enclosed(b"[]", self._items(shape, value, depth))
-            case Mapping():
+            case DictShape():
                 yield from _enclosed(b"{}" if shape.is_object else b"[]", self._pairs(shape, value, depth))
             case _:
                 yield self._codec(shape).encode(value, depth)
 
-    def _at(self, step: str | int | Key, shape: Shape, value: Any, depth: int, key: bytes = b"") -> Iterator[bytes]:
+    def _at(self, step: str | int | PathKey, shape: Shape, value: Any, depth: int, key: bytes = b"") -> Iterator[bytes]:
         """Yields a key and the parts of an item."""
         yield key
         try:
@@ -122,7 +122,7 @@ class Writer(_Pass):
             refused.path.append(step)
             raise
 
-    def _chosen(self, shape: Union, value: Any, depth: int) -> Shape:
+    def _chosen(self, shape: UnionShape, value: Any, depth: int) -> Shape:
         *others, last = shape.candidates(value)
         for each in others:
             try:
@@ -133,7 +133,7 @@ class Writer(_Pass):
             return each
         return last
 
-    def _fields(self, shape: Record, record: Any, depth: int) -> Iterator[Iterable[bytes]]:
+    def _fields(self, shape: RecordShape, record: Any, depth: int) -> Iterator[Iterable[bytes]]:
         for field, value in shape.entries(record):
             key = field.key
             if field.rule:
@@ -146,15 +146,15 @@ class Writer(_Pass):
             if key:
                 yield self._at(field.name, field.shape, value, depth, packed(key))
 
-    def _items(self, shape: Many, items: Any, depth: int) -> Iterator[Iterable[bytes]]:
+    def _items(self, shape: CollectionShape, items: Any, depth: int) -> Iterator[Iterable[bytes]]:
         return self._groups(
             shape, [items], shape.kind, depth, lambda at, item: self._at(at, shape.item, item, depth - 1)
         )
 
-    def _pairs(self, shape: Mapping, items: dict[Any, Any], depth: int) -> Iterator[Iterable[bytes]]:
+    def _pairs(self, shape: DictShape, items: dict[Any, Any], depth: int) -> Iterator[Iterable[bytes]]:
         def alone(_: int, key: Any, item: Any) -> Iterator[bytes]:
-            text = shape.write_key(key, depth - 1, Room()) + (":" if shape.is_object else ",")
-            return self._at(Key(key), shape.item, item, depth - 1, packed(text))
+            text = shape.write_key(key, depth - 1, SizeBudget()) + (":" if shape.is_object else ",")
+            return self._at(PathKey(key), shape.item, item, depth - 1, packed(text))
 
         # A tuple for each pair would make the garbage collector visit the whole state, again and again.
         return self._groups(shape, [items, items.values()], lambda *both: dict(zip(*both, strict=True)), depth, alone)
@@ -266,34 +266,34 @@ class Reader(_Pass):
         """Reads an array or object that is longer than a piece."""
         is_object = self._peek() == b"{"
         match shape:
-            case Optional():
+            case OptionalShape():
                 return self._opened(shape.inner, depth)
-            case Json():
+            case JsonShape():
                 return self._opened(shape.by_kind[dict if is_object else list], depth)
-            case Converted():
+            case ConvertedShape():
                 return shape.up(self._opened(shape.inner, depth))
-            case Union() if not is_object:
+            case UnionShape() if not is_object:
                 self._expect(b"[")
                 chosen = shape.named(parsed(self._token()))
                 self._expect(b",")
                 value = self.value(chosen, depth - 1)
                 self._expect(b"]")
                 return value
-            case Record() if is_object:
+            case RecordShape() if is_object:
                 return self._record(shape, depth)
-            case Fixed() if not is_object:
+            case TupleShape() if not is_object:
                 items = iter(shape.items)
                 values = [self.value(next(items, _JSON), depth - 1) for _ in self._each(b"[]")]
                 if len(values) != len(shape.items):
                     raise Malformed(f"must have {len(shape.items)} items, not {len(values)}")
                 return tuple(values)
-            case Many() if not is_object:
+            case CollectionShape() if not is_object:
                 return self._many(shape, depth)
-            case Mapping() if is_object == shape.is_object:
+            case DictShape() if is_object == shape.is_object:
                 return self._mapping(shape, depth)
         return shape.read(self._opened(_JSON, depth), depth)
 
-    def _record(self, shape: Record, depth: int) -> Any:
+    def _record(self, shape: RecordShape, depth: int) -> Any:
         values = {}
         for key in self.keys():
             field = shape.field_of(key)
@@ -303,14 +303,14 @@ class Reader(_Pass):
                 values[field.name] = self.value(field.shape, depth - 1)
         return shape.make(values, depth)
 
-    def _many(self, shape: Many, depth: int) -> Any:
+    def _many(self, shape: CollectionShape, depth: int) -> Any:
         items: Any = set() if shape.is_set else []
         for _ in self._each(b"[]"):
             group = self._group(shape, b"[]", 1, depth) or [self.value(shape.item, depth - 1)]
             _add(items.update if shape.is_set else items.extend, group)
         return items if type(items) is shape.kind else shape.kind(items)
 
-    def _mapping(self, shape: Mapping, depth: int) -> dict[Any, Any]:
+    def _mapping(self, shape: DictShape, depth: int) -> dict[Any, Any]:
         items: dict[Any, Any] = {}
         brackets = b"{}" if shape.is_object else b"[]"
         for _ in self._each(brackets):
