@@ -54,6 +54,7 @@ def test_many_faults_break_no_invariant(name: str, raft_seed: int) -> None:
     run(name, raft_seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "method", "broken", "world", "first"),
     [
