@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import weakref
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -160,6 +161,7 @@ def _answer(batch: ModuleType) -> Call:
         loop.call_soon(loop.stop)
         loop.run_forever()
 
+    weakref.finalize(answer, loop.close)
     return answer
 
 

@@ -74,10 +74,3 @@ def new_loop(request: pytest.FixtureRequest) -> Iterator[Callable[[], asyncio.Ab
 def writers_go_through_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes a node's writer call the methods of `Disk`, which tests here replace to fail, stall or count."""
     monkeypatch.setattr(Disk, "writer", lambda disk: disk_py.Writer(disk))
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for item in items:
-        if "tests/node/" in item.path.as_posix():
-            item.add_marker(pytest.mark.filterwarnings("error::ResourceWarning"))
-            item.add_marker(pytest.mark.filterwarnings("error::pytest.PytestUnraisableExceptionWarning"))

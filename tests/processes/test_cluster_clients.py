@@ -76,8 +76,8 @@ def test_sentinel_clients_find_the_next_leader(cluster: Cluster) -> None:
     def clients_of(sentinels: dict[Any, Any]) -> list[tuple[Any, Any]]:
         made = []
         for library, make in sentinels.items():
-            asked = make(members, sentinel_kwargs={"protocol": 2})  # valkey-py can't read a Sentinel's replies in RESP3
             for protocol in (2, 3):
+                asked = make(members, sentinel_kwargs={"protocol": 2})  # valkey-py can't read its replies in RESP3
                 made.append((library, asked.master_for("mymaster", protocol=protocol, socket_timeout=PATIENCE)))
         return made
 
@@ -95,6 +95,8 @@ def test_sentinel_clients_find_the_next_leader(cluster: Cluster) -> None:
             except (library.ConnectionError, library.TimeoutError):
                 await asyncio.sleep(0.05)
         await client.aclose()
+        for sentinel in client.connection_pool.sentinel_manager.sentinels:
+            await sentinel.aclose()
 
     async def main() -> None:
         asynchronous = clients_of(ASYNCHRONOUS_SENTINEL)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
+from ssl import SSLContext
 from typing import Any
 
 from raftfast import pubsub, server
@@ -249,14 +250,14 @@ class Site:
         self.node, self.port = node, port
         self._writers: list[asyncio.StreamWriter] = []
 
-    async def connect(self) -> Raw:
-        reader, writer = await asyncio.open_connection(self.port.host, self.port.port)
+    async def connect(self, ssl: SSLContext | None = None) -> Raw:
+        reader, writer = await asyncio.open_connection(self.port.host, self.port.port, ssl=ssl)
         self._writers.append(writer)
         return Raw(reader, writer)
 
     async def close(self) -> None:
         for writer in self._writers:
-            writer.close()
+            writer.transport.abort()  # an orderly end of TLS could last longer than the loop
         await self.port.close()
 
 

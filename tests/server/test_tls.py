@@ -41,10 +41,6 @@ def server_context(files: dict[str, Path], *, client_ca: bool = False) -> ssl.SS
     return context
 
 
-async def connect(site: Site, context: ssl.SSLContext | None) -> Raw:
-    return Raw(*await asyncio.open_connection(site.port.host, site.port.port, ssl=context))
-
-
 @pytest.mark.parametrize("library", [redis, valkey])
 def test_redis_py_and_valkey_py_work_with_tls_and_fail_without(threaded_site, files, library):
     site = threaded_site(ssl=server_context(files))
@@ -60,16 +56,15 @@ def test_redis_py_and_valkey_py_work_with_tls_and_fail_without(threaded_site, fi
 
 def test_client_without_the_required_certificate_is_refused(files):
     async def body(site: Site) -> None:
-        raw = await connect(site, client_port.client_tls(files["client"], files["client-key"], files["ca"]))
+        raw = await site.connect(client_port.client_tls(files["client"], files["client-key"], files["ca"]))
         await raw.ask(b"PING\r\n", b"+PONG\r\n")
         got = b""
         with contextlib.suppress(OSError):  # in TLS 1.3 the client gets the refusal when it reads
-            stranger = await connect(site, client_port.client_tls(None, None, files["ca"]))
+            stranger = await site.connect(client_port.client_tls(None, None, files["ca"]))
             got = await stranger.line(b"PING\r\n")
         assert got == b""
         await raw.ask(b"PING\r\n", b"+PONG\r\n")
         assert site.port.clients == 1
-        raw.writer.close()
 
     run(body, ssl=server_context(files, client_ca=True))
 
@@ -80,16 +75,14 @@ def test_tls_connections_close_after_a_protocol_error_and_with_the_port(files, n
 
     async def main() -> None:
         async with open_site(ssl=server_context(files)) as site:
-            raw = await connect(site, client_port.client_tls(None, None, files["ca"]))
+            raw = await site.connect(client_port.client_tls(None, None, files["ca"]))
             raw.writer.write(b"SET a 1\r\n*x\r\n")
             assert await raw.rest() == b"+OK\r\n-ERR Protocol error: invalid multibulk length\r\n"
-            silent = await connect(site, None)  # never starts the handshake
-            other = await connect(site, client_port.client_tls(None, None, files["ca"]))
+            silent = await site.connect()  # never starts the handshake
+            other = await site.connect(client_port.client_tls(None, None, files["ca"]))
             await other.ask(b"PING\r\n", b"+PONG\r\n")
             await site.port.close()
             assert await silent.rest() == await other.rest() == b""
-            for each in (raw, silent, other):
-                each.writer.close()
 
     with asyncio.Runner(loop_factory=new_loop) as runner:
         runner.run(main())
@@ -99,7 +92,7 @@ def test_connections_that_start_no_tls_handshake_do_not_keep_clients_out(files):
     async def body(site: Site) -> None:
         silent = [await asyncio.open_connection(site.port.host, site.port.port) for _ in range(3)]
         for _ in range(3):
-            client = await connect(site, client_port.client_tls(None, None, files["ca"]))
+            client = await site.connect(client_port.client_tls(None, None, files["ca"]))
             await client.ask(b"PING\r\n", b"+PONG\r\n")
         for reader, writer in silent:
             assert await reader.read() == b""
@@ -184,7 +177,10 @@ def test_client_port_loads_new_certificates_without_a_restart(tmp_path, monkeypa
             with contextlib.suppress(OSError):  # in TLS 1.3 the client gets the refusal when it reads
                 assert await refused.line(b"PING\r\n") == b""
             third.writer.write(b"SHUTDOWN\r\n")
-            return await serving
+            code = await serving
+            for client in (first, second, third, refused):
+                client.writer.transport.abort()
+            return code
 
     use(old, "cert", "key", "ca")
     serve_alone = serve._serve
