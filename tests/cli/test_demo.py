@@ -150,6 +150,7 @@ sys.exit(run(["demo"]))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_an_interrupted_demo_leaves_no_process_and_no_file(number, own_temporary_folder):
     with subprocess.Popen(

@@ -79,6 +79,7 @@ def test_queued_transactions_count_towards_the_memory_limit():
     run(body, limits=Limits(max_held_bytes=4 * MIB))
 
 
+@pytest.mark.slow
 def test_large_reply_is_sent_in_parts_and_other_clients_are_served():
     """A request of 700 bytes can ask for 490 MB. In one step this takes 4 s, and the leader loses its role."""
     count = 245

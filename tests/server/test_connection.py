@@ -243,6 +243,7 @@ def test_half_closed_connections_get_their_replies():
     run(body)
 
 
+@pytest.mark.slow
 def test_commands_of_a_client_that_does_not_read_replies_are_paused():
     async def body(site: Site) -> None:
         site.node.store.apply(1, encode_command("SET", "k", b"v" * (1 << 20)))

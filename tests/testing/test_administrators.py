@@ -23,6 +23,7 @@ def seeds_of(topic: int) -> list[int]:
     return [seed for seed in range(400) if seed // 2 % 4 == topic]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("topic", [SLOTS, SHARDS, MEMBERS, ALL])
 def test_calls_are_linearizable_on_delayed_links(topic: int) -> None:
     run = Administrators(seeds_of(topic)[topic % 2])
