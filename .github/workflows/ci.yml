@@ -29,6 +29,6 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - name: Install redis-cli, which needs root here
-        run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends redis-tools
+      - name: Install what some tests use, which needs root here
+        run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends redis-tools libraft-dev libuv1-dev
       - run: bash .ci/run
