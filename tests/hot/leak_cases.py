@@ -313,7 +313,7 @@ def _batch(commands: list[bytes], waiter: Any) -> batch_c.Batch:
     intake = batch_c.Intake(_refused, 9, 1 << 30, 1 << 30)
     intake.submit(commands[0], waiter)
     for part, size in intake.cut(commands[1:]):
-        intake.take_in(waiter, part, size, True)
+        intake.enqueue(waiter, part, size, True)
     return intake.take_batches()[0]
 
 

@@ -299,7 +299,7 @@ def test_twins_agree_over_long_random_sequences_of_calls() -> None:
                 elif kind < 6:
                     parts = intake.cut(commands)
                     for part, size in parts:
-                        intake.take_in(Waiter(), part, size, True)
+                        intake.enqueue(Waiter(), part, size, True)
                     said.append(parts)
                 elif kind == 6:
                     taken = intake.take_batches()
@@ -434,7 +434,7 @@ def test_finalizer_can_submit_a_command_while_others_are_added() -> None:
             gc.set_threshold(1)
             gc.enable()
             for waiter, commands in zip(waiters, mine, strict=True):
-                intake.take_in(waiter, commands, 12 * len(commands), True)
+                intake.enqueue(waiter, commands, 12 * len(commands), True)
             gc.disable()
             taken = intake.take_batches()
             assert all(made.count <= 3 for made in taken)
@@ -458,7 +458,7 @@ def batch_of(batch: ModuleType, *counts: int) -> tuple[Any, list[Waiter]]:
     intake, waiters = intake_of(batch), [Waiter() for _ in counts]
     for waiter, count in zip(waiters, counts, strict=True):
         ((part, size),) = intake.cut([b"x"] * (count or 1))
-        intake.take_in(waiter, part, size, count > 0)
+        intake.enqueue(waiter, part, size, count > 0)
     (made,) = intake.take_batches()
     return made, waiters
 

@@ -55,7 +55,7 @@ class Table:
         """Adds commands that wait for room. Returns a token for each part that stays together."""
         parts = [(Token(), *part) for part in self.proposals.intake.cut(commands)]
         for token, part, size in parts:
-            self.proposals.take_in(token, part, size, self.now, as_list=True)
+            self.proposals.enqueue(token, part, size, self.now, as_list=True)
         return [token for token, *_ in parts]
 
     def leaving(self, term: int = 1) -> list[bytes]:

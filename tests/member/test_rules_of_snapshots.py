@@ -200,6 +200,6 @@ def test_links_of_nodes_missing_in_a_snapshot_are_closed_in_sorted_order(monkeyp
     for index, node_id in enumerate(ids, 1):
         member.state.apply(index, NodeJoin(node_id, address(index, SHARD), False))
     closed: list[str] = []
-    monkeypatch.setattr(member.links, "close_of", lambda node_id, reason: closed.append(node_id))
+    monkeypatch.setattr(member.links, "close_links_of", lambda node_id, reason: closed.append(node_id))
     member.installed_state(ClusterState(), Sessions())
     assert closed == sorted([*ids, ME])

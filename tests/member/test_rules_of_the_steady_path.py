@@ -98,7 +98,7 @@ class Leaving(Token):
 
 def wait_for_room(host: Host, token: Token, count: int) -> None:
     proposals, now = host.member.proposals, host.wiring.now
-    proposals.take_in(token, [b"w"] * count, count, now, as_list=True)
+    proposals.enqueue(token, [b"w"] * count, count, now, as_list=True)
 
 
 def test_caller_behind_one_that_stopped_waiting_gets_room() -> None:

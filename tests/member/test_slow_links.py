@@ -140,13 +140,13 @@ def test_late_vote_does_not_count_as_an_answer_to_append_entries() -> None:
     """Otherwise a link would stay forever on which AppendEntries is never answered, and so never sent again."""
     member = alone()
     links = member.links
-    links.opened(4, FOUNDER, "10.0.0.2", 0.0)
+    links.on_opened(4, FOUNDER, "10.0.0.2", 0.0)
     deliver = lambda info, message: None  # noqa: E731
-    links.take(4, Hi(FOUNDER, address(2, CLUSTER), CLUSTER), 0.0, deliver)
+    links.on_message(4, Hi(FOUNDER, address(2, CLUSTER), CLUSTER), 0.0, deliver)
     info = links.infos[4]
     links.send(info, PreVoteRequest(ME, 1, 0, 0), 0.1)
     links.send(info, AppendEntries(ME, 1, 0, 0, 0), 0.2)
-    links.take(4, Vote(1, True), 0.3, deliver)
+    links.on_message(4, Vote(1, True), 0.3, deliver)
     links.tick(0.2 + T / 2)
     assert 4 in links.infos
     links.tick(0.3 + T / 2)

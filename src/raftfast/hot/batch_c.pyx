@@ -285,7 +285,7 @@ cdef class Intake:
             parts.append((part, nbytes))
         return parts
 
-    def take_in(self, waiter, commands, Py_ssize_t size, bint as_list=False):
+    def enqueue(self, waiter, commands, Py_ssize_t size, bint as_list=False):
         """Queues commands for `waiter` without checking the limits. `size` is the sum of their `measure`.
 
         The commands stay in one entry, so there must be at most `most_entry_commands`.

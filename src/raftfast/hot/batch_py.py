@@ -209,7 +209,7 @@ class Intake:
             self._refuse(1, size)
         if waiter is None:
             waiter = self._new_future()
-        self.take_in(waiter, (command,), size)
+        self.enqueue(waiter, (command,), size)
         return waiter
 
     def cut(self, commands: Sequence[bytes]) -> list[tuple[list[bytes], int]]:
@@ -234,7 +234,7 @@ class Intake:
             parts.append((part, nbytes))
         return parts
 
-    def take_in(self, waiter: Any, commands: Sequence[bytes], size: int, as_list: bool = False) -> None:
+    def enqueue(self, waiter: Any, commands: Sequence[bytes], size: int, as_list: bool = False) -> None:
         """Queues commands for `waiter` without checking the limits. `size` is the sum of their `measure`.
 
         The commands stay in one entry, so there must be at most `most_entry_commands`.
@@ -288,7 +288,7 @@ class ClientSession:
         self._oldest = 1  # a lower bound of the outstanding numbers
         self._name = client_id.encode()
 
-    def has_room(self, window: int) -> bool:
+    def has_window(self, window: int) -> bool:
         """Returns whether one more entry may be outstanding. The cost is constant on average."""
         while self._oldest < self.next_sequence and self._oldest not in self.outstanding:
             self._oldest += 1
@@ -417,7 +417,7 @@ class PendingProposals:
 
         Returns None, and changes nothing, if they need several entries or another client.
         """
-        if len(self._intake) != 1 or not self.clients or not self.clients[0].has_room(self._window):
+        if len(self._intake) != 1 or not self.clients or not self.clients[0].has_window(self._window):
             return None
         proposal = self.clients[0].propose(self._intake.take_batches()[0], now, now + self._timeout())
         proposal.sent_term = term

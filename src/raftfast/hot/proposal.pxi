@@ -22,7 +22,7 @@ cdef class ClientSession:
         self._oldest = 1
         self._name = client_id.encode()
 
-    def has_room(self, uint64_t window):
+    def has_window(self, uint64_t window):
         """Returns whether one more entry may be outstanding. The cost is constant on average."""
         while self._oldest < self.next_sequence and self._oldest not in self.outstanding:
             self._oldest += 1
@@ -165,7 +165,7 @@ cdef class PendingProposals:
         if len(self._intake._batches) != 1 or not self.clients:
             return None
         client = self.clients[0]
-        if not client.has_room(self._window):
+        if not client.has_window(self._window):
             return None
         proposal = client.propose(self._intake.take_batches()[0], now, now + self._timeout())
         proposal.sent_term = term

@@ -157,13 +157,13 @@ class Member(Context):
         """Adds a connection: dialled for `target` (a node id, or the name of a MEET), or accepted if that is None."""
         self.set_time(now)
         self.lifecycle.on_own_address(local_ip)
-        self.links.opened(link, target, peer_ip, now)
+        self.links.on_opened(link, target, peer_ip, now)
 
     def on_messages(self, link: int, messages: Sequence[m.Message], now: float) -> None:
         """Takes messages in the order in which they came on a link. Raises InvariantViolation if the node must stop."""
         self.set_time(now)
         for message in messages:
-            self.links.take(link, message, now, self.deliver)
+            self.links.on_message(link, message, now, self.deliver)
 
     def on_partial_frames(self, partial_bytes: Mapping[int, int], now: float) -> None:
         """Tells peers that their long frames are arriving, so that a slow link does not count as silent (PROTOCOL 9).
@@ -547,7 +547,7 @@ class Member(Context):
         self.shard_change_index = self.raft.last_applied
         self.peers.reread()
         for node_id in gone:
-            self.links.close_of(node_id, "not in the snapshot")
+            self.links.close_links_of(node_id, "not in the snapshot")
 
     # ------------------------------------------------------------------ output
 

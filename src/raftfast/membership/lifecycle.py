@@ -238,7 +238,7 @@ class Lifecycle:
                 context.orders.wants_rewrite = True
         if isinstance(entry, NodeForget):
             if entry.node_id != context.node_id:
-                self._links.close_of(entry.node_id, "forgotten")
+                self._links.close_links_of(entry.node_id, "forgotten")
             elif reaction_to(Trigger.FORGET, context.phase) is Reaction.LEAVE:
                 self.on_forgotten(now)
 

@@ -74,7 +74,7 @@ class Proposer:
         futures = []
         for part, size in proposals.intake.cut(commands):
             future = engine.loop.create_future()
-            proposals.take_in(future, part, size, now, as_list=as_list)
+            proposals.enqueue(future, part, size, now, as_list=as_list)
             futures.append(future)
         return futures
 

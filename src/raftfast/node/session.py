@@ -110,7 +110,7 @@ class Session:
         return [call.result() for call in calls]
 
     async def _take_sequence(self, wait: bool) -> int:
-        while not self._client.has_room(self._window):
+        while not self._client.has_window(self._window):
             if not wait:
                 raise Busy(f"{self._window} commands of this session are pending: wait for an answer first")
             await self._room.wait()

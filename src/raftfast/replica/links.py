@@ -132,7 +132,7 @@ class Links:
 
     # ------------------------------------------------------------------ opening and closing
 
-    def opened(self, link: int, target: str | None, peer_ip: str, now: float) -> None:
+    def on_opened(self, link: int, target: str | None, peer_ip: str, now: float) -> None:
         """Adds a new connection: dialled for `target`, or accepted if that is None."""
         context = self._context
         info = LinkInfo(link, target, target is not None, peer_ip, now)
@@ -171,7 +171,7 @@ class Links:
         for info in list(self.infos.values()):
             self.close(info, reason)
 
-    def close_of(self, node_id: str, reason: str) -> None:
+    def close_links_of(self, node_id: str, reason: str) -> None:
         """Closes both links of a node."""
         for table in (self.outbound, self.inbound):
             if node_id in table:
@@ -250,7 +250,7 @@ class Links:
 
     # ------------------------------------------------------------------ receiving
 
-    def take(self, link: int, message: Message, now: float, deliver: Callable[[LinkInfo, Message], None]) -> None:
+    def on_message(self, link: int, message: Message, now: float, deliver: Callable[[LinkInfo, Message], None]) -> None:
         """Takes a message. Those of identified peers go to `deliver`; all others are handled or refused here."""
         info = self.infos.get(link)
         if info is None:
@@ -261,7 +261,7 @@ class Links:
             info.early = []
             info.early_bytes = 0
             for each in early:
-                self.take(link, each, now, deliver)
+                self.on_message(link, each, now, deliver)
         elif isinstance(message, Unknown):
             self._context.count("messages_unknown")
         elif info.node_id is None and info.outbound:

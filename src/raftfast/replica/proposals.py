@@ -117,7 +117,7 @@ class Proposals:
     def _client(self, now: float) -> ClientSession:
         """Returns a client of this process with room for one more entry, and opens a new one if necessary."""
         for client in self.pending.clients:
-            if client.has_room(self._config.session_window):
+            if client.has_window(self._config.session_window):
                 return client
         client = ClientSession(self._new_id())
         self.pending.clients.append(client)
@@ -231,13 +231,13 @@ class Proposals:
         if self.is_disk_full:
             raise StorageError(self._low_disk_reason)
         self.check_capacity(1, size)
-        self.intake.take_in(token, (command,), size)
+        self.intake.enqueue(token, (command,), size)
 
-    def take_in(self, token: Any, commands: list[bytes], size: int, now: float, *, as_list: bool) -> None:
+    def enqueue(self, token: Any, commands: list[bytes], size: int, now: float, *, as_list: bool) -> None:
         """Accepts one part of the commands from `intake.cut` when there is room. Raises the error that refuses them,
         except Busy."""
         intake = self.intake
-        self.admit(token, len(commands), size, lambda _: intake.take_in(token, commands, size, as_list), now, wait=True)
+        self.admit(token, len(commands), size, lambda _: intake.enqueue(token, commands, size, as_list), now, wait=True)
 
     # ------------------------------------------------------------------ new proposals
 

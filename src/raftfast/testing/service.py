@@ -51,7 +51,7 @@ class Service:
         proposals = self._running().member.proposals
         future = self.loop.create_future()
         for part, size in proposals.intake.cut([b"%d %s%s" % (self._next_number(), TABLES, command)]):
-            proposals.take_in(future, part, size, self.node.clock(), as_list=False)
+            proposals.enqueue(future, part, size, self.node.clock(), as_list=False)
         _, said_something, answer = (await future).partition(b" ")
         return answer if said_something else None
 

@@ -279,7 +279,7 @@ class Workload:
             node.now(self._send, self._operation(node, b"", session), node)
             return
         session = rng.choice(self._sessions)
-        if session.open and session.client.has_room(simulation.config.session_window):
+        if session.open and session.client.has_window(simulation.config.session_window):
             operation = self._operation(node, self.new_command(), session)
             operation.sequence = session.client.take_sequence()
             node.now(self._send, operation, node)
