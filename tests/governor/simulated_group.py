@@ -1,7 +1,7 @@
 """Simulated servers, governed by the real `Governor`, in virtual time. Equal seeds give equal runs.
 
 The log of the group is one list, which a process can only read and extend if it reaches a leader with a majority. A
-process that hangs does so at any `await`, so also between its last look at the group and its order to a server.
+process that hangs does so at any `await`, so also between its last check of the group and its order to a server.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raftfast.commands import ReplyError
 from raftfast.errors import RaftError
 from raftfast.governor import Governor, Group
 from raftfast.governor.orders import Order
-from raftfast.governor.reports import Server
+from raftfast.governor.reports import ServerInfo
 from raftfast.typed.state import Command
 
 TICK = 0.05
@@ -158,7 +158,7 @@ class SimulatedConnection:
             await asyncio.sleep(TICK)
         raise TimeoutError
 
-    async def ask(self) -> Server:
+    async def ask(self) -> ServerInfo:
         server = await self._reach()
         self.run_id = server.run_id
         answer = server.describe()

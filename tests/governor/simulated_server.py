@@ -6,7 +6,7 @@ from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
 from raftfast.governor.orders import Order
-from raftfast.governor.reports import MAX_LAG, NOWHERE, Server
+from raftfast.governor.reports import MAX_LAG, NOWHERE, ServerInfo
 
 if TYPE_CHECKING:
     from simulated_group import World
@@ -84,10 +84,10 @@ class SimulatedServer:
 
     # -- what its process sees -----------------------------------------------------------------------------------------
 
-    def describe(self) -> Server:
+    def describe(self) -> ServerInfo:
         if self.is_loading:
-            return Server(self.run_id, self.follows, history=f"loading {self.run_id}", is_loading=True)
-        return Server(
+            return ServerInfo(self.run_id, self.follows, history=f"loading {self.run_id}", is_loading=True)
+        return ServerInfo(
             self.run_id,
             self.follows,
             is_linked=self.source is not None and int(self.world.time()) - int(self.last_io) <= 1,

@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 
 from raftfast.governor.advice import awaited
-from raftfast.governor.decisions import LEASE, Pending, next_step, unattended
+from raftfast.governor.decisions import LEASE, PendingDecision, next_decision, unattended
 from raftfast.governor.group import Group
 from raftfast.governor.lineage import Lineage
 from raftfast.governor.orders import orders
-from raftfast.governor.reports import NOWHERE, Report, Server, decode_report
+from raftfast.governor.reports import NOWHERE, Report, ServerInfo, decode_report
 
 A, B, C = "10.0.0.1:6379", "10.0.0.2:6379", "10.0.0.3:6379"
 MEMBERS = {"a": A, "b": B, "c": C}
@@ -34,12 +34,12 @@ def group(*synced: str, members: dict[str, str] = MEMBERS) -> Group:
     return made
 
 
-def server(address: str, follows: str = "", offset: int = 100, **more: object) -> Server:
+def server(address: str, follows: str = "", offset: int = 100, **more: object) -> ServerInfo:
     known = {"is_linked": bool(follows) and follows != NOWHERE, "keys": 5, "history": "first", **more}
-    return Server(f"run {address}", follows, offset=offset, **known)  # type: ignore[arg-type]
+    return ServerInfo(f"run {address}", follows, offset=offset, **known)  # type: ignore[arg-type]
 
 
-def reports(of: Group, *servers: Server) -> dict[str, Report]:
+def reports(of: Group, *servers: ServerInfo) -> dict[str, Report]:
     return {each.run_id.removeprefix("run "): Report(of.epoch, each) for each in servers}
 
 
@@ -48,25 +48,25 @@ def healthy(of: Group) -> dict[str, Report]:
 
 
 def decide(of: Group, seen: dict[str, Report]) -> None:
-    step = next_step(of, seen, of.members)
-    assert step is not None
-    assert getattr(Group, step.command)(of, of.epoch, *step.arguments)
+    decision = next_decision(of, seen, of.members)
+    assert decision is not None
+    assert getattr(Group, decision.command)(of, of.epoch, *decision.arguments)
 
 
 def is_due(of: Group, seen: dict[str, Report]) -> bool:
-    """Returns whether the leader proposes a step if the reports stay the same for long."""
-    pending = Pending()
-    return [pending.is_due(next_step(of, seen, of.members), of, seen, now) for now in (0, 100)][-1]
+    """Returns whether the leader proposes a decision if the reports stay the same for long."""
+    pending = PendingDecision()
+    return [pending.is_due(next_decision(of, seen, of.members), of, seen, now) for now in (0, 100)][-1]
 
 
 def test_report_of_another_release_is_read():
     message = b'["a:1", {"epoch": 3, "is_gone": false, "server": {"run_id": "run", "offset": 7, "unknown": 1}}]'
-    assert decode_report(message) == ("a:1", Report(3, Server("run", offset=7)))
+    assert decode_report(message) == ("a:1", Report(3, ServerInfo("run", offset=7)))
 
 
 def test_healthy_group_gets_no_orders():
     made = group(A, B, C)
-    assert next_step(made, healthy(made), MEMBERS) is None
+    assert next_decision(made, healthy(made), MEMBERS) is None
     assert orders(made, A, server(A, settings=LEADS), is_new=True) == []
     assert orders(made, B, server(B, A), is_new=True) == []
 
@@ -77,11 +77,11 @@ def test_healthy_group_gets_no_orders():
 def test_running_primary_is_adopted_once_all_members_are_present():
     made = group()
     seen = healthy(made)
-    step = next_step(made, seen, MEMBERS)
-    assert step is not None
-    assert (step.command, step.arguments) == ("appoint", (A, f"run {A}"))
-    assert next_step(made, {A: seen[A], B: seen[B]}, MEMBERS) is None
-    assert next_step(made, seen, {**MEMBERS, "d": ""}) is None
+    decision = next_decision(made, seen, MEMBERS)
+    assert decision is not None
+    assert (decision.command, decision.arguments) == ("appoint", (A, f"run {A}"))
+    assert next_decision(made, {A: seen[A], B: seen[B]}, MEMBERS) is None
+    assert next_decision(made, seen, {**MEMBERS, "d": ""}) is None
     assert orders(made, B, server(B), is_new=True) == []
 
 
@@ -93,10 +93,10 @@ def test_running_primary_is_adopted_once_all_members_are_present():
         ([server(each, "10.0.0.9:6379") for each in (A, B, C)], "a process beside 10.0.0.9:6379"),
     ],
 )
-def test_no_first_primary_is_chosen_while_the_right_data_is_unclear(servers: list[Server], reason: str):
+def test_no_first_primary_is_chosen_while_the_right_data_is_unclear(servers: list[ServerInfo], reason: str):
     made = group()
     seen = reports(made, *servers)
-    assert next_step(made, seen, MEMBERS) is None
+    assert next_decision(made, seen, MEMBERS) is None
     assert awaited(made, seen, MEMBERS).startswith(reason)
 
 
@@ -105,7 +105,7 @@ def test_processes_that_all_have_the_same_address_do_not_adopt_its_server():
     same = dict.fromkeys(MEMBERS, A)
     made = group(members=same)
     seen = reports(made, server(A, replicas=2))
-    assert next_step(made, seen, same) is None
+    assert next_decision(made, seen, same) is None
     assert awaited(made, seen, same) == f"one process beside each server: 3 have the address {A}"
 
 
@@ -116,32 +116,32 @@ def test_a_primary_stays_if_only_its_member_is_silent():
     made = group(A, B, C)
     seen = healthy(made)
     del seen[A]
-    assert next_step(made, seen, MEMBERS) is None
+    assert next_decision(made, seen, MEMBERS) is None
 
 
 def test_lone_primary_stays_if_its_member_is_silent():
     made = group(A, members=TWO)
-    assert next_step(made, reports(made, server(B, A, is_linked=False)), TWO) is None
+    assert next_decision(made, reports(made, server(B, A, is_linked=False)), TWO) is None
     Group.leave(made, made.epoch, "a")
-    step = next_step(made, reports(made, server(B, A, is_linked=False)), {"b": B, "c": ""})
-    assert step is not None
-    assert step.command == "depose", "it was removed on purpose"
+    decision = next_decision(made, reports(made, server(B, A, is_linked=False)), {"b": B, "c": ""})
+    assert decision is not None
+    assert decision.command == "depose", "it was removed on purpose"
 
 
 def test_primary_that_nobody_reaches_is_deposed():
     made = group(A, B, C)
-    step = next_step(made, reports(made, server(B, A, is_linked=False), server(C, A, is_linked=False)), MEMBERS)
-    assert step is not None
-    assert step.command == "depose"
-    assert step.delay > 0
+    decision = next_decision(made, reports(made, server(B, A, is_linked=False), server(C, A, is_linked=False)), MEMBERS)
+    assert decision is not None
+    assert decision.command == "depose"
+    assert decision.delay > 0
 
 
 def test_restarted_primary_is_deposed_and_gets_no_replicas():
     made = group(A, B, C)
     restarted = replace(server(A, NOWHERE, offset=0, keys=0), run_id="another")
-    step = next_step(made, {**healthy(made), A: Report(made.epoch, restarted)}, MEMBERS)
-    assert step is not None
-    assert step.command == "depose"
+    decision = next_decision(made, {**healthy(made), A: Report(made.epoch, restarted)}, MEMBERS)
+    assert decision is not None
+    assert decision.command == "depose"
     assert orders(made, A, restarted, is_new=True) == []
     as_primary = replace(restarted, follows="")
     assert orders(made, A, as_primary, is_new=True)[0][0] == ("REPLICAOF", *NOWHERE.split(":"))
@@ -159,42 +159,42 @@ def test_every_server_stops_copying_before_another_is_promoted():
     assert orders(made, B, server(B, A), is_new=True) == [[stop, UNPAUSE]]
     with_clients = [stop, *DISCONNECT, UNPAUSE]
     assert orders(made, A, server(A), is_new=True) == [with_clients], "no other decision comes between them"
-    assert next_step(made, reports(made, server(B, A), server(C, A)), MEMBERS) is None
+    assert next_decision(made, reports(made, server(B, A), server(C, A)), MEMBERS) is None
     old = {address: Report(made.epoch - 1, server(address, NOWHERE)) for address in (B, C)}
-    assert next_step(made, old, MEMBERS) is None
+    assert next_decision(made, old, MEMBERS) is None
 
 
 def test_the_replica_with_the_most_data_is_promoted():
     made = deposed(A, B, C)
     for offsets, best in (((7, 9), C), ((9, 7), B)):
         seen = reports(made, server(B, NOWHERE, offsets[0]), server(C, NOWHERE, offsets[1]))
-        step = next_step(made, seen, MEMBERS)
-        assert step is not None
-        assert step.arguments[0] == best
+        decision = next_decision(made, seen, MEMBERS)
+        assert decision is not None
+        assert decision.arguments[0] == best
 
 
 def test_no_replica_is_promoted_before_the_other_has_answered():
     """The other may have the only copy of a confirmed write."""
     made = deposed(A, B, C)
-    assert next_step(made, reports(made, server(B, NOWHERE)), MEMBERS) is None
+    assert next_decision(made, reports(made, server(B, NOWHERE)), MEMBERS) is None
 
 
 @pytest.mark.parametrize(("history", "best"), [("first", C), ("another", B)])
 def test_returned_replica_is_promoted_if_it_has_more_data_of_the_same_history(history: str, best: str):
     """It may have the only copy of a confirmed write."""
     made = deposed(A, B)
-    assert next_step(made, reports(made, server(B, NOWHERE), server(C, A, 101)), MEMBERS) is None
-    step = next_step(made, reports(made, server(B, NOWHERE), server(C, NOWHERE, 101, history=history)), MEMBERS)
-    assert step is not None
-    assert step.arguments[0] == best
+    assert next_decision(made, reports(made, server(B, NOWHERE), server(C, A, 101)), MEMBERS) is None
+    decision = next_decision(made, reports(made, server(B, NOWHERE), server(C, NOWHERE, 101, history=history)), MEMBERS)
+    assert decision is not None
+    assert decision.arguments[0] == best
 
 
 @pytest.mark.parametrize("synced", [(A, B), (A, B, C)])
 def test_replica_that_the_election_does_not_need_gets_time_to_answer(synced: tuple[str, ...]):
     made = deposed(*synced)
     ended = reports(made, server(A, NOWHERE))
-    alone = next_step(made, {**ended, **reports(made, server(B, NOWHERE))}, MEMBERS)
-    both = next_step(made, {**ended, **reports(made, server(B, NOWHERE), server(C, NOWHERE))}, MEMBERS)
+    alone = next_decision(made, {**ended, **reports(made, server(B, NOWHERE))}, MEMBERS)
+    both = next_decision(made, {**ended, **reports(made, server(B, NOWHERE), server(C, NOWHERE))}, MEMBERS)
     assert alone is not None
     assert both is not None
     assert 0 == both.delay < alone.delay < LEASE
@@ -205,12 +205,12 @@ def test_server_whose_process_is_down_counts_but_is_not_promoted(synced: tuple[s
     made = deposed(*synced)
     for offset, best in ((100, C), (101, None)):
         seen = reports(made, server(B, NOWHERE, offset), server(C, NOWHERE))
-        step = next_step(made, {**seen, B: replace(seen[B], is_visited=True)}, MEMBERS)
-        assert (step and step.arguments[0]) == best
+        decision = next_decision(made, {**seen, B: replace(seen[B], is_visited=True)}, MEMBERS)
+        assert (decision and decision.arguments[0]) == best
 
 
 def test_leader_asks_the_servers_of_silent_processes_but_not_the_primary():
-    """Its process may hang between the last look at the group and the order to take writes."""
+    """Its process may hang between the last check of the group and the order to take writes."""
     made = deposed(A, B, C)
     seen = reports(made, server(B, NOWHERE), server(C, NOWHERE))
     assert unattended(made, seen) == set()
@@ -221,9 +221,9 @@ def test_leader_asks_the_servers_of_silent_processes_but_not_the_primary():
 def test_a_silent_primary_gets_time_to_stop_taking_writes():
     made = deposed(A, B, C)
     seen = reports(made, server(B, NOWHERE), server(C, NOWHERE))
-    silent = next_step(made, seen, MEMBERS)
-    ended = next_step(made, {**seen, A: Report(0, None, is_gone=True)}, MEMBERS)
-    frozen = next_step(made, {**seen, A: Report(0, None)}, MEMBERS)
+    silent = next_decision(made, seen, MEMBERS)
+    ended = next_decision(made, {**seen, A: Report(0, None, is_gone=True)}, MEMBERS)
+    frozen = next_decision(made, {**seen, A: Report(0, None)}, MEMBERS)
     assert silent is not None
     assert ended is not None
     assert frozen is not None
@@ -234,10 +234,10 @@ def test_an_empty_server_never_wins_over_one_with_data():
     made = deposed(A, B, C)
     empty = {each: replace(server(each, NOWHERE, 0, keys=0), run_id="another") for each in (A, B)}
     seen = {address: Report(made.epoch, each) for address, each in empty.items()}
-    assert next_step(made, seen, MEMBERS) is None  # C is missing
-    step = next_step(made, {**seen, C: Report(made.epoch, server(C, NOWHERE))}, MEMBERS)
-    assert step is not None
-    assert step.arguments[0] == C
+    assert next_decision(made, seen, MEMBERS) is None  # C is missing
+    decision = next_decision(made, {**seen, C: Report(made.epoch, server(C, NOWHERE))}, MEMBERS)
+    assert decision is not None
+    assert decision.arguments[0] == C
 
 
 def test_server_with_an_old_snapshot_loses_to_one_that_continued_copying():
@@ -246,8 +246,8 @@ def test_server_with_an_old_snapshot_loses_to_one_that_continued_copying():
     seen = {address: Report(made.epoch, each) for address, each in loaded.items()}
     for history, best in (("first", C), ("another", None)):
         copied = server(C, NOWHERE, history=history)
-        step = next_step(made, {**seen, C: Report(made.epoch, copied)}, MEMBERS)
-        assert (step and step.arguments[0]) == best
+        decision = next_decision(made, {**seen, C: Report(made.epoch, copied)}, MEMBERS)
+        assert (decision and decision.arguments[0]) == best
 
 
 def test_later_history_beats_a_longer_earlier_one_once_it_has_passed_the_fork():
@@ -296,11 +296,11 @@ def test_without_a_lineage_a_history_beats_the_snapshot_that_it_continues():
     made.lineage = Lineage()
     continued = [server(each, NOWHERE, 120, history="second", parent="first", fork=100) for each in (B, C)]
     restarted = replace(server(A, NOWHERE, 50), run_id="another")
-    step = next_step(
+    decision = next_decision(
         made, {**reports(made, *continued), A: Report(made.epoch, restarted)}, MEMBERS, keeps_lineage=False
     )
-    assert step is not None
-    assert (step.command, step.arguments) == ("appoint", (B, f"run {B}"))
+    assert decision is not None
+    assert (decision.command, decision.arguments) == ("appoint", (B, f"run {B}"))
 
 
 # -- two servers -------------------------------------------------------------------------------------------------------
@@ -309,9 +309,9 @@ def test_without_a_lineage_a_history_beats_the_snapshot_that_it_continues():
 def test_last_of_two_servers_may_be_alone_only_after_the_group_agreed():
     made = group(A, B, members=TWO)
     assert made.required == 1
-    step = next_step(made, reports(made, server(A)), TWO)
-    assert step is not None
-    assert (step.command, step.arguments) == ("keep", ([A],))
+    decision = next_decision(made, reports(made, server(A)), TWO)
+    assert decision is not None
+    assert (decision.command, decision.arguments) == ("keep", ([A],))
     Group.keep(made, made.epoch, [A])
     assert made.required == 0
     assert orders(made, A, server(A, settings=LEADS), is_new=True) == [
@@ -322,40 +322,40 @@ def test_last_of_two_servers_may_be_alone_only_after_the_group_agreed():
 def test_primary_that_may_be_alone_is_not_replaced():
     made = deposed(A, members=TWO)
     other = server(B, NOWHERE, 1000, history="another")
-    assert next_step(made, reports(made, other), TWO) is None
-    step = next_step(made, reports(made, server(A, NOWHERE), other), TWO)
-    assert step is not None
-    assert step.arguments[0] == A
+    assert next_decision(made, reports(made, other), TWO) is None
+    decision = next_decision(made, reports(made, server(A, NOWHERE), other), TWO)
+    assert decision is not None
+    assert decision.arguments[0] == A
 
 
 def test_replica_counts_only_after_the_lone_primary_requires_it():
     made = group(A, members=TWO)
     seen = reports(made, server(A, replicas=1), server(B, A))
-    step = next_step(made, seen, TWO)
-    assert step is not None
-    assert (step.command, step.arguments) == ("require", (1,))
+    decision = next_decision(made, seen, TWO)
+    assert decision is not None
+    assert (decision.command, decision.arguments) == ("require", (1,))
     Group.require(made, made.epoch, 1)
     assert not is_due(made, seen)  # the server has not been told yet
-    step = next_step(made, reports(made, server(A, replicas=1), server(B, A)), TWO)
-    assert step is not None
-    assert (step.command, step.arguments) == ("admit", (B, f"run {B}"))
+    decision = next_decision(made, reports(made, server(A, replicas=1), server(B, A)), TWO)
+    assert decision is not None
+    assert (decision.command, decision.arguments) == ("admit", (B, f"run {B}"))
 
 
 def test_a_replica_counts_only_once_it_has_caught_up():
     made = group(A, members=TWO)
-    pending = Pending()
+    pending = PendingDecision()
     for primary, replica, is_expected in ((101, 100, False), (200, 100, False), (300, 101, True)):
         seen = reports(made, server(A, offset=primary), server(B, A, offset=replica))
-        assert pending.is_due(next_step(made, seen, TWO), made, seen, 0) is is_expected
+        assert pending.is_due(next_decision(made, seen, TWO), made, seen, 0) is is_expected
 
 
 def test_a_lost_replica_counts_until_the_others_have_all_data():
     made = group(A, B, C)
     for offset, replicas, is_ready in ((100, 1, True), (99, 1, False), (100, 2, False)):
         seen = reports(made, server(A, replicas=replicas), server(B, A, offset))
-        step = next_step(made, seen, MEMBERS)
-        assert step is not None
-        assert (step.command, step.arguments, is_due(made, seen)) == ("keep", ([A, B],), is_ready)
+        decision = next_decision(made, seen, MEMBERS)
+        assert decision is not None
+        assert (decision.command, decision.arguments, is_due(made, seen)) == ("keep", ([A, B],), is_ready)
 
 
 # -- changes on purpose ------------------------------------------------------------------------------------------------
@@ -368,9 +368,9 @@ def test_a_planned_switch_waits_for_the_last_write():
     assert orders(made, A, server(A), is_new=False) == []
     assert orders(made, B, server(B, A), is_new=True) == []
     for offset, command in ((99, "depose"), (100, "elect")):
-        step = next_step(made, reports(made, server(A), server(B, A, offset)), MEMBERS)
-        assert step is not None
-        assert step.command == command
+        decision = next_decision(made, reports(made, server(A), server(B, A, offset)), MEMBERS)
+        assert decision is not None
+        assert decision.command == command
 
 
 def test_a_server_that_was_changed_by_hand_is_put_back():
@@ -383,9 +383,9 @@ def test_a_server_that_was_changed_by_hand_is_put_back():
 
 def test_the_server_of_a_member_that_has_left_is_forgotten():
     made = group(A, B, C)
-    step = next_step(made, healthy(made), {"a", "b"})
-    assert step is not None
-    assert (step.command, step.arguments) == ("leave", ("c",))
+    decision = next_decision(made, healthy(made), {"a", "b"})
+    assert decision is not None
+    assert (decision.command, decision.arguments) == ("leave", ("c",))
     Group.leave(made, made.epoch, "c")
     assert list(made.synced) == [A, B]
 

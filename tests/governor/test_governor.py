@@ -16,10 +16,10 @@ from real_group import HOST, Process, server_binary, until
 from raftfast.cli import run
 from raftfast.cli.node_process import unused_ports
 from raftfast.commands import ReplyError
-from raftfast.governor import Connection, Group
+from raftfast.governor import Group, ServerConnection
 from raftfast.governor.keeper import Keeper
 from raftfast.governor.orders import Order
-from raftfast.governor.reports import Server
+from raftfast.governor.reports import ServerInfo
 
 
 class FakeServer:
@@ -28,8 +28,8 @@ class FakeServer:
     def __init__(self) -> None:
         self.told: list[Order] = []
 
-    async def ask(self) -> Server:
-        return Server("run", "127.0.0.1:1")
+    async def ask(self) -> ServerInfo:
+        return ServerInfo("run", "127.0.0.1:1")
 
     async def call(self, orders: list[Order]) -> None:
         self.told += orders
@@ -47,24 +47,24 @@ def test_keeper_checks_the_epoch_again_before_each_command(is_outdated: bool) ->
 
     server = FakeServer()
     node: Any = SimpleNamespace(state=group, barrier=barrier)
-    asyncio.run(Keeper(node, "a:1", server).look())  # type: ignore[arg-type]
+    asyncio.run(Keeper(node, "a:1", server).poll())  # type: ignore[arg-type]
     assert (("REPLICAOF", "NO", "ONE") in server.told) is not is_outdated
     assert len(server.told) == (1 if is_outdated else 7)
 
 
 def test_server_that_restarts_as_a_primary_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     group = Group()
-    answers = [Server("first"), Server("second"), Server("second")]
+    answers = [ServerInfo("first"), ServerInfo("second"), ServerInfo("second")]
 
-    async def ask() -> Server:
+    async def ask() -> ServerInfo:
         return answers.pop(0)
 
-    async def look() -> None:
+    async def poll() -> None:
         keeper = Keeper(SimpleNamespace(state=group), "a:1", SimpleNamespace(ask=ask))  # type: ignore[arg-type]
         for _ in range(3):
-            await keeper.look()
+            await keeper.poll()
 
-    asyncio.run(look())
+    asyncio.run(poll())
     assert [record.message.count("put `replicaof 127.0.0.1 1`") for record in caplog.records] == [1]
 
 
@@ -80,7 +80,7 @@ def test_unexpected_reply_of_a_server_raises_a_known_error(answer: bytes, error:
     async def ask() -> None:
         async with await asyncio.start_server(serve, HOST, 0) as listener:
             with pytest.raises(error):
-                await Connection(f"{HOST}:{listener.sockets[0].getsockname()[1]}").ask()
+                await ServerConnection(f"{HOST}:{listener.sockets[0].getsockname()[1]}").ask()
 
     asyncio.run(ask())
 
@@ -97,7 +97,7 @@ def test_wrong_password_is_an_error_but_an_unneeded_one_is_not(refusal: bytes, e
 
     async def ask() -> None:
         async with await asyncio.start_server(serve, HOST, 0) as listener:
-            connection = Connection(f"{HOST}:{listener.sockets[0].getsockname()[1]}", "secret")
+            connection = ServerConnection(f"{HOST}:{listener.sockets[0].getsockname()[1]}", "secret")
             with pytest.raises(ReplyError, match=error) if error else nullcontext():
                 assert await connection.call([("PING",)]) == [b"PONG"]
             connection.close()
@@ -144,10 +144,10 @@ def test_connection_to_a_server_uses_a_password_and_tls(tmp_path: Path) -> None:
         async with await asyncio.start_server(forward, HOST, 0, ssl=front) as listener:
             address = f"{HOST}:{listener.sockets[0].getsockname()[1]}"
             with pytest.raises(ReplyError, match="NOAUTH"):
-                await Connection(address, tls=trusted).ask()
+                await ServerConnection(address, tls=trusted).ask()
             with pytest.raises(ssl.SSLError, match="certificate"):
-                await Connection(address, tls=ssl.create_default_context()).ask()
-            connection = Connection(address, "secret", trusted)
+                await ServerConnection(address, tls=ssl.create_default_context()).ask()
+            connection = ServerConnection(address, "secret", trusted)
             assert await connection.call([("PING",)]) == [b"PONG"]
             connection.close()
 

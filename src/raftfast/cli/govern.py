@@ -14,7 +14,7 @@ import click
 
 from .. import Config, Node, server
 from ..config import BUS_PORT_OFFSET
-from ..governor import Connection, Governor, Group, announce_switches, sentinel_commands
+from ..governor import Governor, Group, ServerConnection, announce_switches, sentinel_commands
 from ..governor.decisions import DOWN_AFTER
 from ..node.environment import check_names, variables
 from ..pubsub import PubSub
@@ -133,7 +133,7 @@ def command(
     tls = client_tls(server_cert, server_key, server_ca)
     if tls is not None:
         tls.check_hostname = False  # the servers don't check each other's names either
-    connection = Connection(server_at, server_password, tls, server_user)
+    connection = ServerConnection(server_at, server_password, tls, server_user)
     governor = Governor(node, announced, connection, down_after / 1000)
     logs.configure("plain", "info")
     check_names(("peers", "secret_file"), "raftfast govern")

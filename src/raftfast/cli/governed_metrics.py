@@ -9,11 +9,11 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from ..governor import Governor
-from ..governor.reports import Server
+from ..governor.reports import ServerInfo
 
 __all__ = ["GovernedCollector"]
 
-_OF_SERVERS: dict[str, tuple[str, Callable[[Server], float]]] = {
+_OF_SERVERS: dict[str, tuple[str, Callable[[ServerInfo], float]]] = {
     "linked": ("1 if the server is a replica that hears its primary", lambda server: server.is_linked),
     "offset_bytes": ("position in the replication stream", lambda server: server.offset),
     "keys": ("number of keys", lambda server: server.keys),

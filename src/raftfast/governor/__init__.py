@@ -19,10 +19,10 @@
 
 from __future__ import annotations
 
-from .connection import Connection
+from .connection import ServerConnection
 from .events import announce_switches
 from .governor import Governor
 from .group import Group
 from .sentinel import sentinel_commands
 
-__all__ = ["Connection", "Governor", "Group", "announce_switches", "sentinel_commands"]
+__all__ = ["Governor", "Group", "ServerConnection", "announce_switches", "sentinel_commands"]

@@ -9,9 +9,9 @@ from ssl import SSLContext, SSLError
 
 from ..commands import ReplyError, encode_reply
 from .orders import Order
-from .reports import MAX_LAG, Server
+from .reports import MAX_LAG, ServerInfo
 
-__all__ = ["Connection", "server_of"]
+__all__ = ["ServerConnection", "parse_info"]
 
 _ANSWER_SECONDS = 1.0
 _HEARD_SECONDS = 1
@@ -33,7 +33,7 @@ _QUESTIONS: tuple[Order, ...] = (
 Answer = bytes | int | list["Answer"] | ReplyError | None
 
 
-class Connection:
+class ServerConnection:
     """Asks one server and gives it orders. Connects again after each failure."""
 
     def __init__(self, address: str, password: str = "", tls: SSLContext | None = None, user: str = "") -> None:
@@ -43,11 +43,11 @@ class Connection:
         self._tls = tls
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
-    def to(self, address: str) -> Connection:
+    def to(self, address: str) -> ServerConnection:
         """Returns a connection to another server, with the same user, password and TLS settings."""
-        return Connection(address, self._password, self._tls, self._user)
+        return ServerConnection(address, self._password, self._tls, self._user)
 
-    async def ask(self) -> Server:
+    async def ask(self) -> ServerInfo:
         """Returns what the server says of itself.
 
         Raises:
@@ -56,7 +56,7 @@ class Connection:
         """
         answers = await self.call(_QUESTIONS)
         try:
-            return server_of([each for each in answers if isinstance(each, bytes)], _settings(answers))
+            return parse_info([each for each in answers if isinstance(each, bytes)], _settings(answers))
         except (LookupError, ValueError):
             raise ReplyError("its INFO is not that of a Valkey or Redis server") from None
 
@@ -124,7 +124,7 @@ def _settings(answers: Sequence[Answer]) -> dict[str, str]:
     return dict(zip(words[::2], words[1::2], strict=True))
 
 
-def server_of(infos: Sequence[bytes], settings: dict[str, str]) -> Server:
+def parse_info(infos: Sequence[bytes], settings: dict[str, str]) -> ServerInfo:
     """Returns what the sections `server`, `replication`, `persistence` and `keyspace` of INFO say."""
     lines = b"".join(infos).decode("utf-8", "replace").splitlines()
     info = dict(line.split(":", 1) for line in lines if ":" in line)
@@ -134,7 +134,7 @@ def server_of(infos: Sequence[bytes], settings: dict[str, str]) -> Server:
     fork = int(info.get("second_repl_offset", -1)) - 1
     needs_snapshots = bool(settings.get("save")) and settings.get("stop-writes-on-bgsave-error") == "yes"
     has_log = info.get("aof_enabled") == "1"
-    return Server(
+    return ServerInfo(
         run_id=info["run_id"],
         follows=f"{info['master_host']}:{info['master_port']}" if is_replica else "",
         is_linked=info.get("master_link_status") == "up" and int(info["master_last_io_seconds_ago"]) <= _HEARD_SECONDS,

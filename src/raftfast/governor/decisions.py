@@ -10,14 +10,14 @@ from dataclasses import dataclass, replace
 
 from .election import answering, choose, choose_first, choose_heir, hears_primary
 from .group import Group
-from .reports import MAX_LAG, Report, Server
+from .reports import MAX_LAG, Report, ServerInfo
 
-__all__ = ["DOWN_AFTER", "LEASE", "Pending", "Step", "next_step", "unattended"]
+__all__ = ["DOWN_AFTER", "LEASE", "Decision", "PendingDecision", "next_decision", "unattended"]
 
 LEASE = MAX_LAG + 2.2
 """Seconds after which a primary without replicas surely refuses writes.
 
-The server counts whole seconds, and it looks at its replicas about once a second.
+The server counts whole seconds, and it checks its replicas about once a second.
 """
 
 DOWN_AFTER = 0.5
@@ -37,7 +37,7 @@ _LINK_SECONDS = 1.5
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class Decision:
     """A command of `Group` that the leader should propose."""
 
     command: str
@@ -45,47 +45,47 @@ class Step:
     delay: float = 0.0
     """Seconds for which the reason must have lasted."""
     is_ready: bool = True
-    """Whether the step may be taken now, if the delay has passed."""
+    """Whether the decision may be taken now, if the delay has passed."""
     catching_up: tuple[str, ...] = ()
-    """The replicas that must first have all that the primary had when the step became ready."""
+    """The replicas that must first have all that the primary had when the decision became ready."""
 
 
-class Pending:
-    """The step that the leader will propose if the reason for it lasts."""
+class PendingDecision:
+    """The decision that the leader will propose if the reason for it lasts."""
 
     def __init__(self) -> None:
         self._key: object = None
         self._since = 0.0
         self._mark: int | None = None
-        """The primary's offset when the step became ready. A replica that lags never reaches the newest offset."""
+        """The primary's offset when the decision became ready. A replica that lags never reaches the newest offset."""
 
-    def is_due(self, step: Step | None, group: Group, reports: Mapping[str, Report], now: float) -> bool:
-        """Returns whether to propose `step`. The caller passes each result of `next_step`, with its arguments."""
-        key = step and (group.epoch, step.command, step.arguments[0])
+    def is_due(self, decision: Decision | None, group: Group, reports: Mapping[str, Report], now: float) -> bool:
+        """Returns whether to propose `decision`. The caller passes each result of `next_decision`."""
+        key = decision and (group.epoch, decision.command, decision.arguments[0])
         if key != self._key:
             self._key = key
             self._since = now
             self._mark = None
-        if step is None or not step.is_ready:
+        if decision is None or not decision.is_ready:
             self._mark = None
             return False
-        if step.catching_up:
+        if decision.catching_up:
             servers = answering(group, reports)
             if self._mark is None:
                 self._mark = servers[group.primary].offset
-            if any(servers[address].offset < self._mark for address in step.catching_up):
+            if any(servers[address].offset < self._mark for address in decision.catching_up):
                 return False
-        return now - self._since >= step.delay
+        return now - self._since >= decision.delay
 
 
-def next_step(
+def next_decision(
     group: Group,
     reports: Mapping[str, Report],
     members: Collection[str],
     *,
     down_after: float = DOWN_AFTER,
     keeps_lineage: bool = True,
-) -> Step | None:
+) -> Decision | None:
     """Returns the next decision, or None if nothing has to change.
 
     `reports` has the recent reports by the server's address, `members` the ids of the nodes that belong to the cluster.
@@ -93,30 +93,30 @@ def next_step(
     """
     for member in group.members:
         if member not in members:
-            return Step("leave", (member,))
+            return Decision("leave", (member,))
     servers = answering(group, reports)
     if not group.primary:
         first = choose_first(group, reports, members).address
-        return Step("appoint", (first, servers[first].run_id)) if first else None
+        return Decision("appoint", (first, servers[first].run_id)) if first else None
     if group.is_vacant:
         return _switch(group, reports, keeps_lineage) if group.heir else _elect(group, reports, keeps_lineage)
     if _has_ended(group, reports):
-        return Step("depose", ("",), _GONE_SECONDS)
+        return Decision("depose", ("",), _GONE_SECONDS)
     primary = servers.get(group.primary)
     if primary is None:
         if any(hears_primary(group, server) for server in servers.values()):
             return None  # only the process beside the primary has ended
         if group.synced.keys() == {group.primary} and group.primary in group.servers:
             return None  # nobody else has all data, so the primary may as well go on
-        return Step("depose", ("",), down_after)
+        return Decision("depose", ("",), down_after)
     if primary.follows:  # the process beside it is about to promote it
-        return Step("depose", ("",), _SWITCH_SECONDS)
+        return Decision("depose", ("",), _SWITCH_SECONDS)
     is_interim = group.is_interim(primary)
     serving = group.announced if is_interim else group.primary
     if keeps_lineage and (group.lineage.current, group.serving) != (primary.history, serving):
-        return Step("record", (group.lineage.with_current(group.primary, primary), serving))
+        return Decision("record", (group.lineage.with_current(group.primary, primary), serving))
     if (is_interim or primary.cannot_save) and (heir := choose_heir(group, reports)):
-        return Step("depose", (heir,))
+        return Decision("depose", (heir,))
     return _count(group, servers, reports[group.primary].epoch)
 
 
@@ -139,7 +139,7 @@ def _has_ended(group: Group, reports: Mapping[str, Report]) -> bool:
     return own.is_gone or (own.server is not None and not group.counts(group.primary, own.server))
 
 
-def _switch(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) -> Step:
+def _switch(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) -> Decision:
     """Appoints the heir once the old primary takes no more writes, and the heir has all of them."""
     servers = answering(group, reports)
     old = servers.get(group.primary)
@@ -149,10 +149,10 @@ def _switch(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) ->
         if has_stopped and new.is_linked and new.history == old.history and new.offset >= old.offset:
             voters = {address: server for address, server in servers.items() if server.history == old.history}
             return _appoint(group, group.heir, voters, keeps_lineage)
-    return Step("depose", ("",), _GONE_SECONDS if _has_ended(group, reports) else _SWITCH_SECONDS)
+    return Decision("depose", ("",), _GONE_SECONDS if _has_ended(group, reports) else _SWITCH_SECONDS)
 
 
-def _elect(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) -> Step | None:
+def _elect(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) -> Decision | None:
     """Appoints the successor of a deposed primary, once that can't take writes any more."""
     best = choose(group, reports).address
     if not best:
@@ -168,15 +168,15 @@ def _elect(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) -> 
     return replace(_appoint(group, best, voters, keeps_lineage), delay=delay)
 
 
-def _appoint(group: Group, address: str, voters: Mapping[str, Server], keeps_lineage: bool) -> Step:
-    """Returns the step that makes one of the `voters` the primary. It has the confirmed writes of all of them."""
+def _appoint(group: Group, address: str, voters: Mapping[str, ServerInfo], keeps_lineage: bool) -> Decision:
+    """Returns the decision that makes one of the `voters` the primary. It has the confirmed writes of all of them."""
     if not keeps_lineage:
-        return Step("appoint", (address, voters[address].run_id))
+        return Decision("appoint", (address, voters[address].run_id))
     synced = {each: server.run_id for each, server in voters.items()}
-    return Step("elect", (address, synced, group.lineage.after_election(address, voters[address], voters.values())))
+    return Decision("elect", (address, synced, group.lineage.after_election(address, voters[address], voters.values())))
 
 
-def _count(group: Group, servers: Mapping[str, Server], epoch: int) -> Step | None:
+def _count(group: Group, servers: Mapping[str, ServerInfo], epoch: int) -> Decision | None:
     """Decides whose data counts while the primary works. `epoch` is the latest one whose orders it has carried out."""
     primary = servers[group.primary]
     linked = [
@@ -186,16 +186,16 @@ def _count(group: Group, servers: Mapping[str, Server], epoch: int) -> Step | No
         if not group.counts(address, servers[address]):
             required = len({*group.synced, address}) // 2
             if group.required < required:
-                return Step("require", (required,), catching_up=(address,))
+                return Decision("require", (required,), catching_up=(address,))
             # Until the primary has its orders, it may take writes without the newly required replicas.
             is_ready = epoch >= group.epoch
-            return Step("admit", (address, servers[address].run_id), is_ready=is_ready, catching_up=(address,))
+            return Decision("admit", (address, servers[address].run_id), is_ready=is_ready, catching_up=(address,))
     kept = [each for each in group.synced if each == group.primary or each in linked]
     lost = group.synced.keys() - set(kept)
     if lost:
         # A lost server may have the only copy of a confirmed write, until the others have all that the primary has.
         delay = _LINK_SECONDS if lost & servers.keys() else _SILENT_SECONDS
-        return Step("keep", (kept,), delay, primary.replicas < len(kept), tuple(linked))
+        return Decision("keep", (kept,), delay, primary.replicas < len(kept), tuple(linked))
     if group.required > len(group.synced) // 2:
-        return Step("require", (0,), _SILENT_SECONDS)
+        return Decision("require", (0,), _SILENT_SECONDS)
     return None

@@ -10,19 +10,19 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from .group import Group
-from .reports import NOWHERE, Report, Server
+from .reports import NOWHERE, Report, ServerInfo
 
-__all__ = ["Choice", "answering", "choose", "choose_first", "choose_heir", "hears_primary"]
+__all__ = ["Selection", "answering", "choose", "choose_first", "choose_heir", "hears_primary"]
 
 
-class Choice(NamedTuple):
+class Selection(NamedTuple):
     """The address of the chosen server, or else what the group waits for."""
 
     address: str = ""
     awaited: str = ""
 
 
-def answering(group: Group, reports: Mapping[str, Report]) -> dict[str, Server]:
+def answering(group: Group, reports: Mapping[str, Report]) -> dict[str, ServerInfo]:
     """Returns the servers that answer and have loaded their data, by address."""
     return {
         address: report.server
@@ -31,23 +31,23 @@ def answering(group: Group, reports: Mapping[str, Report]) -> dict[str, Server]:
     }
 
 
-def hears_primary(group: Group, server: Server) -> bool:
+def hears_primary(group: Group, server: ServerInfo) -> bool:
     """Returns whether a server is a replica of the primary, and its link works."""
     return server.is_linked and server.follows == group.primary
 
 
-def choose_first(group: Group, reports: Mapping[str, Report], members: Collection[str]) -> Choice:
+def choose_first(group: Group, reports: Mapping[str, Report], members: Collection[str]) -> Selection:
     """Chooses the first primary of a group. `members` are the ids of the nodes that belong to the cluster."""
     if not set(members) <= set(group.members):
-        return Choice(awaited="all processes")
+        return Selection(awaited="all processes")
     addresses = list(group.members.values())
     for address in group.servers:
         if addresses.count(address) > 1:
             count = addresses.count(address)
-            return Choice(awaited=f"one process beside each server: {count} have the address {address}")
+            return Selection(awaited=f"one process beside each server: {count} have the address {address}")
     servers = answering(group, reports)
     if not servers or len(servers) < len(group.servers):
-        return Choice(awaited=_absent(group, reports) or "an answer from a server")
+        return Selection(awaited=_absent(group, reports) or "an answer from a server")
 
     def rank(address: str) -> tuple[bool, int, int, int, bool]:
         server = servers[address]
@@ -55,11 +55,11 @@ def choose_first(group: Group, reports: Mapping[str, Report], members: Collectio
 
     best = max(servers, key=rank)
     if servers[best].follows not in ("", NOWHERE):
-        return Choice(awaited=f"a process beside {servers[best].follows}, the primary of {best}")
+        return Selection(awaited=f"a process beside {servers[best].follows}, the primary of {best}")
     for address, server in servers.items():
         if server.keys and not server.follows and address != best:
-            return Choice(awaited=f"one set of data: make {address} a replica of {best}, or the other way round")
-    return Choice(best)
+            return Selection(awaited=f"one set of data: make {address} a replica of {best}, or the other way round")
+    return Selection(best)
 
 
 def choose_heir(group: Group, reports: Mapping[str, Report]) -> str:
@@ -72,12 +72,12 @@ def choose_heir(group: Group, reports: Mapping[str, Report]) -> str:
     return min(fit, key=lambda address: (fit[address].priority, -fit[address].offset), default="")
 
 
-def choose(group: Group, reports: Mapping[str, Report]) -> Choice:
+def choose(group: Group, reports: Mapping[str, Report]) -> Selection:
     """Chooses the successor of a deposed primary, once all servers that answer have stopped copying from it."""
     servers = answering(group, reports)
     for address, server in servers.items():
         if reports[address].epoch < group.epoch or server.follows != NOWHERE:
-            return Choice(awaited=f"{address} to stop copying and taking writes: see the log of its process")
+            return Selection(awaited=f"{address} to stop copying and taking writes: see the log of its process")
     counted = [address for address, server in servers.items() if group.counts(address, server)]
     complete = []
     if len(counted) >= len(group.synced) - len(group.synced) // 2:
@@ -86,14 +86,14 @@ def choose(group: Group, reports: Mapping[str, Report]) -> Choice:
         # A server that is away may have the only copy of a confirmed write, in its memory or on its disk.
         if not servers or len(servers) < len(group.servers):
             advice = "If a server is lost for good, stop its process and remove it with `raftfast forget`"
-            return Choice(awaited=f"{_absent(group, reports)}, which may have confirmed writes. {advice}")
+            return Selection(awaited=f"{_absent(group, reports)}, which may have confirmed writes. {advice}")
         complete = _covering(group, servers, servers)
     # A server that does not count yet may have confirmed a write, too.
     best = _covering(group, {address: servers[address] for address in complete}, complete)
     if not best:
         names = " and ".join(address for address, server in servers.items() if server.keys)
         advice = "Choose one. Then stop each other server, move its data files away, and start it again"
-        return Choice(awaited=f"an operator, because the data of {names} can't be compared. {advice}")
+        return Selection(awaited=f"an operator, because the data of {names} can't be compared. {advice}")
 
     def rank(address: str) -> tuple[bool, bool, bool, int, int, bool]:
         server = servers[address]
@@ -102,8 +102,8 @@ def choose(group: Group, reports: Mapping[str, Report]) -> Choice:
 
     address = max(best, key=rank)
     if reports[address].is_visited:
-        return Choice(awaited=f"the process beside {address}, because that server has the most data")
-    return Choice(address)
+        return Selection(awaited=f"the process beside {address}, because that server has the most data")
+    return Selection(address)
 
 
 def _absent(group: Group, reports: Mapping[str, Report]) -> str:
@@ -118,12 +118,12 @@ def _absent(group: Group, reports: Mapping[str, Report]) -> str:
     return " and ".join(reasons)
 
 
-def _covering(group: Group, servers: Mapping[str, Server], others: Collection[str]) -> list[str]:
+def _covering(group: Group, servers: Mapping[str, ServerInfo], others: Collection[str]) -> list[str]:
     """Returns the servers that have all confirmed writes of the `others`."""
     return [one for one in servers if all(_covers(group, servers, one, other) for other in others)]
 
 
-def _covers(group: Group, servers: Mapping[str, Server], address: str, other_address: str) -> bool:
+def _covers(group: Group, servers: Mapping[str, ServerInfo], address: str, other_address: str) -> bool:
     """Returns whether a server is known to have every confirmed write that another one has."""
     one = servers[address]
     other = servers[other_address]
@@ -142,7 +142,7 @@ def _covers(group: Group, servers: Mapping[str, Server], address: str, other_add
     return _is_running_primary(group, address, one) or _has_primary_log(group, servers, address)
 
 
-def _has_floor(group: Group, address: str, server: Server) -> bool:
+def _has_floor(group: Group, address: str, server: ServerInfo) -> bool:
     """Returns whether a server has all that the primary had when it was elected."""
     floor = group.lineage.floor
     position = group.lineage.position(server)
@@ -151,11 +151,11 @@ def _has_floor(group: Group, address: str, server: Server) -> bool:
     return position >= floor
 
 
-def _is_running_primary(group: Group, address: str, server: Server) -> bool:
+def _is_running_primary(group: Group, address: str, server: ServerInfo) -> bool:
     return address == group.primary and group.counts(address, server)
 
 
-def _has_primary_log(group: Group, servers: Mapping[str, Server], address: str) -> bool:
+def _has_primary_log(group: Group, servers: Mapping[str, ServerInfo], address: str) -> bool:
     """Returns whether a server is the last primary, and has started from an append-only file that no other can beat.
 
     Such a server reports no history. Its file lacks the last writes before the crash, unless each was synced. A replica

@@ -18,7 +18,7 @@ _log = logging.getLogger("raftfast.governor")
 _POLL_SECONDS = 0.05
 
 
-class _View(NamedTuple):
+class _Announcement(NamedTuple):
     """The group as clients are told of it."""
 
     primary: str = ""
@@ -32,13 +32,13 @@ async def announce_switches(governor: Governor, name: str, pubsub: PubSub | None
     Without `pubsub`, it tells the subscribers of the member's own node. Runs until it is cancelled.
     """
     group = governor.group
-    before = _View()
+    before = _Announcement()
     while True:
         if group.primary:
             down = set(group.replicas) - governor.servers.keys()
             if group.is_vacant and not group.heir:
                 down.add(group.announced)
-            now = _View(group.announced, frozenset(group.replicas), frozenset(down))
+            now = _Announcement(group.announced, frozenset(group.replicas), frozenset(down))
             if now.primary != before.primary:
                 _log.info("the primary is %s", now.primary)
             for channel, words in _events(name, before, now):
@@ -47,7 +47,7 @@ async def announce_switches(governor: Governor, name: str, pubsub: PubSub | None
         await asyncio.sleep(_POLL_SECONDS)
 
 
-def _events(name: str, before: _View, now: _View) -> Iterator[tuple[bytes, str]]:
+def _events(name: str, before: _Announcement, now: _Announcement) -> Iterator[tuple[bytes, str]]:
     """Yields the channel and the text of each message about a change."""
 
     def place(address: str) -> str:
@@ -60,7 +60,7 @@ def _events(name: str, before: _View, now: _View) -> Iterator[tuple[bytes, str]]
 
     if before.primary not in ("", now.primary):
         yield b"+switch-master", f"{name} {place(before.primary)} {place(now.primary)}"
-        before = _View()  # a Sentinel starts afresh, and finds all replicas again
+        before = _Announcement()  # a Sentinel starts afresh, and finds all replicas again
     for address in sorted(now.replicas - before.replicas):
         yield b"+slave", instance(address)
     for address in sorted(now.down - before.down):

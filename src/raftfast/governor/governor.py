@@ -12,12 +12,12 @@ from dataclasses import replace
 from ..errors import RaftError, Rejected
 from ..node import Node
 from .advice import concerns
-from .connection import Connection
-from .decisions import DOWN_AFTER, Pending, Step, next_step, unattended
+from .connection import ServerConnection
+from .decisions import DOWN_AFTER, Decision, PendingDecision, next_decision, unattended
 from .group import Group
 from .keeper import Keeper
 from .lineage import Lineage
-from .reports import Report, Server, decode_report, encode_report
+from .reports import Report, ServerInfo, decode_report, encode_report
 from .trouble import LastingTroubles, Trouble
 
 __all__ = ["Governor"]
@@ -45,7 +45,9 @@ class Governor:
     silent before this member deposes it.
     """
 
-    def __init__(self, node: Node[Group], address: str, connection: Connection, down_after: float = DOWN_AFTER) -> None:
+    def __init__(
+        self, node: Node[Group], address: str, connection: ServerConnection, down_after: float = DOWN_AFTER
+    ) -> None:
         self.node = node
         self._address = address
         self._connection = connection
@@ -66,7 +68,7 @@ class Governor:
         return {address: report for address, (at, report) in self._heard.copy().items() if at >= oldest}
 
     @property
-    def servers(self) -> dict[str, Server]:
+    def servers(self) -> dict[str, ServerInfo]:
         """The servers that answer, by address. Any thread may ask."""
         return {address: report.server for address, report in self.reports.items() if report.server is not None}
 
@@ -89,7 +91,7 @@ class Governor:
                 if self.group.members.get(self.node.node_id) != self._address:
                     await self.group.enter(self.node.node_id, self._address)
                 if self._address:
-                    self._publish(await self._keeper.look())
+                    self._publish(await self._keeper.poll())
                 self._undecided.end()
             except RaftError as error:
                 self._undecided.note(f"the group can't decide now: {type(error).__name__}")
@@ -118,7 +120,7 @@ class Governor:
         try:
             while address in self._unattended():
                 with suppress(RaftError):
-                    report = await keeper.look()
+                    report = await keeper.poll()
                     if report.server is not None:
                         self._receive(address, replace(report, is_visited=True))
                 await asyncio.sleep(_ASK_SECONDS)
@@ -145,26 +147,26 @@ class Governor:
 
     async def _lead(self) -> None:
         """Proposes what has to be decided, while this member leads."""
-        pending = Pending()
+        pending = PendingDecision()
         while True:
             await asyncio.sleep(_TICK_SECONDS)
             reports = self.reports
-            step = self._next_step(reports) if self.node.is_leader else None
-            if pending.is_due(step, self.group, reports, time.monotonic()) and step is not None:
-                await self._propose(step)
+            decision = self._next_decision(reports) if self.node.is_leader else None
+            if pending.is_due(decision, self.group, reports, time.monotonic()) and decision is not None:
+                await self._propose(decision)
 
-    def _next_step(self, reports: Mapping[str, Report]) -> Step | None:
+    def _next_decision(self, reports: Mapping[str, Report]) -> Decision | None:
         keeps_lineage = bool(self.group.lineage.histories) or (
             time.monotonic() >= self._rejected_until and self.node.status().level >= _LINEAGE_LEVEL
         )
         members = self.node.cluster.nodes
-        return next_step(self.group, reports, members, down_after=self.down_after, keeps_lineage=keeps_lineage)
+        return next_decision(self.group, reports, members, down_after=self.down_after, keeps_lineage=keeps_lineage)
 
-    async def _propose(self, step: Step) -> None:
-        shown = [str(each) for each in step.arguments if not isinstance(each, Lineage)]
-        _log.info("deciding: %s %s", step.command, " ".join(shown))
+    async def _propose(self, decision: Decision) -> None:
+        shown = [str(each) for each in decision.arguments if not isinstance(each, Lineage)]
+        _log.info("deciding: %s %s", decision.command, " ".join(shown))
         try:
-            await getattr(self.group, step.command)(self.group.epoch, *step.arguments)
+            await getattr(self.group, decision.command)(self.group.epoch, *decision.arguments)
         except RaftError as error:
             if isinstance(error, Rejected):  # an updated member has not published its new commands yet
                 self._rejected_until = time.monotonic() + _REJECTED_SECONDS

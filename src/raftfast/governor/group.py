@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ..typed.state import State, command
 from .lineage import Lineage
-from .reports import Server
+from .reports import ServerInfo
 
 __all__ = ["Group"]
 
@@ -69,15 +69,15 @@ class Group(State):
         """Whether the announced server is the primary, so that no switch is in progress."""
         return bool(self.primary) and not self.is_vacant and self.announced == self.primary
 
-    def counts(self, address: str, server: Server) -> bool:
+    def counts(self, address: str, server: ServerInfo) -> bool:
         """Returns whether the data of a server counts. It does not after a restart."""
         return self.synced.get(address) == server.run_id
 
-    def is_held_back(self, address: str, server: Server) -> bool:
+    def is_held_back(self, address: str, server: ServerInfo) -> bool:
         """Returns whether a server must not copy from the primary, because it may lose confirmed writes then."""
         return not self.counts(address, server) and self.lineage.has_unseen_writes(address, server)
 
-    def is_interim(self, primary: Server) -> bool:
+    def is_interim(self, primary: ServerInfo) -> bool:
         """Returns whether the primary was elected only to pass on its data, because its priority is 0."""
         return primary.priority == 0 and self.announced != self.primary
 

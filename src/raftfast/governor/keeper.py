@@ -7,7 +7,7 @@ from ssl import SSLError
 
 from ..commands import ReplyError
 from ..node import Node
-from .connection import Connection
+from .connection import ServerConnection
 from .group import Group
 from .orders import Orders, orders
 from .reports import NOWHERE, Report
@@ -23,7 +23,7 @@ _CORRECTION = f"put `replicaof {NOWHERE.replace(':', ' ')}` into its configurati
 class Keeper:
     """Asks the server at `address` what it does, and tells it what it should do. `connection` leads to it."""
 
-    def __init__(self, node: Node[Group], address: str, connection: Connection) -> None:
+    def __init__(self, node: Node[Group], address: str, connection: ServerConnection) -> None:
         self._node = node
         self._address = address
         self._connection = connection
@@ -32,7 +32,7 @@ class Keeper:
         self._run_id = ""
         self._trouble = Trouble()
 
-    async def look(self) -> Report:
+    async def poll(self) -> Report:
         """Asks the server, and corrects its role and settings. Returns the report for the members.
 
         Raises RaftError if there are orders, and the group can't confirm them now.

@@ -11,7 +11,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from .reports import Server
+from .reports import ServerInfo
 
 __all__ = ["History", "Lineage", "Position"]
 
@@ -61,7 +61,7 @@ class Lineage:
         """The position that has all writes which were confirmed before the last election."""
         return self._locate(*self.elected)
 
-    def position(self, server: Server) -> Position | None:
+    def position(self, server: ServerInfo) -> Position | None:
         """Returns the position of a server, or None if the group does not know its history.
 
         A server that was promoted by hand stays at its fork, because no primary of the group wrote what came after it.
@@ -79,7 +79,7 @@ class Lineage:
                 history_id = history.parent  # a replica takes over the id before it has caught up
         return found
 
-    def has_unseen_writes(self, address: str, server: Server) -> bool:
+    def has_unseen_writes(self, address: str, server: ServerInfo) -> bool:
         """Returns whether a server has received writes from a former primary that no election has seen.
 
         The server may have confirmed them. A former primary's own last writes don't count: no replica had them.
@@ -90,7 +90,7 @@ class Lineage:
         history = self.histories[position.number]
         return history.author != address and history.end is not None and position.offset > history.end
 
-    def after_election(self, address: str, winner: Server, voters: Collection[Server]) -> Lineage:
+    def after_election(self, address: str, winner: ServerInfo, voters: Collection[ServerInfo]) -> Lineage:
         """Returns the lineage after the server at `address` was elected. `voters` are all that were compared."""
         histories = list(self.histories)
         if all(history.id != winner.history for history in histories):
@@ -104,7 +104,7 @@ class Lineage:
         outdated = sorted({server.history for server in voters if extended.position(server) is None})
         return Lineage(tuple(ended), (winner.history, winner.offset), tuple(outdated))
 
-    def with_current(self, address: str, primary: Server) -> Lineage:
+    def with_current(self, address: str, primary: ServerInfo) -> Lineage:
         """Returns the lineage with the history that the primary at `address` writes now.
 
         A primary also changes its id without an election, when it gets its first replica or has had none for long.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from .group import Group
-from .reports import MAX_LAG, NOWHERE, Server
+from .reports import MAX_LAG, NOWHERE, ServerInfo
 
 __all__ = ["Order", "Orders", "orders"]
 
@@ -29,7 +29,7 @@ _DISCONNECT: list[Order] = [("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KI
 """Makes the clients of a server whose role has changed ask for the right one again."""
 
 
-def orders(group: Group, address: str, server: Server, *, is_new: bool) -> Orders:
+def orders(group: Group, address: str, server: ServerInfo, *, is_new: bool) -> Orders:
     """Returns the commands that give the server its role and settings.
 
     `is_new` says that the server has not carried out any orders of this epoch yet.
@@ -53,14 +53,14 @@ def orders(group: Group, address: str, server: Server, *, is_new: bool) -> Order
     return _orders_to_follow(server, NOWHERE if group.is_held_back(address, server) else group.primary)
 
 
-def _orders_to_follow(server: Server, followed: str) -> Orders:
+def _orders_to_follow(server: ServerInfo, followed: str) -> Orders:
     if server.follows == followed:
         return []
     host, _, port = followed.rpartition(":")
     return [[("REPLICAOF", host, port), *([] if server.follows else _DISCONNECT), _UNPAUSE]]
 
 
-def _orders_to_lead(group: Group, server: Server) -> Orders:
+def _orders_to_lead(group: Group, server: ServerInfo) -> Orders:
     wanted = {
         "min-replicas-to-write": str(_UNREACHABLE_REPLICAS if group.is_interim(server) else group.required),
         "min-replicas-max-lag": str(MAX_LAG),

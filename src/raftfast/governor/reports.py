@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 
-__all__ = ["MAX_LAG", "NOWHERE", "Report", "Server", "decode_report", "encode_report"]
+__all__ = ["MAX_LAG", "NOWHERE", "Report", "ServerInfo", "decode_report", "encode_report"]
 
 NOWHERE = "127.0.0.1:1"
 """An address that refuses every connection. A server that follows it takes no writes and gets no data."""
@@ -16,7 +16,7 @@ MAX_LAG = 2
 
 
 @dataclass(frozen=True, slots=True)
-class Server:
+class ServerInfo:
     """A server's report on itself."""
 
     run_id: str
@@ -59,7 +59,7 @@ class Report:
 
     epoch: int
     """The latest epoch whose orders the server has carried out."""
-    server: Server | None
+    server: ServerInfo | None
     """None if the server does not answer."""
     is_gone: bool = False
     """Whether the server's port refuses connections, so that no process is left that could take writes."""
@@ -80,5 +80,5 @@ def decode_report(message: bytes) -> tuple[str, Report]:
     address, raw = json.loads(message)
     server = raw["server"]
     if server is not None:
-        server = Server(**{each.name: server[each.name] for each in fields(Server) if each.name in server})
+        server = ServerInfo(**{each.name: server[each.name] for each in fields(ServerInfo) if each.name in server})
     return address, Report(raw["epoch"], server, raw["is_gone"])
