@@ -3,12 +3,16 @@
     python tests/governor/search.py --minutes 10
 
 A *strike* begins a switch, and causes one more fault right after its n-th step, which is a decision or an order. The
-search goes through all strikes in an order that the seed defines. A *storm* causes random faults at random times.
+search goes through all strikes in an order that the seed defines. A *storm* causes random faults at random times. In a
+*return*, replicas come back, confirm a write, and fail together with the primary.
 
-No server may have to give up a confirmed write, or one that it has received as a replica. The exception is that of
-docs/failover.md: all servers crash, with append-only files that are not synced at each write. The group must recover by
-itself from the crash of one server, unless that has such a file. Otherwise it may ask for an operator, who then does
-what the log says.
+No server may have to give up a confirmed write, or one that it has received as a replica, and none may be left with a
+confirmed write that the primary lacks. The group must recover by itself if the servers have equal data, and from the
+crash of one server, unless that was alone or has an append-only file which is not synced at each write. Otherwise it
+may ask for an operator, who then does what the log says.
+
+With an odd seed, the servers have the user for replicas of docs/failover.md, and an operator promotes any server by
+hand at any time. With an even seed, the operator spares a restarted server while replicas still follow it.
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ import asyncio
 import itertools
 import logging
 import random
+import re
 import time
 from collections import Counter
 from functools import partial
@@ -30,8 +35,9 @@ from raftfast.governor.advice import concerns
 
 SIZES = (2, 3, 5)
 FILES = ("nothing", "snapshot", "everysec", "always")
-CAUSES = ("switch", "kill", "restart", "cut", "freeze", "disk")
-FAULTS = ("kill", "restart", "cut", "freeze", "hang", "stop", "separate", "promote", "disk")
+CAUSES = ("switch", "kill", "restart", "cut", "freeze", "disk", "crash all")
+FAULTS = ("kill", "restart", "crash all", "cut", "freeze", "hang", "stop", "separate", "promote", "disk")
+ABSENCES = ("kill", "cut", "freeze")
 MAX_STEPS = 14
 
 
@@ -41,8 +47,6 @@ class Faults:
     def __init__(self, world: World) -> None:
         self.world = world
         self.killed = 0
-        self.has_only_files = False
-        """Whether all servers have crashed with append-only files that may lack their last writes."""
         self.over_at = 0.0
         self.outcomes: Counter[str] = Counter()
         for server in world.servers.values():
@@ -51,18 +55,21 @@ class Faults:
         if len(world.servers) > 2 and world.chance.random() < 0.2:
             list(world.servers.values())[-1].priority = 0
 
-    def cause(self, fault: str, server: SimulatedServer) -> None:
+    def cause(self, fault: str, server: SimulatedServer, seconds: float = 0.0) -> None:
+        """Causes a fault that lasts for `seconds`, or else for a random time."""
         world = self.world
-        seconds = 0.0 if fault == "restart" else world.chance.choice((0.1, 0.5, 1, 2, 4, 8, 12))
+        if not seconds and fault != "restart":
+            seconds = world.chance.choice((0.1, 0.5, 1, 2, 4, 8, 12))
         self.over_at = max(self.over_at, world.time() + seconds)
         process = world.processes[server.number]
         match fault:
             case "kill" | "restart" if server.is_alive:
                 self.killed += 1
                 server.kill()
-                in_memory = any(each.is_alive and each.offset for each in world.servers.values())
-                self.has_only_files |= world.appendfsync == "everysec" and not in_memory
                 world.later(seconds, server.start)
+            case "crash all":
+                for each in world.servers.values():
+                    self.cause("kill", each)
             case "hang":
                 self._set(process, "hangs", seconds)
             case "freeze":
@@ -76,8 +83,9 @@ class Faults:
             case "stop" if process.running is not None:
                 process.stop()
                 world.later(seconds, process.start)
-            case "promote" if server.works and not self._is_restarted_primary(server):
+            case "promote" if server.works and (world.has_replica_user or not self._is_restarted_primary(server)):
                 self.outcomes["promoted by hand"] += 1
+                self.outcomes["a restarted primary was promoted by hand"] += self._is_restarted_primary(server)
                 server.obey(("REPLICAOF", "NO", "ONE"))
             case "disk":
                 self._set(server, "cannot_save", seconds)
@@ -85,7 +93,7 @@ class Faults:
                 world.switch(world.chance.choice(world.replicas))
 
     def _is_restarted_primary(self, server: SimulatedServer) -> bool:
-        """Returns whether replicas would copy old data from the server if it were promoted, without an order."""
+        """Returns whether replicas still follow a server that has restarted."""
         is_followed = any(each.follows == server.address for each in self.world.servers.values())
         return is_followed and server.run_id not in self.world.log[-1].synced.values()
 
@@ -106,36 +114,30 @@ class Faults:
         for _ in range(3):
             if await world.until(world.is_settled, 15):
                 break
-            self._operate()
+            await self._operate()
         await world.settle()
-        if self.has_only_files and world.overwritten:
-            self.outcomes["all crashed, and another file was newer than the primary's"] += 1
-            world.overwritten.clear()
         assert not world.overwritten, f"confirmed writes were overwritten: {world.overwritten}"
         if self.killed <= 1:
             assert world.confirmed <= world.primary.writes, "a confirmed write is lost"
         world.confirmed &= world.primary.writes
         self.killed = 0
-        self.has_only_files = False
 
-    def _operate(self) -> None:
+    async def _operate(self) -> None:
         world = self.world
         governor = world.processes[world.leader].governor
         advice = " ".join(concerns(world.log[-1], governor.reports, world.log[-1].members))
-        if "can't be compared" in advice:
-            assert self.killed > 1 or (self.killed and world.appendfsync == "everysec") or world.level < 3, advice
+        if choice := re.search("a choice between (.*): any", advice):
+            is_exposed = world.appendfsync == "everysec" or len(world.log[-1].synced) == 1
+            assert self.killed > 1 or (self.killed and is_exposed) or world.level < 3, advice
+            rivals = [server for address, server in world.servers.items() if address in choice[1]]
+            assert any(each.writes != rivals[0].writes for each in rivals), "the servers have equal data"
             self.outcomes["an operator chose the data"] += 1
-            chosen = max(world.servers.values(), key=lambda each: len(each.writes & world.confirmed))
-            for server in world.servers.values():
-                if server is not chosen:
-                    server.snapshot = None
-                    server.start()
+            precious = world.confirmed.union(*(each.received for each in world.servers.values()))
+            await governor.promote(max(rivals, key=lambda each: len(each.writes & precious)).address)
         for server in world.replicas:
             if f"{server.address} is kept apart" in advice:
                 self.outcomes["a server was kept apart"] += 1
-                if server.writes & world.confirmed - world.primary.writes:
-                    self.outcomes["it had a confirmed write"] += 1
-                    world.confirmed -= server.writes - world.primary.writes
+                assert server.writes & world.confirmed <= world.primary.writes, "the primary lacks a confirmed write"
                 server.received.clear()
                 server.obey(("REPLICAOF", *world.primary.address.split(":")))
 
@@ -185,7 +187,7 @@ def run_strike(strike: Strike, seed: int, level: int = 3) -> Counter[str]:
         world.on_step = lambda: None
         await faults.recover()
 
-    world = simulate(story, seed, strike.servers, strike.files, level)
+    world = simulate(story, seed, strike.servers, strike.files, level, has_replica_user=seed % 2 == 1)
     assert "promoted by hand" in outcomes or len(world.both_wrote) < 25, "two servers took writes for over a second"
     return outcomes
 
@@ -206,10 +208,38 @@ def run_storm(servers: int, files: str, seed: int, level: int = 3, rounds: int =
                 faults.cause(chance.choice((*FAULTS, "switch")), server)
             await asyncio.sleep(1)
             await faults.recover()
-        assert world.confirmed
+        assert await world.until(lambda: world.confirmed)
 
-    world = simulate(story, seed, servers, files, level)
+    world = simulate(story, seed, servers, files, level, has_replica_user=seed % 2 == 1)
     assert "promoted by hand" in outcomes or len(world.both_wrote) < 25, "two servers took writes for over a second"
+    return outcomes
+
+
+def run_return(servers: int, files: str, seed: int, level: int = 3) -> Counter[str]:
+    """Runs one return. Raises and returns what `run_strike` does."""
+    outcomes: Counter[str] = Counter()
+
+    async def story(world: World) -> None:
+        faults = Faults(world)
+        faults.outcomes = outcomes
+        chance = world.chance
+        await world.settle()
+        returning = chance.sample(world.replicas, servers // 2)
+        for server in returning:
+            faults.cause(chance.choice(ABSENCES), server, 8)
+        await asyncio.sleep(7.5)
+        for server in world.replicas:
+            server.lag = 0.0 if server in returning else 0.6
+        before = world.written
+        await world.until(lambda: world.time() > faults.over_at, 1)
+        await world.until(lambda: all(before + 10 in each.writes for each in returning), 10)
+        await asyncio.sleep(chance.choice((0.0, 0.1, 0.3)) * chance.random())
+        outcomes["struck before a replica counted"] += len(world.log[-1].synced) < servers
+        for server in (world.primary, *returning):
+            faults.cause(chance.choice(("kill", *ABSENCES)), server)
+        await faults.recover()
+
+    simulate(story, seed, servers, files, level, has_replica_user=seed % 2 == 1)
     return outcomes
 
 
@@ -227,8 +257,10 @@ def main() -> int:
             break
         seed = arguments.seed * 100_000 + number
         runs = [partial(run_strike, strike, seed, arguments.level)]
-        if number % 4 == 0:
-            runs.append(partial(run_storm, strike.servers, strike.files, seed, arguments.level))
+        if number % 3 == 0:
+            runs += [
+                partial(run, strike.servers, strike.files, seed, arguments.level) for run in (run_storm, run_return)
+            ]
         for run in runs:
             try:
                 outcomes += run()

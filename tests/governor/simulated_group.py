@@ -145,7 +145,7 @@ class SimulatedConnection:
     def close(self) -> None:
         """Does nothing: the next question opens the connection again."""
 
-    async def _reach(self) -> SimulatedServer:
+    async def reach(self) -> SimulatedServer:
         world = self.process.world
         server = world.servers[self.address]
         await self.process.turn()
@@ -159,14 +159,14 @@ class SimulatedConnection:
         raise TimeoutError
 
     async def ask(self) -> ServerInfo:
-        server = await self._reach()
+        server = await self.reach()
         self.run_id = server.run_id
         answer = server.describe()
         await self.process.turn()
         return answer
 
     async def call(self, orders: Sequence[Order]) -> None:
-        server = await self._reach()
+        server = await self.reach()
         if server.run_id != self.run_id:
             raise ConnectionResetError
         if server.is_loading:
@@ -177,15 +177,27 @@ class SimulatedConnection:
         await self.process.turn()
 
 
+async def find_difference(one: SimulatedConnection, other: SimulatedConnection) -> str:
+    """Takes the place of the function that reads the contents of two servers."""
+    first = set((await one.reach()).writes)
+    await asyncio.sleep(one.process.world.chance.choice((0.0, 0.5)))
+    return "" if first == (await other.reach()).writes else "some key"
+
+
 class World:
     """Some servers with a process beside each, and a third process if there are two.
 
     `files` says what a server has after a restart: `nothing`, a `snapshot`, or an append-only file that is synced
-    `everysec` or `always`. `level` is that of the cluster.
+    `everysec` or `always`. `level` is that of the cluster. With `has_replica_user`, the replicas log in as a user that
+    is disabled when a server starts.
     """
 
-    def __init__(self, loop: VirtualLoop, seed: int, servers: int, files: str, level: int) -> None:
+    def __init__(
+        self, loop: VirtualLoop, seed: int, servers: int, files: str, level: int, has_replica_user: bool
+    ) -> None:
         self.level = level
+        self.has_replica_user = has_replica_user
+        self.has_clients = True
         self.has_snapshots = files == "snapshot"
         self.appendfsync = files if files in ("everysec", "always") else ""
         self.on_step: Callable[[], object] = lambda: None
@@ -208,6 +220,7 @@ class World:
         self.servers = {each.address: each for each in made}
         for each in made:
             each.follows = "" if each is made[0] else made[0].address
+        made[0].accepts_replicas = True
         self.processes: list[SimulatedProcess] = []
         self.processes += [SimulatedProcess(self, number) for number in range(max(servers, 3))]
         self.tasks = [loop.create_task(self._run())]
@@ -244,7 +257,7 @@ class World:
                 if self.has_snapshots and self.chance.random() < 0.003:
                     server.save()
                 server.copy()
-            if sum(server.write() for server in working) > 1:
+            if self.has_clients and sum(server.write() for server in working) > 1:
                 self.both_wrote.append(self.time())
 
     @property
@@ -288,18 +301,24 @@ class World:
 
 
 def simulate(
-    story: Callable[[World], Awaitable[None]], seed: int = 0, servers: int = 3, files: str = "snapshot", level: int = 3
+    story: Callable[[World], Awaitable[None]],
+    seed: int = 0,
+    servers: int = 3,
+    files: str = "snapshot",
+    level: int = 3,
+    has_replica_user: bool = False,
 ) -> World:
     """Runs `story` in a new world. Checks that no server had to give up a confirmed write, and returns the world."""
     loop = VirtualLoop()
 
     async def run() -> World:
-        world = World(loop, seed, servers, files, level)
+        world = World(loop, seed, servers, files, level, has_replica_user)
         await story(world)
         return world
 
     clock = mock.patch("raftfast.governor.governor.time", SimpleNamespace(monotonic=loop.time))
-    with clock, asyncio.Runner(loop_factory=lambda: loop) as runner:
+    comparison = mock.patch("raftfast.governor.governor.find_difference", find_difference)
+    with clock, comparison, asyncio.Runner(loop_factory=lambda: loop) as runner:
         world = runner.run(run())
     assert not world.overwritten, f"confirmed writes were overwritten: {world.overwritten}"
     return world

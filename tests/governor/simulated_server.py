@@ -58,16 +58,19 @@ class SimulatedServer:
         self.settings = {"min-replicas-to-write": "0", "min-replicas-max-lag": "10", "repl-ping-replica-period": "10"}
         self.acks: dict[str, tuple[float, int]] = {}
         """When each replica last confirmed data, and its offset."""
+        self.settings["masteruser"] = "raftfast-replica" if self.world.has_replica_user else ""
+        self.accepts_replicas = not self.world.has_replica_user
         self.good = 0
         self.paused_until = 0.0
         self.unconfirmed: dict[int, int] = {}
         self._unlink()
 
     def kill(self) -> None:
-        """Ends the server. An append-only file has no history, and lacks the last writes unless each is synced."""
+        """Ends the server. An append-only file has no history, and may lack the last writes unless each is synced."""
         self.is_alive = False
         if self.world.appendfsync:
-            lost = 0 if self.world.appendfsync == "always" else self.world.chance.choice((0, 0, 5))
+            is_synced = self.world.appendfsync == "always" or not self.world.has_clients
+            lost = 0 if is_synced else self.world.chance.choice((0, 0, 5))
             self.snapshot = Snapshot(frozenset(sorted(self.writes)[: len(self.writes) - lost]), "", 0)
 
     def save(self) -> None:
@@ -100,7 +103,7 @@ class SimulatedServer:
             fork=self.fork,
             cannot_save=self.cannot_save,
             priority=self.priority,
-            appendfsync=self.world.appendfsync,
+            syncs_each_write=self.world.appendfsync == "always",
         )
 
     def obey(self, order: Order) -> None:
@@ -114,6 +117,8 @@ class SimulatedServer:
                 self._follow(f"{host}:{port}")
             case ("CLIENT", "PAUSE", milliseconds, "WRITE"):
                 self.paused_until = self.world.time() + int(milliseconds) / 1000
+            case ("ACL", "SETUSER", name, "on") if name == self.settings["masteruser"]:
+                self.accepts_replicas = True
             case ("CLIENT", "UNPAUSE"):
                 self.paused_until = 0.0
 
@@ -185,7 +190,7 @@ class SimulatedServer:
         chance = self.world.chance
         now = self.world.time()
         primary = self.world.servers.get(self.follows)
-        if primary is None or not primary.is_alive or primary.follows:
+        if primary is None or not primary.is_alive or primary.follows or not primary.accepts_replicas:
             self._unlink()
             return
         if not primary.works or not self.world.is_open(self.number, primary.number):

@@ -1,12 +1,16 @@
 """Faults on real servers, with counted writes.
 
     python tests/governor/storm.py --faults 200
+    python tests/governor/storm.py --faults 20 --files everysec
     python tests/governor/storm.py --compare
 
 The first command causes random faults on a governed group of three servers. Half of them are *strikes*: they come
 within a second of a switch. It exits with 1 if a confirmed write is lost that a server still had.
 
-The second gives the same faults to a governed group and to one with Sentinels, for at most three minutes. It prints the
+With append-only files, as in the second command, it also crashes all servers at once, under load or after a pause. It
+cuts up to 300 bytes off each file that was not synced, as a power cut would. It then acts as the operator if needed.
+
+The third gives the same faults to a governed group and to one with Sentinels, for at most three minutes. It prints the
 table in docs/failover.md.
 
 One writer finds the primary as clients do, and asks with WAIT whether a replica has each write. Another writer stays
@@ -17,6 +21,7 @@ from __future__ import annotations
 
 import argparse
 import itertools
+import os
 import random
 import shutil
 import statistics
@@ -73,6 +78,7 @@ class Run:
         self.group = group
         self.patience = patience
         self.is_over = False
+        self.is_paused = False
         self.confirmed = set[int]()
         self.unconfirmed = set[int]()
         self.counts: Counter[str] = Counter()
@@ -80,6 +86,8 @@ class Run:
         self.beside: list[tuple[float, int]] = []
         """The time and the server of each write beside a server."""
         self._numbers = itertools.count()
+        self._requests = 0
+        """How often the logs have asked for an operator."""
         group.wait_settled()
         self.last = time.monotonic()
         threading.Thread(target=self._write, daemon=True).start()
@@ -90,6 +98,8 @@ class Run:
         client = self.group.sentinel().master_for("mymaster", socket_timeout=0.5, retry=None)
         while not self.is_over:
             time.sleep(0.003)
+            if self.is_paused:
+                continue
             number = next(self._numbers)
             # WAIT answers for the writes of its own connection, so both commands travel together.
             both = client.pipeline(transaction=False).setbit("bits", number, 1).execute_command("WAIT", 1, 200)
@@ -106,12 +116,14 @@ class Run:
     def _write_beside(self, server: int) -> None:
         client = self.group.client(server)
         while not self.is_over:
+            time.sleep(0.02)
+            if self.is_paused:
+                continue
             number = next(self._numbers)
             with suppress(*UNREACHABLE):
                 client.setbit("bits", number, 1)
                 self.beside.append((time.monotonic(), server))
                 self.unconfirmed.add(number)
-            time.sleep(0.02)
 
     def _stored(self, server: int) -> set[int]:
         bits = "".join(f"{byte:08b}" for byte in self.group.client(server).get("bits") or b"")
@@ -144,8 +156,11 @@ class Run:
         return lambda: None
 
     def _ask_for_switch(self) -> object:
+        return self._tell_group("FAILOVER")
+
+    def _tell_group(self, command: str, *arguments: str) -> object:
         client = redis.Redis(HOST, self.group.member_ports[0], socket_timeout=5, retry=None)
-        return client.execute_command("SENTINEL", "FAILOVER", "mymaster")
+        return client.execute_command("SENTINEL", command, "mymaster", *arguments)
 
     def _wait_for_promotion(self, old: int) -> int | None:
         """Returns the next primary as soon as it is promoted. None if the old one stays."""
@@ -183,15 +198,48 @@ class Run:
         for timer in timers:
             timer.join()
         self._recover()
+        self._count_lost(unprotected)
+        return self.longest
+
+    def crash_all(self, chance: random.Random, *, is_quiet: bool, is_synced: bool) -> float:
+        """Crashes all servers and their processes, and starts them again. Otherwise it works as `play` does."""
+        group = self.group
+        group.wait_settled(self.patience)
+        until(lambda: not any(group.client(each).info()["aof_rewrite_in_progress"] for each in range(3)), "the files")
+        self.longest = 0.0
+        self.is_paused = is_quiet
+        time.sleep(1)
+        for process in (*group.servers, *group.members):
+            process.freeze()
+        for process in (*group.servers, *group.members):
+            process.kill()
+        self.is_paused = False
+        self.counts.update(("faults", "crashes of all servers"))
+        for number, server in enumerate(group.servers):
+            file = max(group.folder.glob(f"server{number}/*/*.incr.aof"), key=lambda each: each.stat().st_mtime)
+            if not is_quiet and not is_synced:
+                os.truncate(file, max(0, file.stat().st_size - chance.randrange(300)))
+            server.start()
+        for number in range(3):
+            until(group.client(number).ping, "the server has loaded its file")
+        unprotected = self._without_a_copy()
+        for member in group.members:
+            member.start()
+        has_needed_operator = self._recover()
+        assert not has_needed_operator or not (is_quiet or is_synced), "the group could have gone on by itself"
+        self._count_lost(unprotected)
+        return self.longest
+
+    def _count_lost(self, unprotected: set[int]) -> None:
+        """Counts the writes that the primary lacks. No server had the `unprotected` ones after the fault."""
         confirmed = set(self.confirmed)
         unconfirmed = set(self.unconfirmed)
         stored = self._stored(self.group.primary())
         self.counts["confirmed writes lost"] += len(confirmed - stored - unprotected)
-        self.counts["lost with both servers that had them"] += len((confirmed - stored) & unprotected)
+        self.counts["lost with all servers that had them"] += len((confirmed - stored) & unprotected)
         self.counts["other writes lost"] += len(unconfirmed - stored)
         self.confirmed -= confirmed - stored
         self.unconfirmed -= unconfirmed - stored
-        return self.longest
 
     def _without_a_copy(self) -> set[int]:
         """Returns the confirmed writes that no running server has."""
@@ -201,27 +249,31 @@ class Run:
                 found -= self._stored(server)
         return found
 
-    def _recover(self) -> None:
-        """Waits until the group is settled and has taken a write. Acts as the operator if the group asks for one."""
-        try:
-            self.group.wait_settled(self.patience / 2)
-        except AssertionError:
+    def _recover(self) -> bool:
+        """Waits until the group is settled and has taken a write. Returns whether it had to act as the operator."""
+        has_needed_operator = False
+        end = time.monotonic() + self.patience
+        while True:
             try:
-                self._ask_for_switch()
-            except redis.ResponseError as error:
-                if "can't be compared" in str(error):
-                    self._keep_the_fullest_server()
-            self.group.wait_settled(self.patience / 2)
+                self.group.wait_settled(1)
+                break
+            except AssertionError:
+                if time.monotonic() > end:
+                    raise
+            requests = sum(each.log.read_text().count("an operator must choose") for each in self.group.members)
+            if requests > self._requests:
+                self._requests = requests
+                has_needed_operator = True
+                self._promote_the_fullest_server()
         settled = time.monotonic()
         until(lambda: self.last > settled, "the client writes again", self.patience)
+        return has_needed_operator
 
-    def _keep_the_fullest_server(self) -> None:
+    def _promote_the_fullest_server(self) -> None:
         self.counts["an operator chose the data"] += 1
-        for number in sorted(range(3), key=lambda each: len(self._stored(each) & self.confirmed))[:2]:
-            self.group.servers[number].kill()
-            shutil.rmtree(self.group.folder / f"server{number}")
-            (self.group.folder / f"server{number}").mkdir()
-            self.group.servers[number].start()
+        fullest = max(range(3), key=lambda each: len(self._stored(each) & self.confirmed))
+        address = f"{HOST}:{self.group.link_ports[fullest]}"
+        until(lambda: self._tell_group("PROMOTE", address), "the group accepts the choice", self.patience)
 
     def overlap(self) -> float:
         """Returns the longest time in seconds for which two servers took writes in turns."""
@@ -256,9 +308,14 @@ def storm(folder: Path, faults: int, seed: int, files: str) -> int:
             if files == "snapshot" and chance.random() < 0.3:
                 with suppress(*UNREACHABLE):
                     group.client(chance.randrange(3)).bgsave()
-            what = random_round(chance, 2 * run.counts["strikes"] <= run.counts["faults"])
-            waited = run.play(what)
-            shown = " ".join(f"{each:.2f}" if isinstance(each, float) else str(each) for each in what)
+            if files != "snapshot" and chance.random() < 0.3:
+                is_quiet = chance.random() < 0.3
+                waited = run.crash_all(chance, is_quiet=is_quiet, is_synced=files == "always")
+                shown = "crash all after a pause" if is_quiet else "crash all"
+            else:
+                what = random_round(chance, 2 * run.counts["strikes"] <= run.counts["faults"])
+                waited = run.play(what)
+                shown = " ".join(f"{each:.2f}" if isinstance(each, float) else str(each) for each in what)
             print(f"{time.strftime('%X')} {shown}: waited {waited:.1f} s; {dict(+run.counts)}", flush=True)
         run.is_over = True
     print(f"{dict(run.counts)}; {len(run.confirmed)} confirmed writes; two primaries for {run.overlap():.2f} s")

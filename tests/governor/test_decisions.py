@@ -8,6 +8,7 @@ import pytest
 
 from raftfast.governor.advice import awaited
 from raftfast.governor.decisions import LEASE, PendingDecision, next_decision, unattended
+from raftfast.governor.election import choose, choose_first, objection
 from raftfast.governor.group import Group
 from raftfast.governor.lineage import Lineage
 from raftfast.governor.orders import orders
@@ -21,14 +22,15 @@ DISCONNECT = [("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KILL", "TYPE", "
 LEADS = {"min-replicas-to-write": "1", "min-replicas-max-lag": "2", "repl-ping-replica-period": "1"}
 
 
-def group(*synced: str, members: dict[str, str] = MEMBERS) -> Group:
-    """A group whose first server is the primary, with the data of `synced` counted."""
+def group(*synced: str, members: dict[str, str] = MEMBERS, enrolled: tuple[str, ...] = ()) -> Group:
+    """A group whose first server is the primary, with the data of `synced` counted. By default all are enrolled."""
     made = Group()
     for member, address in members.items():
         Group.enter(made, member, address)
     if synced:
         Group.appoint(made, made.epoch, synced[0], f"run {synced[0]}")
         Group.record(made, made.epoch, Lineage().with_current(synced[0], server(synced[0])), synced[0])
+        Group.enroll(made, made.epoch, {address: [f"run {address}"] for address in enrolled or made.servers})
     for address in synced[1:]:
         Group.admit(made, made.epoch, address, f"run {address}")
     return made
@@ -90,6 +92,8 @@ def test_running_primary_is_adopted_once_all_members_are_present():
     [
         ([server(A), server(B, A)], f"an answer from {C}"),
         ([server(A, replicas=1), server(B), server(C, A)], f"one set of data: make {B} a replica of {A}"),
+        ([server(A, keys=0), server(B, NOWHERE), server(C, NOWHERE)], f"one set of data: make {B} a replica of {A}"),
+        ([server(each, NOWHERE, history=each) for each in (A, B, C)], f"a choice between {A} and {B} and {C}"),
         ([server(each, "10.0.0.9:6379") for each in (A, B, C)], "a process beside 10.0.0.9:6379"),
     ],
 )
@@ -98,6 +102,12 @@ def test_no_first_primary_is_chosen_while_the_right_data_is_unclear(servers: lis
     seen = reports(made, *servers)
     assert next_decision(made, seen, MEMBERS) is None
     assert awaited(made, seen, MEMBERS).startswith(reason)
+
+
+def test_first_primary_has_the_latest_data_even_if_keys_were_deleted():
+    made = group()
+    seen = reports(made, server(A, NOWHERE, 50, keys=9), server(B, A, is_linked=False), server(C, NOWHERE, 70))
+    assert choose_first(made, seen, MEMBERS).address == B
 
 
 def test_processes_that_all_have_the_same_address_do_not_adopt_its_server():
@@ -148,7 +158,7 @@ def test_restarted_primary_is_deposed_and_gets_no_replicas():
 
 
 def deposed(*synced: str, members: dict[str, str] = MEMBERS) -> Group:
-    made = group(*synced, members=members)
+    made = group(*synced, members=members, enrolled=synced)
     Group.depose(made, made.epoch, "")
     return made
 
@@ -301,6 +311,80 @@ def test_without_a_lineage_a_history_beats_the_snapshot_that_it_continues():
     )
     assert decision is not None
     assert (decision.command, decision.arguments) == ("appoint", (B, f"run {B}"))
+
+
+# -- servers that started from append-only files -----------------------------------------------------------------------
+
+
+def restarted(of: Group, **more: object) -> dict[str, Report]:
+    """The reports after all servers have started from append-only files."""
+    return {
+        each: Report(of.epoch, replace(server(each, NOWHERE, 0, history=each, **more), run_id="2"))
+        for each in of.servers
+    }
+
+
+def test_comparison_counts_only_for_the_data_that_was_compared():
+    made = deposed(A, B, C)
+    seen = restarted(made)
+    equal = {report.server.data_id for report in seen.values()}
+    assert (choose(made, seen).address, choose(made, seen, equal).address) == ("", A)
+    seen[C] = Report(made.epoch, replace(seen[C].server, run_id="3"))
+    assert choose(made, seen, equal).rivals == (A, B, C)
+
+
+@pytest.mark.parametrize(("has_logged_writes", "best"), [(False, A), (True, "")])
+def test_server_whose_keys_were_deleted_is_not_taken_for_a_new_one(has_logged_writes: bool, best: str):
+    made = deposed(A, B, members=TWO)
+    seen = {**restarted(made, keys=0, has_logged_writes=has_logged_writes), A: restarted(made)[A]}
+    assert choose(made, seen).address == best
+
+
+@pytest.mark.parametrize(
+    ("before", "best"),
+    [([(True, False)], A), ([(False, False)], ""), ([(True, True)], ""), ([(True, False), (True, True)], A)],
+)
+def test_file_of_the_primary_wins_only_if_it_had_each_write_before_the_crash(
+    before: list[tuple[bool, bool]], best: str
+):
+    made = group(A, B, C)
+    for syncs, is_rewriting in before:
+        primary = server(A, replicas=2, syncs_each_write=syncs, is_rewriting=is_rewriting)
+        seen = {**healthy(made), **reports(made, primary)}
+        if next_decision(made, seen, MEMBERS):
+            decide(made, seen)
+    Group.depose(made, made.epoch, "")
+    assert choose(made, restarted(made, syncs_each_write=True)).address == best
+
+
+def test_operator_cannot_choose_a_server_that_is_known_to_be_wrong():
+    made = deposed(A, B, C)
+    seen = restarted(made)
+    assert objection(made, seen, MEMBERS, B) == ""
+    assert objection(made, seen, MEMBERS, "b").startswith(f"the servers of the group are {A}, ")
+    assert objection(made, {**seen, B: restarted(made, keys=0)[B]}, MEMBERS, B) == f"{A} has newer data than {B}"
+    assert objection(made, {A: seen[A]}, MEMBERS, B) == f"{B} or the process beside it is not ready"
+    assert "may still take writes" in objection(made, {B: seen[B]}, MEMBERS, B)
+    assert "to stop copying" in objection(made, {**seen, **reports(made, server(C, A))}, MEMBERS, B)
+    assert "has a primary" in objection(group(A, B, C), seen, MEMBERS, B)
+
+
+# -- enrollment --------------------------------------------------------------------------------------------------------
+
+
+def test_server_is_told_to_follow_only_once_it_is_enrolled():
+    made = group(A, B, enrolled=(A, B))
+    returned = server(C, NOWHERE)
+    assert orders(made, C, returned, is_new=True) == []
+    decide(made, {**healthy(made), **reports(made, returned)})
+    assert orders(made, C, returned, is_new=True)[0][0] == ("REPLICAOF", "10.0.0.1", "6379")
+
+
+@pytest.mark.parametrize(("offset", "age", "is_released"), [(100, 0, True), (99, 0, False), (100, 1, False)])
+def test_ended_server_stays_enrolled_until_the_others_have_its_writes(offset: int, age: int, is_released: bool):
+    made = group(A, B)
+    seen = {**reports(made, server(A, replicas=1), server(B, A, offset)), C: Report(made.epoch - age, None, True)}
+    assert is_due(made, seen) is is_released
 
 
 # -- two servers -------------------------------------------------------------------------------------------------------

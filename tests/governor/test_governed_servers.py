@@ -13,7 +13,7 @@ import pytest
 import redis
 import valkey
 import valkey.sentinel
-from real_group import HOST, PATIENCE, RealGroup, SentinelGroup, server_binary, until
+from real_group import HOST, PATIENCE, RealGroup, SentinelGroup, documented_user, server_binary, until
 
 from raftfast.cli import run
 
@@ -274,6 +274,40 @@ def test_primary_and_its_data_stay_if_all_processes_restart(tmp_path: Path) -> N
             process.start()
         assert group.wait_settled() == 0
         assert [group.client(each).get("confirmed") for each in range(3)] == [b"1"] * 3
+
+
+def test_newer_file_of_a_replica_survives_a_crash_of_all_and_a_promotion_by_hand(tmp_path: Path) -> None:
+    options = ["--appendonly", "yes", *documented_user("raftfast"), "+acl|setuser"]
+    options += [*documented_user("raftfast-replica"), "--masteruser", "raftfast-replica"]
+    with RealGroup(tmp_path, options=options, flags=["--server-user", "raftfast"], password="secret") as group:
+        group.wait_settled()
+        client = group.client(0)
+        client.mset({"first": 1, "last": 1})
+        client.set("last", "confirmed")
+        assert client.wait(2, 5000) == 2
+        until(lambda: not any(group.client(each).info()["aof_rewrite_in_progress"] for each in range(3)), "the files")
+        for server in group.servers:
+            server.kill()
+        (file,) = (tmp_path / "server0").glob("*/*.incr.aof")
+        file.write_bytes(file.read_bytes()[:-5])
+        for server in group.servers:
+            server.start()
+        until(lambda: any("differ in the key 'last'" in each.log.read_text() for each in group.members), "the log")
+
+        for member in group.members:
+            member.freeze()
+        group.client(1).replicaof(HOST, group.link_ports[0])
+        group.client(0).replicaof("NO", "ONE")
+        until(lambda: "WRONGPASS" in group.servers[1].log.read_text(), "the replica is refused")
+        for member in group.members:
+            member.thaw()
+
+        admin = redis.Redis(HOST, group.member_ports[2], username="admin", password="secret")
+        with pytest.raises(redis.ResponseError, match="not promoted: the servers of the group are"):
+            admin.execute_command("SENTINEL", "PROMOTE", "mymaster", "1")
+        until(lambda: admin.execute_command("SENTINEL", "PROMOTE", "mymaster", f"{HOST}:{group.link_ports[1]}"), "OK")
+        assert group.wait_settled() == 1
+        assert [group.client(each).get("last") for each in range(3)] == [b"confirmed"] * 3
 
 
 def test_group_can_replace_its_sentinels_with_raftfast(tmp_path: Path) -> None:

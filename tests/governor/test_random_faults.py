@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from search import SIZES, Strike, run_storm, run_strike
+from search import SIZES, Strike, run_return, run_storm, run_strike
 
 
 @pytest.mark.parametrize("servers", SIZES)
@@ -16,3 +16,13 @@ def test_no_confirmed_write_is_lost_in_a_storm(servers: int, files: str, seed: i
 @pytest.mark.parametrize(("cause", "fault"), [("switch", "restart"), ("kill", "kill")])
 def test_no_confirmed_write_is_lost_if_the_new_primary_crashes_at_any_step(cause: str, fault: str, step: int) -> None:
     assert run_strike(Strike(3, "snapshot", cause, step, fault, 1), step)["struck"]
+
+
+@pytest.mark.parametrize("servers", SIZES)
+def test_no_confirmed_write_is_lost_if_returning_replicas_fail_with_the_primary(servers: int) -> None:
+    run_return(servers, "snapshot", 8)
+
+
+@pytest.mark.parametrize("servers", SIZES)
+def test_no_confirmed_write_is_lost_if_all_servers_crash(servers: int) -> None:
+    run_strike(Strike(servers, "everysec", "crash all", 2, "hang", 0), 2)

@@ -12,13 +12,11 @@ from typing import Any
 
 import pytest
 import redis
-from real_group import HOST, PATIENCE, Process, RealGroup, server_binary, until
+from real_group import HOST, PATIENCE, Process, RealGroup, documented_user, server_binary, until
 
 from raftfast.cli.node_process import unused_ports
 
 pytestmark = pytest.mark.processes
-
-PAGE = (Path(__file__).parents[2] / "docs" / "failover.md").read_text()
 
 OF_ONE_PROCESS = {"config-epoch", "num-other-sentinels", "quorum", "slave-repl-offset"}
 """Fields whose values differ between two Sentinels too, or depend on their number."""
@@ -28,8 +26,7 @@ OF_ONE_PROCESS = {"config-epoch", "num-other-sentinels", "quorum", "slave-repl-o
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealGroup]:
     """A group whose processes use the ACL user of the documentation, and a password on their port."""
     folder = tmp_path_factory.mktemp("three")
-    (rule,) = re.findall(r"^user raftfast .*$", PAGE, re.MULTILINE)
-    options = ["--user", *rule.replace("PASSWORD", "secret").split()[1:]]
+    options = documented_user("raftfast")
     flags = ["--server-user", "raftfast", "--down-after", "1s", "--node-timeout", "1500"]
     with RealGroup(folder, options=options, flags=flags, password="secret") as made:
         yield made

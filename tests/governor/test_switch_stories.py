@@ -10,6 +10,7 @@ from simulated_server import SimulatedServer, Snapshot
 
 from raftfast.errors import Rejected
 from raftfast.governor import Group
+from raftfast.governor.reports import NOWHERE
 
 
 async def is_replaced(world: World, old: SimulatedServer, seconds: float = 10) -> bool:
@@ -144,14 +145,144 @@ def test_two_of_three_servers_restart(files: str, needs_operator: bool, caplog: 
             server.kill()
             server.start()
         await asyncio.sleep(10)
-        assert ("move its data files away" in caplog.text) is needs_operator
+        assert ("SENTINEL PROMOTE" in caplog.text) is needs_operator
         if needs_operator:
-            for server in restarted:
-                server.snapshot = None
-                server.start()
+            fullest = max(world.servers.values(), key=lambda each: len(each.writes))
+            await world.processes[0].governor.promote(fullest.address)
         await world.settle()
 
     simulate(story, files=files)
+
+
+@pytest.mark.parametrize(("servers", "level"), [(2, 3), (3, 2), (3, 3), (5, 3)])
+def test_newer_file_of_a_replica_is_kept_if_all_servers_crash(servers: int, level: int) -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        newest = world.replicas[-1]
+        everything = frozenset(old.writes)
+        for server in world.servers.values():
+            server.snapshot = Snapshot(everything if server is newest else everything - {max(world.confirmed)}, "", 0)
+            server.start()
+        assert not await world.until(world.is_settled, 5)
+        await world.processes[0].governor.promote(newest.address)
+        await world.settle()
+        assert everything <= old.writes
+
+    simulate(story, servers=servers, files="everysec", level=level)
+
+
+@pytest.mark.parametrize(("servers", "level"), [(2, 3), (3, 2), (3, 3), (5, 3)])
+def test_servers_with_equal_files_need_no_operator(servers: int, level: int) -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        world.has_clients = False
+        await asyncio.sleep(0.5)
+        for server in world.servers.values():
+            server.kill()
+            server.start()
+        await world.settle()
+        assert world.primary is old
+
+    simulate(story, servers=servers, files="everysec", level=level)
+
+
+@pytest.mark.parametrize("servers", [3, 5])
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_group_waits_for_replicas_that_confirmed_a_write_before_they_counted(servers: int, has_restarted: bool) -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        returning = world.replicas[: servers // 2]
+        for server in returning:
+            server.save()
+            server.is_frozen = True
+            server.is_alive = not has_restarted
+        await asyncio.sleep(8)
+        for server in world.replicas:
+            server.lag = 0 if server in returning else 1
+        await asyncio.sleep(1)
+        for server in returning:
+            server.is_frozen = False
+            if has_restarted:
+                server.start()
+        assert await world.until(lambda: all(each.offset > world.replicas[-1].offset for each in returning))
+        assert await world.until(lambda: max(world.confirmed) not in world.replicas[-1].writes)
+        assert len(world.log[-1].synced) < servers
+        old.kill()
+        for server in returning:
+            server.is_frozen = True
+        assert not await is_replaced(world, old)
+        old.start()
+        for server in returning:
+            server.is_frozen = False
+        await world.settle()
+        assert world.confirmed <= world.primary.writes
+
+    simulate(story, servers=servers)
+
+
+@pytest.mark.parametrize("absence", ["server ends", "server and process end", "machine is silent"])
+def test_last_replica_takes_over_by_itself_if_the_other_is_known_to_have_ended(
+    absence: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        last, absent = world.replicas
+        if absence != "server ends":
+            world.processes[absent.number].stop()
+        absent.is_frozen = absence == "machine is silent"
+        absent.is_alive = absent.is_frozen
+        await asyncio.sleep(9)
+        assert (f"while {absent.address} may return unseen" in caplog.text) is absent.is_frozen
+        old.kill()
+        assert await world.until(lambda: world.primary is last, 5) is not absent.is_frozen
+        if absent.is_frozen:
+            await world.processes[last.number].governor.promote(last.address)
+            assert await is_replaced(world, old)
+
+    simulate(story)
+
+
+@pytest.mark.parametrize("has_replica_user", [False, True])
+def test_replicas_do_not_copy_a_restarted_primary_that_is_promoted_by_hand(has_replica_user: bool) -> None:
+    """Without the user, the processes must run, but they need no leader."""
+
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        world.has_majority = lambda _number: False  # type: ignore[method-assign]
+        for process in world.processes:
+            process.hangs = has_replica_user
+        old.start()
+        await asyncio.sleep(0.5)
+        assert all((each.follows == NOWHERE) is not has_replica_user for each in world.replicas)
+        old.obey(("REPLICAOF", "NO", "ONE"))
+        await asyncio.sleep(3)
+        del world.has_majority
+        for process in world.processes:
+            process.hangs = False
+        await world.settle()
+        assert world.confirmed <= world.primary.writes
+
+    simulate(story, has_replica_user=has_replica_user)
+
+
+def test_first_primary_is_named_only_once_it_is_promoted() -> None:
+    async def story(world: World) -> None:
+        for server in world.servers.values():
+            server.start()
+        named = set()
+        while not world.is_settled():
+            named |= {
+                (name, world.servers[name].follows) for each in world.processes if (name := each.governor.announced)
+            }
+            await asyncio.sleep(0.005)
+        assert named == {(world.primary.address, "")}
+
+    simulate(story)
 
 
 def test_incomplete_file_of_a_lone_primary_does_not_replace_the_copy_of_a_replica_that_just_returned() -> None:

@@ -10,6 +10,7 @@
 | `orders` | what a member tells its server |
 | `advice` | what the operator should know |
 | `connection` | questions and orders for the server |
+| `contents` | compares the data of two servers by reading it |
 | `keeper` | keeps one server in its role |
 | `trouble` | logs lasting trouble once |
 | `governor` | the member: exchanges reports with the others, and decides if it leads |

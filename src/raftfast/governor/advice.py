@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 
-from .election import answering, choose, choose_first, choose_heir
+from .election import answering, choose, choose_first, choose_heir, is_half_accounted_for
 from .group import Group
 from .reports import Report
 
@@ -32,6 +32,12 @@ def concerns(group: Group, reports: Mapping[str, Report], members: Collection[st
     if group.synced.keys() == {group.primary} and len(group.servers) > 1:
         yield f"only the primary {group.primary} has all data: no server can replace it until a replica has caught up"
     servers = answering(group, reports)
+    silent = sorted(group.enrolled.keys() - group.synced.keys() - servers.keys())
+    if len(group.synced) > 1 and not is_half_accounted_for(group, set(group.servers) - {group.primary, *silent}):
+        yield (
+            f"no server can replace the primary without an operator while {' and '.join(silent)} may return unseen. "
+            "If a server is lost for good, remove it with `raftfast forget`"
+        )
     for address, server in servers.items():
         if server.cannot_save:
             is_stuck = address == group.primary and not choose_heir(group, reports)

@@ -25,7 +25,8 @@ _QUESTIONS: tuple[Order, ...] = (
     ("CONFIG", "GET", "min-replicas-*"),
     ("CONFIG", "GET", "repl-ping-replica-period"),
     ("CONFIG", "GET", "replica-priority"),
-    ("CONFIG", "GET", "appendfsync"),
+    ("CONFIG", "GET", "masteruser"),
+    ("CONFIG", "GET", "*appendfsync*"),
     ("CONFIG", "GET", "save"),
     ("CONFIG", "GET", "stop-writes-on-bgsave-error"),
 )
@@ -60,10 +61,10 @@ class ServerConnection:
         except (LookupError, ValueError):
             raise ReplyError("its INFO is not that of a Valkey or Redis server") from None
 
-    async def call(self, orders: Sequence[Order]) -> list[Answer]:
-        """Sends commands together and returns the answers. Raises what `ask` raises."""
+    async def call(self, orders: Sequence[Sequence[str | bytes]], seconds: float = _ANSWER_SECONDS) -> list[Answer]:
+        """Sends commands together, and returns the answers if they come in `seconds`. Raises what `ask` raises."""
         try:
-            async with asyncio.timeout(_ANSWER_SECONDS):
+            async with asyncio.timeout(seconds):
                 answers = await self._call(orders)
         except SSLError:  # some are a ValueError too
             self.close()
@@ -79,7 +80,7 @@ class ServerConnection:
                 raise answer
         return answers
 
-    async def _call(self, orders: Sequence[Order]) -> list[Answer]:
+    async def _call(self, orders: Sequence[Sequence[str | bytes]]) -> list[Answer]:
         if self._streams is None:
             self._streams = await asyncio.open_connection(self._host, int(self._port), ssl=self._tls)
             if self._user or self._password:
@@ -134,6 +135,7 @@ def parse_info(infos: Sequence[bytes], settings: dict[str, str]) -> ServerInfo:
     fork = int(info.get("second_repl_offset", -1)) - 1
     needs_snapshots = bool(settings.get("save")) and settings.get("stop-writes-on-bgsave-error") == "yes"
     has_log = info.get("aof_enabled") == "1"
+    is_synced = settings.get("appendfsync") == "always" and settings.get("no-appendfsync-on-rewrite") == "no"
     return ServerInfo(
         run_id=info["run_id"],
         follows=f"{info['master_host']}:{info['master_port']}" if is_replica else "",
@@ -150,7 +152,9 @@ def parse_info(infos: Sequence[bytes], settings: dict[str, str]) -> ServerInfo:
         cannot_save=(needs_snapshots and info.get("rdb_last_bgsave_status") == "err")
         or (has_log and info.get("aof_last_write_status") == "err"),
         priority=int(settings.get("replica-priority", 100)),
-        appendfsync=settings.get("appendfsync", "") if has_log else "",
+        syncs_each_write=has_log and is_synced,
+        is_rewriting="1" in (info.get("aof_rewrite_in_progress"), info.get("aof_rewrite_scheduled")),
+        has_logged_writes=int(info.get("aof_current_size", 0)) > int(info.get("aof_base_size", 0)),
     )
 
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 
-from .election import answering, choose, choose_first, choose_heir, hears_primary
+from .election import answering, choose, choose_first, choose_heir, has_ended, hears_primary
 from .group import Group
-from .reports import MAX_LAG, Report, ServerInfo
+from .reports import MAX_LAG, REPORT_SECONDS, DataId, Report, ServerInfo
 
-__all__ = ["DOWN_AFTER", "LEASE", "Decision", "PendingDecision", "next_decision", "unattended"]
+__all__ = ["DOWN_AFTER", "LEASE", "Decision", "PendingDecision", "next_decision", "promotion", "unattended"]
 
 LEASE = MAX_LAG + 2.2
 """Seconds after which a primary without replicas surely refuses writes.
@@ -47,7 +47,7 @@ class Decision:
     is_ready: bool = True
     """Whether the decision may be taken now, if the delay has passed."""
     catching_up: tuple[str, ...] = ()
-    """The replicas that must first have all that the primary had when the decision became ready."""
+    """The replicas that must first have all that the primary had once the decision was ready and delayed."""
 
 
 class PendingDecision:
@@ -66,7 +66,7 @@ class PendingDecision:
             self._key = key
             self._since = now
             self._mark = None
-        if decision is None or not decision.is_ready:
+        if decision is None or not decision.is_ready or now - self._since < decision.delay:
             self._mark = None
             return False
         if decision.catching_up:
@@ -75,7 +75,7 @@ class PendingDecision:
                 self._mark = servers[group.primary].offset
             if any(servers[address].offset < self._mark for address in decision.catching_up):
                 return False
-        return now - self._since >= decision.delay
+        return True
 
 
 def next_decision(
@@ -85,22 +85,24 @@ def next_decision(
     *,
     down_after: float = DOWN_AFTER,
     keeps_lineage: bool = True,
+    equal: Collection[DataId] = (),
 ) -> Decision | None:
     """Returns the next decision, or None if nothing has to change.
 
     `reports` has the recent reports by the server's address, `members` the ids of the nodes that belong to the cluster.
-    `keeps_lineage` is False while a member does not know the commands `elect` and `record`.
+    `keeps_lineage` is False while a member does not know the commands of level 3. `equal` names servers whose
+    contents were found to be equal.
     """
     for member in group.members:
         if member not in members:
             return Decision("leave", (member,))
     servers = answering(group, reports)
     if not group.primary:
-        first = choose_first(group, reports, members).address
-        return Decision("appoint", (first, servers[first].run_id)) if first else None
+        first = choose_first(group, reports, members, equal).address
+        return promotion(group, reports, first, keeps_lineage) if first else None
     if group.is_vacant:
-        return _switch(group, reports, keeps_lineage) if group.heir else _elect(group, reports, keeps_lineage)
-    if _has_ended(group, reports):
+        return _switch(group, reports, keeps_lineage) if group.heir else _elect(group, reports, keeps_lineage, equal)
+    if has_ended(group, reports):
         return Decision("depose", ("",), _GONE_SECONDS)
     primary = servers.get(group.primary)
     if primary is None:
@@ -113,30 +115,38 @@ def next_decision(
         return Decision("depose", ("",), _SWITCH_SECONDS)
     is_interim = group.is_interim(primary)
     serving = group.announced if is_interim else group.primary
-    if keeps_lineage and (group.lineage.current, group.serving) != (primary.history, serving):
-        return Decision("record", (group.lineage.with_current(group.primary, primary), serving))
+    if keeps_lineage:
+        lineage = group.lineage.with_current(group.primary, primary)
+        recorded = group.lineage.current, group.lineage.is_logged, group.serving
+        if recorded != (lineage.current, lineage.is_logged, serving):
+            return Decision("record", (lineage, serving))
+        if enrollment := _enroll(group, servers):
+            return enrollment
     if (is_interim or primary.cannot_save) and (heir := choose_heir(group, reports)):
         return Decision("depose", (heir,))
-    return _count(group, servers, reports[group.primary].epoch)
+    return _count(group, servers, reports[group.primary].epoch) or _release(group, reports)
+
+
+def promotion(group: Group, reports: Mapping[str, Report], address: str, keeps_lineage: bool) -> Decision:
+    """Returns the decision that makes the chosen server the primary of a group that has none."""
+    servers = answering(group, reports)
+    voters = {
+        each: server for each, server in servers.items() if each == address or not group.is_held_back(each, server)
+    }
+    # The first primary may be taking writes already, so its replicas count only once they have caught up.
+    return _appoint(group, address, voters, keeps_lineage and bool(group.primary))
 
 
 def unattended(group: Group, reports: Mapping[str, Report]) -> set[str]:
-    """Returns the replicas that an election would wait for, because the process beside them is down.
+    """Returns the replicas that an election would wait for, now or later, because the process beside them is down.
 
     The primary is left to its own process, which may only hang, and then still send the order to take writes.
     """
-    if not group.is_vacant or group.heir:
-        return set()
     attended = {address for address, report in reports.items() if not report.is_visited}
-    return set(group.servers) - attended - {group.primary}
-
-
-def _has_ended(group: Group, reports: Mapping[str, Report]) -> bool:
-    """Returns whether the primary's server has ended, even if it was started again."""
-    own = reports.get(group.primary)
-    if own is None:
-        return False
-    return own.is_gone or (own.server is not None and not group.counts(group.primary, own.server))
+    found = set(group.servers) - attended - {group.primary}
+    if group.is_vacant:
+        return set() if group.heir else found
+    return found & (group.enrolled.keys() - group.synced.keys())
 
 
 def _switch(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) -> Decision:
@@ -149,23 +159,24 @@ def _switch(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) ->
         if has_stopped and new.is_linked and new.history == old.history and new.offset >= old.offset:
             voters = {address: server for address, server in servers.items() if server.history == old.history}
             return _appoint(group, group.heir, voters, keeps_lineage)
-    return Decision("depose", ("",), _GONE_SECONDS if _has_ended(group, reports) else _SWITCH_SECONDS)
+    return Decision("depose", ("",), _GONE_SECONDS if has_ended(group, reports) else _SWITCH_SECONDS)
 
 
-def _elect(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) -> Decision | None:
+def _elect(
+    group: Group, reports: Mapping[str, Report], keeps_lineage: bool, equal: Collection[DataId]
+) -> Decision | None:
     """Appoints the successor of a deposed primary, once that can't take writes any more."""
-    best = choose(group, reports).address
+    best = choose(group, reports, equal).address
     if not best:
         return None
     servers = answering(group, reports)
-    if group.primary not in servers and not _has_ended(group, reports):
+    if group.primary not in servers and not has_ended(group, reports):
         delay = LEASE
     elif set(group.servers) - servers.keys() - {group.primary}:
         delay = _SILENT_SECONDS  # the replica may be about to answer, and have the most data
     else:
         delay = 0.0
-    voters = {each: server for each, server in servers.items() if each == best or not group.is_held_back(each, server)}
-    return replace(_appoint(group, best, voters, keeps_lineage), delay=delay)
+    return replace(promotion(group, reports, best, keeps_lineage), delay=delay)
 
 
 def _appoint(group: Group, address: str, voters: Mapping[str, ServerInfo], keeps_lineage: bool) -> Decision:
@@ -174,6 +185,29 @@ def _appoint(group: Group, address: str, voters: Mapping[str, ServerInfo], keeps
         return Decision("appoint", (address, voters[address].run_id))
     synced = {each: server.run_id for each, server in voters.items()}
     return Decision("elect", (address, synced, group.lineage.after_election(address, voters[address], voters.values())))
+
+
+def _enroll(group: Group, servers: Mapping[str, ServerInfo]) -> Decision | None:
+    """Enrolls the servers that have started or returned, so that they may follow the primary."""
+    enrolled = group.enrolled_runs()
+    for address, server in servers.items():
+        if server.run_id not in enrolled.get(address, ()):
+            enrolled[address] = [*enrolled.get(address, ()), server.run_id]
+    return Decision("enroll", (enrolled,)) if enrolled != group.enrolled else None
+
+
+def _release(group: Group, reports: Mapping[str, Report]) -> Decision | None:
+    """Drops the enrolled runs that have ended, once all replicas that count have the writes which those confirmed."""
+    enrolled = {}
+    for address, run_ids in group.enrolled.items():
+        report = reports.get(address)
+        if report is None or report.epoch < group.epoch:  # an older report may be from before an enrolled run
+            report = Report(group.epoch, None)
+        if address in group.servers and not report.is_gone:
+            enrolled[address] = run_ids if report.server is None else [report.server.run_id]
+    replicas = tuple(address for address in group.synced if address != group.primary)
+    # After the delay, the primary's report is from after the end of those runs.
+    return Decision("enroll", (enrolled,), REPORT_SECONDS, catching_up=replicas) if enrolled != group.enrolled else None
 
 
 def _count(group: Group, servers: Mapping[str, ServerInfo], epoch: int) -> Decision | None:

@@ -1,7 +1,7 @@
 """Which server becomes the primary: the first one of a group, the heir in a planned switch, and one after a failure.
 
-There is one rule: the new primary has every confirmed write that any other server has. If that can't be shown for any
-server, the group waits.
+There is one rule: the new primary has every confirmed write that any other server has. The histories of the servers
+show that, or else their equal contents. If nothing shows it, the group waits for an operator.
 """
 
 from __future__ import annotations
@@ -10,9 +10,22 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from .group import Group
-from .reports import NOWHERE, Report, ServerInfo
+from .reports import NOWHERE, DataId, Report, ServerInfo
 
-__all__ = ["Selection", "answering", "choose", "choose_first", "choose_heir", "hears_primary"]
+__all__ = [
+    "Selection",
+    "answering",
+    "choose",
+    "choose_first",
+    "choose_heir",
+    "has_ended",
+    "hears_primary",
+    "is_half_accounted_for",
+    "objection",
+]
+
+_PROMOTE = "`SENTINEL PROMOTE NAME HOST:PORT`"
+_FORGET = "stop its process and remove it with `raftfast forget`"
 
 
 class Selection(NamedTuple):
@@ -20,6 +33,8 @@ class Selection(NamedTuple):
 
     address: str = ""
     awaited: str = ""
+    rivals: tuple[str, ...] = ()
+    """The servers of which each may have confirmed writes that the others lack, unless their contents are equal."""
 
 
 def answering(group: Group, reports: Mapping[str, Report]) -> dict[str, ServerInfo]:
@@ -36,8 +51,27 @@ def hears_primary(group: Group, server: ServerInfo) -> bool:
     return server.is_linked and server.follows == group.primary
 
 
-def choose_first(group: Group, reports: Mapping[str, Report], members: Collection[str]) -> Selection:
-    """Chooses the first primary of a group. `members` are the ids of the nodes that belong to the cluster."""
+def has_ended(group: Group, reports: Mapping[str, Report]) -> bool:
+    """Returns whether the primary's server has ended, even if it was started again."""
+    own = reports.get(group.primary)
+    if own is None:
+        return False
+    return own.is_gone or (own.server is not None and not group.counts(group.primary, own.server))
+
+
+def is_half_accounted_for(group: Group, accounted: Collection[str]) -> bool:
+    """Returns whether the enrolled servers outside `accounted` are too few to have a confirmed write alone."""
+    enrolled = group.enrolled.keys() & {*group.servers, group.primary}
+    return len(enrolled - set(accounted)) <= len(enrolled) // 2
+
+
+def choose_first(
+    group: Group, reports: Mapping[str, Report], members: Collection[str], equal: Collection[DataId] = ()
+) -> Selection:
+    """Chooses the first primary of a group. `members` are the ids of the nodes that belong to the cluster.
+
+    `equal` names servers whose contents were found to be equal.
+    """
     if not set(members) <= set(group.members):
         return Selection(awaited="all processes")
     addresses = list(group.members.values())
@@ -48,16 +82,20 @@ def choose_first(group: Group, reports: Mapping[str, Report], members: Collectio
     servers = answering(group, reports)
     if not servers or len(servers) < len(group.servers):
         return Selection(awaited=_absent(group, reports) or "an answer from a server")
+    primaries = [address for address, server in servers.items() if not server.follows]
+    if not primaries:
+        for address, server in servers.items():
+            if server.follows not in (NOWHERE, *servers):
+                return Selection(awaited=f"a process beside {server.follows}, the primary of {address}")
+        return _choose_among(group, reports, servers, equal)
 
-    def rank(address: str) -> tuple[bool, int, int, int, bool]:
+    def rank(address: str) -> tuple[int, int, int, bool]:
         server = servers[address]
-        return not server.follows, server.replicas, server.keys, server.offset, server.is_fit
+        return server.replicas, server.keys, server.offset, server.is_fit
 
-    best = max(servers, key=rank)
-    if servers[best].follows not in ("", NOWHERE):
-        return Selection(awaited=f"a process beside {servers[best].follows}, the primary of {best}")
+    best = max(primaries, key=rank)
     for address, server in servers.items():
-        if server.keys and not server.follows and address != best:
+        if address != best and server.keys and (not server.follows or not servers[best].keys):
             return Selection(awaited=f"one set of data: make {address} a replica of {best}, or the other way round")
     return Selection(best)
 
@@ -72,38 +110,93 @@ def choose_heir(group: Group, reports: Mapping[str, Report]) -> str:
     return min(fit, key=lambda address: (fit[address].priority, -fit[address].offset), default="")
 
 
-def choose(group: Group, reports: Mapping[str, Report]) -> Selection:
-    """Chooses the successor of a deposed primary, once all servers that answer have stopped copying from it."""
-    servers = answering(group, reports)
-    for address, server in servers.items():
-        if reports[address].epoch < group.epoch or server.follows != NOWHERE:
-            return Selection(awaited=f"{address} to stop copying and taking writes: see the log of its process")
-    counted = [address for address, server in servers.items() if group.counts(address, server)]
-    complete = []
-    if len(counted) >= len(group.synced) - len(group.synced) // 2:
-        complete = [each for each in _covering(group, servers, counted) if _has_floor(group, each, servers[each])]
-    if not complete:
-        # A server that is away may have the only copy of a confirmed write, in its memory or on its disk.
-        if not servers or len(servers) < len(group.servers):
-            advice = "If a server is lost for good, stop its process and remove it with `raftfast forget`"
-            return Selection(awaited=f"{_absent(group, reports)}, which may have confirmed writes. {advice}")
-        complete = _covering(group, servers, servers)
-    # A server that does not count yet may have confirmed a write, too.
-    best = _covering(group, {address: servers[address] for address in complete}, complete)
-    if not best:
-        names = " and ".join(address for address, server in servers.items() if server.keys)
-        advice = "Choose one. Then stop each other server, move its data files away, and start it again"
-        return Selection(awaited=f"an operator, because the data of {names} can't be compared. {advice}")
+def choose(group: Group, reports: Mapping[str, Report], equal: Collection[DataId] = ()) -> Selection:
+    """Chooses the successor of a deposed primary, once all servers that answer have stopped copying from it.
 
-    def rank(address: str) -> tuple[bool, bool, bool, int, int, bool]:
+    `equal` names servers whose contents were found to be equal.
+    """
+    if awaited := _still_active(group, reports):
+        return Selection(awaited=awaited)
+    servers = answering(group, reports)
+    counted = [address for address, server in servers.items() if group.counts(address, server)]
+    unchanged = [address for address, server in servers.items() if group.enrolled.get(address) == [server.run_id]]
+    if len(counted) >= len(group.synced) - len(group.synced) // 2 and is_half_accounted_for(group, counted + unchanged):
+        complete = [
+            address
+            for address, server in servers.items()
+            if _has_floor(group, address, server) and all(_covers(group, servers, address, each) for each in counted)
+        ]
+        if complete:
+            return _choose_among(group, reports, complete, equal)
+    # A server that is away may have the only copy of a confirmed write, in its memory or on its disk.
+    if not servers or len(servers) < len(group.servers):
+        advice = f"To go on without them, choose a server with {_PROMOTE}"
+        if _may_take_writes(group, reports):
+            advice = f"If a server is lost for good, {_FORGET}"
+        return Selection(awaited=f"{_absent(group, reports)}, which may have confirmed writes. {advice}")
+    return _choose_among(group, reports, servers, equal)
+
+
+def objection(group: Group, reports: Mapping[str, Report], members: Collection[str], address: str) -> str:
+    """Returns why an operator can't make the server at `address` the primary now. Empty if nothing is against it."""
+    if address not in group.servers:
+        return f"the servers of the group are {', '.join(group.servers)}"
+    if not group.primary:
+        first = choose_first(group, reports, members)
+        if not first.rivals:
+            return f"the group waits for {first.awaited or 'its first primary'}"
+    elif not group.is_vacant or group.heir:
+        return "the group has a primary: use SENTINEL FAILOVER to switch"
+    elif awaited := _still_active(group, reports):
+        return f"the group waits for {awaited}"
+    elif _may_take_writes(group, reports):
+        return f"the last primary {group.primary} may still take writes. If it is lost for good, {_FORGET}"
+    servers = answering(group, reports)
+    if address not in servers or reports[address].is_visited:
+        return f"{address} or the process beside it is not ready"
+    for other in servers:
+        if _covers(group, servers, other, address) and not _covers(group, servers, address, other):
+            return f"{other} has newer data than {address}"
+    return ""
+
+
+def _choose_among(
+    group: Group, reports: Mapping[str, Report], candidates: Collection[str], equal: Collection[DataId]
+) -> Selection:
+    """Chooses the candidate that has the confirmed writes of all the others."""
+    servers = answering(group, reports)
+
+    def rank(address: str) -> tuple[bool, bool, bool, int, int, bool, bool]:
         server = servers[address]
         is_attended = not reports[address].is_visited
-        return is_attended, server.is_fit, server.priority > 0, server.offset, -server.priority, address in counted
+        is_familiar = group.counts(address, server), address == group.primary
+        return is_attended, server.is_fit, server.priority > 0, server.offset, -server.priority, *is_familiar
 
-    address = max(best, key=rank)
-    if reports[address].is_visited:
-        return Selection(awaited=f"the process beside {address}, because that server has the most data")
-    return Selection(address)
+    rivals = sorted(candidates, key=rank, reverse=True)
+    for address in rivals[::-1]:
+        if any(other != address and _covers(group, servers, other, address) for other in rivals):
+            rivals.remove(address)
+    if len(rivals) > 1 and not all(servers[address].data_id in equal for address in rivals):
+        names = " and ".join(f"{each} (the last primary)" if each == group.primary else each for each in sorted(rivals))
+        advice = f"The leader compares their contents. Unless they are equal, choose one with {_PROMOTE}"
+        return Selection(awaited=f"a choice between {names}: any may be the newest. {advice}", rivals=tuple(rivals))
+    if reports[rivals[0]].is_visited:
+        return Selection(awaited=f"the process beside {rivals[0]}, because that server has the most data")
+    return Selection(rivals[0])
+
+
+def _still_active(group: Group, reports: Mapping[str, Report]) -> str:
+    """Names a server that answers, but has not carried out the orders for an election."""
+    for address, server in answering(group, reports).items():
+        if reports[address].epoch < group.epoch or server.follows != NOWHERE:
+            return f"{address} to stop copying and taking writes: see the log of its process"
+    return ""
+
+
+def _may_take_writes(group: Group, reports: Mapping[str, Report]) -> bool:
+    """Returns whether the deposed primary is silent, so that it may still work for some clients."""
+    is_silent = group.primary not in answering(group, reports) and not has_ended(group, reports)
+    return is_silent and group.primary in group.servers
 
 
 def _absent(group: Group, reports: Mapping[str, Report]) -> str:
@@ -118,11 +211,6 @@ def _absent(group: Group, reports: Mapping[str, Report]) -> str:
     return " and ".join(reasons)
 
 
-def _covering(group: Group, servers: Mapping[str, ServerInfo], others: Collection[str]) -> list[str]:
-    """Returns the servers that have all confirmed writes of the `others`."""
-    return [one for one in servers if all(_covers(group, servers, one, other) for other in others)]
-
-
 def _covers(group: Group, servers: Mapping[str, ServerInfo], address: str, other_address: str) -> bool:
     """Returns whether a server is known to have every confirmed write that another one has."""
     one = servers[address]
@@ -133,13 +221,13 @@ def _covers(group: Group, servers: Mapping[str, ServerInfo], address: str, other
     other_position = group.lineage.position(other)
     if own_position is not None and other_position is not None:
         return own_position >= other_position
-    if other_position is None and not other.keys and not _is_running_primary(group, other_address, other):
+    if other_position is None and other.is_blank and not _is_running_primary(group, other_address, other):
         return True
     if other.history in group.lineage.outdated and _has_floor(group, address, one):
         return True
     if one.parent == other.history and min(one.fork, one.offset) >= other.offset:
         return True
-    return _is_running_primary(group, address, one) or _has_primary_log(group, servers, address)
+    return _is_running_primary(group, address, one) or _has_primary_log(group, address, one)
 
 
 def _has_floor(group: Group, address: str, server: ServerInfo) -> bool:
@@ -155,15 +243,7 @@ def _is_running_primary(group: Group, address: str, server: ServerInfo) -> bool:
     return address == group.primary and group.counts(address, server)
 
 
-def _has_primary_log(group: Group, servers: Mapping[str, ServerInfo], address: str) -> bool:
-    """Returns whether a server is the last primary, and has started from an append-only file that no other can beat.
-
-    Such a server reports no history. Its file lacks the last writes before the crash, unless each was synced. A replica
-    that still has its copy may have those, even if it does not count yet, and may lack others.
-    """
-    server = servers[address]
-    if address != group.primary or not server.appendfsync or not server.keys:
-        return False
-    # The offset is 0 or 1 until a server has copied from a primary.
-    has_rival = any(each.keys and each.offset > 1 for name, each in servers.items() if name != address)
-    return server.appendfsync == "always" or not has_rival
+def _has_primary_log(group: Group, address: str, server: ServerInfo) -> bool:
+    """Returns whether a server is the last primary, and has started from an append-only file with all its writes."""
+    is_logged = group.lineage.is_logged or not group.lineage.histories
+    return address == group.primary and is_logged and server.syncs_each_write and not server.is_blank

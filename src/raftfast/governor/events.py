@@ -34,7 +34,7 @@ async def announce_switches(governor: Governor, name: str, pubsub: PubSub | None
     group = governor.group
     before = _Announcement()
     while True:
-        if group.primary:
+        if governor.announced:
             down = set(group.replicas) - governor.servers.keys()
             if group.is_vacant and not group.heir:
                 down.add(group.announced)

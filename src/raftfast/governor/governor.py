@@ -6,18 +6,21 @@ import asyncio
 import logging
 import time
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 
+from ..commands import ReplyError
 from ..errors import RaftError, Rejected
 from ..node import Node
 from .advice import concerns
 from .connection import ServerConnection
-from .decisions import DOWN_AFTER, Decision, PendingDecision, next_decision, unattended
+from .contents import find_difference
+from .decisions import DOWN_AFTER, Decision, PendingDecision, next_decision, promotion, unattended
+from .election import choose, choose_first, has_ended, objection
 from .group import Group
 from .keeper import Keeper
 from .lineage import Lineage
-from .reports import Report, ServerInfo, decode_report, encode_report
+from .reports import REPORT_SECONDS, DataId, Report, ServerInfo, decode_report, encode_report
 from .trouble import LastingTroubles, Trouble
 
 __all__ = ["Governor"]
@@ -27,11 +30,12 @@ _log = logging.getLogger("raftfast.governor")
 _CHANNEL = "__raftfast__:governor"
 _ASK_SECONDS = 0.1
 _TICK_SECONDS = _ASK_SECONDS / 4
-_RECENT_SECONDS = 1.0
-"""Seconds for which a report counts."""
 
 _LASTING_SECONDS = 3.0
 """Seconds after which a concern is logged."""
+
+_COMPARE_AGAIN_SECONDS = 2.0
+"""Seconds after which a comparison that has failed is begun again."""
 
 _LINEAGE_LEVEL = 3
 _REJECTED_SECONDS = 2.0
@@ -56,6 +60,10 @@ class Governor:
         self.down_after = down_after
         self._rejected_until = 0.0
         self._undecided = Trouble()
+        self._uncompared = Trouble()
+        self._ended_run_id: str | None = None
+        self._equal: set[DataId] = set()
+        """The servers whose contents the last comparison found to be equal."""
 
     @property
     def group(self) -> Group:
@@ -64,13 +72,34 @@ class Governor:
     @property
     def reports(self) -> dict[str, Report]:
         """The recent reports of all members, by the address of the server."""
-        oldest = time.monotonic() - _RECENT_SECONDS
+        oldest = time.monotonic() - REPORT_SECONDS
         return {address: report for address, (at, report) in self._heard.copy().items() if at >= oldest}
 
     @property
     def servers(self) -> dict[str, ServerInfo]:
         """The servers that answer, by address. Any thread may ask."""
         return {address: report.server for address, report in self.reports.items() if report.server is not None}
+
+    @property
+    def announced(self) -> str:
+        """The server that clients are told to use. Empty while there is only one that waits for its promotion."""
+        group = self.group
+        server = self.servers.get(group.primary)
+        is_waiting = server is not None and server.follows and group.counts(group.primary, server)
+        return "" if is_waiting and not group.serving and not group.is_vacant else group.announced
+
+    async def promote(self, address: str) -> None:
+        """Makes a server the primary of a group that waits. The other servers lose the writes that it lacks.
+
+        Raises ValueError with the reason if that is not possible now, and RaftError if the group can't decide.
+        """
+        await self.node.barrier()
+        reports = self.reports
+        if reason := objection(self.group, reports, self.node.cluster.nodes, address):
+            raise ValueError(reason)
+        _log.warning("an operator has chosen the data of %s", address)
+        if not await self._decide(promotion(self.group, reports, address, self._keeps_lineage())):
+            raise ValueError("the group has made another decision meanwhile")
 
     async def run(self) -> None:
         """Governs until it is cancelled or the node ends."""
@@ -79,6 +108,7 @@ class Governor:
             tasks.create_task(self._lead())
             tasks.create_task(self._follow())
             tasks.create_task(self._stand_in())
+            tasks.create_task(self._compare())
             tasks.create_task(self._advise())
 
     # -- this member's server ----------------------------------------------------------------------------------------
@@ -91,7 +121,7 @@ class Governor:
                 if self.group.members.get(self.node.node_id) != self._address:
                     await self.group.enter(self.node.node_id, self._address)
                 if self._address:
-                    self._publish(await self._keeper.poll())
+                    self._publish(await self._keeper.poll(has_primary_ended=self._has_primary_ended()))
                 self._undecided.end()
             except RaftError as error:
                 self._undecided.note(f"the group can't decide now: {type(error).__name__}")
@@ -99,6 +129,15 @@ class Governor:
                 await asyncio.sleep(_TICK_SECONDS)
                 if self.group.epoch != epoch:
                     break
+
+    def _has_primary_ended(self) -> bool:
+        """Returns whether the appointed run of the primary was reported as ended, even if its process is silent now."""
+        run_id = self.group.synced.get(self.group.primary, "")
+        if has_ended(self.group, self.reports):
+            self._ended_run_id = run_id
+        elif self.group.primary in self.servers:
+            self._ended_run_id = None
+        return run_id == self._ended_run_id
 
     async def _stand_in(self) -> None:
         """Visits servers when that is needed, each on its own, because one that does not answer takes long."""
@@ -114,18 +153,61 @@ class Governor:
         return unattended(self.group, self.reports) if self.node.is_leader else set()
 
     async def _visit(self, address: str) -> None:
-        """Gives a server its orders and reports what it says, in place of the process beside it."""
+        """Stands in for the process beside a server: in an election fully, and else to find out if it has ended."""
         connection = self._connection.to(address)
         keeper = Keeper(self.node, address, connection)
         try:
             while address in self._unattended():
                 with suppress(RaftError):
-                    report = await keeper.poll()
-                    if report.server is not None:
+                    report = await (keeper.poll() if self.group.is_vacant else keeper.probe())
+                    if report.server is not None or report.is_gone:
                         self._receive(address, replace(report, is_visited=True))
                 await asyncio.sleep(_ASK_SECONDS)
         finally:
             connection.close()
+
+    # -- servers whose histories can't be put in order -----------------------------------------------------------------
+
+    async def _compare(self) -> None:
+        """Compares the contents of the rivals in an election once, while this member leads."""
+        compared: set[DataId] = set()
+        while True:
+            await asyncio.sleep(_ASK_SECONDS)
+            rivals = self._rivals()
+            if not rivals or set(rivals.values()) == compared:
+                continue
+            epoch = self.group.epoch
+            comparison = asyncio.create_task(self._are_equal(*rivals))
+            try:
+                while not comparison.done() and self.group.epoch == epoch:
+                    await asyncio.wait([comparison], timeout=_ASK_SECONDS)
+                if comparison.done():
+                    self._equal = set(rivals.values()) if comparison.result() else set()
+                    compared = set(rivals.values())
+                    self._uncompared.end()
+            except (OSError, ReplyError) as error:
+                self._uncompared.note(f"can't compare the contents of the servers: {str(error) or 'no answer'}")
+                await asyncio.sleep(_COMPARE_AGAIN_SECONDS)
+            finally:
+                comparison.cancel()
+
+    def _rivals(self) -> dict[str, DataId]:
+        group = self.group
+        if not self.node.is_leader or group.heir or (group.primary and not group.is_vacant):
+            return {}
+        reports = self.reports
+        selection = choose(group, reports) if group.primary else choose_first(group, reports, self.node.cluster.nodes)
+        return {each: server.data_id for each in selection.rivals if (server := reports[each].server) is not None}
+
+    async def _are_equal(self, first: str, *others: str) -> bool:
+        for other in others:
+            with closing(self._connection.to(first)) as one, closing(self._connection.to(other)) as another:
+                difference = await find_difference(one, another)
+            if difference:
+                _log.warning("an operator must choose: %s and %s differ in %s", first, other, difference)
+                return False
+            _log.info("the contents of %s and %s are equal", first, other)
+        return True
 
     # -- the group -----------------------------------------------------------------------------------------------------
 
@@ -153,24 +235,35 @@ class Governor:
             reports = self.reports
             decision = self._next_decision(reports) if self.node.is_leader else None
             if pending.is_due(decision, self.group, reports, time.monotonic()) and decision is not None:
-                await self._propose(decision)
+                try:
+                    await self._decide(decision)
+                except RaftError as error:
+                    self._undecided.note(f"the group can't decide now: {type(error).__name__}")
 
     def _next_decision(self, reports: Mapping[str, Report]) -> Decision | None:
-        keeps_lineage = bool(self.group.lineage.histories) or (
+        return next_decision(
+            self.group,
+            reports,
+            self.node.cluster.nodes,
+            down_after=self.down_after,
+            keeps_lineage=self._keeps_lineage(),
+            equal=self._equal,
+        )
+
+    def _keeps_lineage(self) -> bool:
+        return bool(self.group.lineage.histories) or (
             time.monotonic() >= self._rejected_until and self.node.status().level >= _LINEAGE_LEVEL
         )
-        members = self.node.cluster.nodes
-        return next_decision(self.group, reports, members, down_after=self.down_after, keeps_lineage=keeps_lineage)
 
-    async def _propose(self, decision: Decision) -> None:
+    async def _decide(self, decision: Decision) -> bool:
+        """Proposes a decision. Returns False if another came first, and raises RaftError if the group can't decide."""
         shown = [str(each) for each in decision.arguments if not isinstance(each, Lineage)]
         _log.info("deciding: %s %s", decision.command, " ".join(shown))
         try:
-            await getattr(self.group, decision.command)(self.group.epoch, *decision.arguments)
-        except RaftError as error:
-            if isinstance(error, Rejected):  # an updated member has not published its new commands yet
-                self._rejected_until = time.monotonic() + _REJECTED_SECONDS
-            self._undecided.note(f"the group can't decide now: {type(error).__name__}")
+            return bool(await getattr(self.group, decision.command)(self.group.epoch, *decision.arguments))
+        except Rejected:  # an updated member has not published its new commands yet
+            self._rejected_until = time.monotonic() + _REJECTED_SECONDS
+            raise
 
     async def _advise(self) -> None:
         """Logs what the group waits for, and what puts it at risk."""

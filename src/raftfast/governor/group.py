@@ -19,7 +19,11 @@ class Group(State):
     copying from the old primary before one of them is promoted. Writes from before the last election are the exception:
     the new primary may be the only one that has them yet, so the next one must also have reached `lineage.floor`.
 
-    `elect` and `record` begin at level 3. Below it, `appoint` stands for `elect`, and the lineage stays empty.
+    A replica can confirm writes before it counts, and one that was lost links again without an order. So `enrolled`
+    names all servers that may have confirmed writes, and half of those must have stopped copying, too.
+
+    `elect`, `record` and `enroll` begin at level 3. Below it, `appoint` stands for `elect`, and the fields from
+    `lineage` on stay empty.
     """
 
     epoch: int = 0
@@ -47,7 +51,13 @@ class Group(State):
     """The histories of the primaries."""
 
     serving: str = ""
-    """The last primary that was ready for clients. Empty below level 3."""
+    """The last primary that was ready for clients."""
+
+    enrolled: dict[str, list[str]] = {}  # noqa: RUF012
+    """The run ids with which each server may have confirmed writes of the primary, by address. "" stands for any.
+
+    A run is enrolled before it is told to follow. It stays until it has ended and all that count have its writes.
+    """
 
     @property
     def servers(self) -> list[str]:
@@ -72,6 +82,14 @@ class Group(State):
     def counts(self, address: str, server: ServerInfo) -> bool:
         """Returns whether the data of a server counts. It does not after a restart."""
         return self.synced.get(address) == server.run_id
+
+    def is_enrolled(self, address: str, server: ServerInfo) -> bool:
+        """Returns whether an election would know that a server may have confirmed writes."""
+        return not self.enrolled or server.run_id in self.enrolled.get(address, ())
+
+    def enrolled_runs(self) -> dict[str, list[str]]:
+        """Returns a copy of `enrolled`. Before the first enrollment, any run of any server may have followed."""
+        return dict(self.enrolled) or {address: [""] for address in self.servers}
 
     def is_held_back(self, address: str, server: ServerInfo) -> bool:
         """Returns whether a server must not copy from the primary, because it may lose confirmed writes then."""
@@ -120,8 +138,12 @@ class Group(State):
     def elect(self, epoch: int, address: str, synced: dict[str, str], lineage: Lineage) -> bool:
         """Makes a server the primary. The data of all servers in `synced` counts from the start."""
         serving = self.announced
+        enrolled = self.enrolled_runs()
+        if self.lineage.current is not None:
+            enrolled.pop(self.primary, None)  # it was promoted, so it follows nobody without an order
         if not Group.appoint(self, epoch, address, synced[address]):
             return False
+        self.enrolled = enrolled | {each: [run_id] for each, run_id in synced.items()}
         self.synced = dict(synced)
         self.required = len(synced) // 2
         self.lineage = lineage
@@ -135,6 +157,14 @@ class Group(State):
             return False
         self.lineage = lineage
         self.serving = serving
+        return True
+
+    @command
+    def enroll(self, epoch: int, enrolled: dict[str, list[str]]) -> bool:
+        """Changes which runs of the servers may have confirmed writes."""
+        if not self._is_next(epoch):
+            return False
+        self.enrolled = enrolled
         return True
 
     @command

@@ -9,7 +9,7 @@ from ..commands import ReplyError
 from ..node import Node
 from .connection import ServerConnection
 from .group import Group
-from .orders import Orders, orders
+from .orders import Order, Orders, orders, orders_to_follow
 from .reports import NOWHERE, Report
 from .trouble import Trouble
 
@@ -32,14 +32,14 @@ class Keeper:
         self._run_id = ""
         self._trouble = Trouble()
 
-    async def poll(self) -> Report:
+    async def poll(self, *, has_primary_ended: bool = False) -> Report:
         """Asks the server, and corrects its role and settings. Returns the report for the members.
 
         Raises RaftError if there are orders, and the group can't confirm them now.
         """
         group = self._node.state
+        epoch = group.epoch
         try:
-            epoch = group.epoch
             server = await self._connection.ask()
             if server.run_id != self._run_id:
                 if self._run_id and not server.follows:
@@ -48,7 +48,13 @@ class Keeper:
                 self._carried_out = -1
             if server.is_loading:
                 return Report(self._carried_out, server)
-            told = orders(group, self._address, server, is_new=self._carried_out < epoch)
+            if has_primary_ended and server.follows == group.primary and not server.is_linked:
+                # It would copy the old data of a primary that restarts and is promoted by hand. Stopping that is always
+                # safe, so it needs no majority.
+                await self._send(*orders_to_follow(server, NOWHERE))
+                return Report(self._carried_out, server)
+            is_new = self._carried_out < epoch
+            told = orders(group, self._address, server, is_new=is_new, has_primary_ended=has_primary_ended)
             if epoch != group.epoch or (told and not await self._give(told, epoch)):
                 return Report(self._carried_out, server)
             if told:
@@ -62,12 +68,21 @@ class Keeper:
             self._trouble.note(f"the server {self._address} refuses: {error}")
         except ConnectionRefusedError:
             self._trouble.note(f"the server {self._address} is not running")
-            return Report(self._carried_out, None, is_gone=True)
+            return Report(epoch, None, is_gone=True)
         except SSLError as error:
             self._trouble.note(f"the server {self._address} can't be asked with TLS: {error.reason or error}")
         except OSError:
             self._trouble.note(f"the server {self._address} does not answer")
         return Report(self._carried_out, None)
+
+    async def probe(self) -> Report:
+        """Returns a report that only says whether the server has ended. It gives no orders."""
+        epoch = self._node.state.epoch
+        try:
+            await self._connection.ask()
+        except (OSError, ReplyError) as error:
+            return Report(epoch, None, is_gone=isinstance(error, ConnectionRefusedError))
+        return Report(epoch, None)
 
     async def _give(self, told: Orders, epoch: int) -> bool:
         """Sends orders to the server. Stops and returns False if the group has made another decision meanwhile."""
@@ -78,6 +93,9 @@ class Keeper:
             await self._node.barrier()
             if self._node.state.epoch != epoch:
                 return False
-            _log.info("telling the server %s: %s", self._address, ", ".join(map(" ".join, together)))
-            await self._connection.call(together)
+            await self._send(together)
         return True
+
+    async def _send(self, together: list[Order]) -> None:
+        _log.info("telling the server %s: %s", self._address, ", ".join(map(" ".join, together)))
+        await self._connection.call(together)

@@ -50,6 +50,8 @@ class Lineage:
     """The history and the offset with which the primary was elected."""
     outdated: tuple[str, ...] = ()
     """The unknown histories of the servers that lost that election, for example after a start from a file."""
+    is_logged: bool = False
+    """Whether the primary's append-only file has all its writes."""
 
     @property
     def current(self) -> str | None:
@@ -102,7 +104,8 @@ class Lineage:
             seen = [position.offset for position in positions if position.number == number]
             ended.append(replace(history, end=max([history.end or 0, *seen])))
         outdated = sorted({server.history for server in voters if extended.position(server) is None})
-        return Lineage(tuple(ended), (winner.history, winner.offset), tuple(outdated))
+        is_logged = winner.syncs_each_write and not winner.is_rewriting
+        return Lineage(tuple(ended), (winner.history, winner.offset), tuple(outdated), is_logged)
 
     def with_current(self, address: str, primary: ServerInfo) -> Lineage:
         """Returns the lineage with the history that the primary at `address` writes now.
@@ -115,4 +118,5 @@ class Lineage:
             if history.id != primary.history
         ]
         histories.append(History(primary.history, address, primary.parent, primary.fork))
-        return replace(self, histories=tuple(histories[-_MAX_HISTORIES:]))
+        is_logged = primary.syncs_each_write and (self.is_logged or not primary.is_rewriting)
+        return replace(self, histories=tuple(histories[-_MAX_HISTORIES:]), is_logged=is_logged)

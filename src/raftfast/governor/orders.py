@@ -5,7 +5,7 @@ from __future__ import annotations
 from .group import Group
 from .reports import MAX_LAG, NOWHERE, ServerInfo
 
-__all__ = ["Order", "Orders", "orders"]
+__all__ = ["Order", "Orders", "orders", "orders_to_follow"]
 
 Order = tuple[str, ...]
 """A command for a server."""
@@ -15,6 +15,9 @@ Orders = list[list[Order]]
 
 _UNREACHABLE_REPLICAS = 1000
 """A value of `min-replicas-to-write` with which a primary takes no writes."""
+
+_REPLICA_USER = "raftfast-replica"
+"""An optional ACL user of the replicas that is disabled when a server starts. Only an appointed server gets it."""
 
 _PAUSE: list[Order] = [
     # The pause must outlast any failure of the processes: the heir may have been promoted meanwhile.
@@ -29,7 +32,7 @@ _DISCONNECT: list[Order] = [("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KI
 """Makes the clients of a server whose role has changed ask for the right one again."""
 
 
-def orders(group: Group, address: str, server: ServerInfo, *, is_new: bool) -> Orders:
+def orders(group: Group, address: str, server: ServerInfo, *, is_new: bool, has_primary_ended: bool = False) -> Orders:
     """Returns the commands that give the server its role and settings.
 
     `is_new` says that the server has not carried out any orders of this epoch yet.
@@ -41,26 +44,28 @@ def orders(group: Group, address: str, server: ServerInfo, *, is_new: bool) -> O
         # The replicas go on copying. The old primary finishes the writes that it has, and holds back others.
         return [_PAUSE] if is_appointed and is_new else []
     if group.is_vacant:
-        return _orders_to_follow(server, NOWHERE)
+        return orders_to_follow(server, NOWHERE)
     if is_appointed:
-        return _orders_to_lead(group, server)
+        return _orders_to_lead(group, server, is_new)
     if group.primary == address:
-        return _orders_to_follow(server, NOWHERE)
+        return orders_to_follow(server, NOWHERE)
     if server.follows == group.primary:
         return []
     if group.lineage.histories and group.lineage.current is None:
         return []  # no replica may confirm a write of a history that the next election would not know
-    return _orders_to_follow(server, NOWHERE if group.is_held_back(address, server) else group.primary)
+    may_follow = group.is_enrolled(address, server) and not group.is_held_back(address, server)
+    return orders_to_follow(server, group.primary if may_follow and not has_primary_ended else NOWHERE)
 
 
-def _orders_to_follow(server: ServerInfo, followed: str) -> Orders:
+def orders_to_follow(server: ServerInfo, followed: str) -> Orders:
+    """Returns the commands that make the server a replica of the one at `followed`."""
     if server.follows == followed:
         return []
     host, _, port = followed.rpartition(":")
     return [[("REPLICAOF", host, port), *([] if server.follows else _DISCONNECT), _UNPAUSE]]
 
 
-def _orders_to_lead(group: Group, server: ServerInfo) -> Orders:
+def _orders_to_lead(group: Group, server: ServerInfo, is_new: bool) -> Orders:
     wanted = {
         "min-replicas-to-write": str(_UNREACHABLE_REPLICAS if group.is_interim(server) else group.required),
         "min-replicas-max-lag": str(MAX_LAG),
@@ -68,4 +73,6 @@ def _orders_to_lead(group: Group, server: ServerInfo) -> Orders:
     }
     now = server.settings or {}
     told: Orders = [[("CONFIG", "SET", name, value)] for name, value in wanted.items() if now.get(name) != value]
+    if is_new and now.get("masteruser") == _REPLICA_USER:
+        told.append([("ACL", "SETUSER", _REPLICA_USER, "on")])
     return [*told, [("REPLICAOF", "NO", "ONE"), *_DISCONNECT, _UNPAUSE]] if server.follows else told

@@ -6,13 +6,18 @@ import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 
-__all__ = ["MAX_LAG", "NOWHERE", "Report", "ServerInfo", "decode_report", "encode_report"]
+__all__ = ["MAX_LAG", "NOWHERE", "REPORT_SECONDS", "DataId", "Report", "ServerInfo", "decode_report", "encode_report"]
 
 NOWHERE = "127.0.0.1:1"
 """An address that refuses every connection. A server that follows it takes no writes and gets no data."""
 
 MAX_LAG = 2
 """`min-replicas-max-lag` in seconds: a replica that has been silent for longer does not count."""
+
+REPORT_SECONDS = 1.0
+"""Seconds for which a report counts."""
+
+DataId = tuple[str, str, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,8 +49,22 @@ class ServerInfo:
     """Whether it refuses writes because it can't write to its disk."""
     priority: int = 100
     """`replica-priority`: a lower number is preferred, and 0 means that it must not become the primary."""
-    appendfsync: str = ""
-    """When it syncs its append-only file. Empty if it has none."""
+    syncs_each_write: bool = False
+    """Whether it syncs each write to an append-only file before a client or a replica hears of it."""
+    is_rewriting: bool = False
+    """Whether it is rewriting that file. After a full copy, the file has the former data until then."""
+    has_logged_writes: bool = False
+    """Whether that file has writes after its base."""
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether it shows no sign of a write. A server without keys may have got the writes that deleted them."""
+        return not self.keys and not self.has_logged_writes and self.offset <= 1
+
+    @property
+    def data_id(self) -> DataId:
+        """Changes if the data of a server that is not a primary changes."""
+        return self.run_id, self.history, self.offset
 
     @property
     def is_fit(self) -> bool:
@@ -58,7 +77,7 @@ class Report:
     """A member's report on its server."""
 
     epoch: int
-    """The latest epoch whose orders the server has carried out."""
+    """The latest epoch whose orders the server has carried out. With `is_gone`, the epoch in which it was asked."""
     server: ServerInfo | None
     """None if the server does not answer."""
     is_gone: bool = False

@@ -18,10 +18,13 @@ def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
     found, command = commands("sentinel")
     group = governor.group
 
-    def check(master: bytes) -> None:
+    def check_name(master: bytes) -> None:
         if text(master) != name:
             raise ReplyError(f"ERR No such master with that name: use {name}")
-        if not group.primary:
+
+    def check(master: bytes) -> None:
+        check_name(master)
+        if not governor.announced:
             raise ReplyError("ERR the group has no primary yet")
 
     def state(called: str, address: str, flags: str, **more: object) -> dict[str, str]:
@@ -76,7 +79,7 @@ def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
     @command("connection")
     def sentinel_masters(client: Client) -> Value:
         """Returns a list with information about the primary."""
-        return [sentinel_master(client, name.encode())] if group.primary else []
+        return [sentinel_master(client, name.encode())] if governor.announced else []
 
     @command("connection")
     def sentinel_primaries(client: Client) -> Value:
@@ -86,7 +89,7 @@ def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
     @command("connection")
     def sentinel_get_master_addr_by_name(client: Client, master: bytes) -> Value:
         """Returns the address of the primary, or null for another name, as Sentinels do."""
-        if text(master) != name or not group.primary:
+        if text(master) != name or not governor.announced:
             return NO_LIST
         host, _, port = group.announced.rpartition(":")
         return [host, port]
@@ -154,6 +157,16 @@ def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
             raise ReplyError("INPROG Failover already in progress")
         return OK
 
+    @command("admin")
+    async def sentinel_promote(client: Client, master: bytes, address: bytes) -> Value:
+        """Makes the server at HOST:PORT the primary of a group that waits. The others lose the writes that it lacks."""
+        check_name(master)
+        try:
+            await governor.promote(text(address))
+        except ValueError as error:
+            raise ReplyError(f"ERR not promoted: {error}") from None
+        return OK
+
     @command("connection", "fast")
     def role(client: Client) -> Value:
         """Returns `sentinel` and the name of the group."""
@@ -162,8 +175,8 @@ def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
     @command("connection")
     def info(client: Client, *sections: bytes) -> Text:
         """Returns information about this member and the group: [section ...]."""
-        lines: list[tuple[str, object]] = [("sentinel_masters", int(bool(group.primary))), ("sentinel_tilt", 0)]
-        if group.primary:
+        lines: list[tuple[str, object]] = [("sentinel_masters", int(bool(governor.announced))), ("sentinel_tilt", 0)]
+        if governor.announced:
             status = "ok" if group.is_serving else "odown"
             counts = f"slaves={len(group.replicas)},sentinels={len(group.members)}"
             lines.append(("master0", f"name={name},status={status},address={group.announced},{counts}"))
