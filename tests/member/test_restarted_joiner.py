@@ -17,7 +17,7 @@ from raftfast.messages import Vote, VoteRequest
 from raftfast.records import Address, HardState, NodeRecord, NodesConf
 from raftfast.runtime.world import answer_callers
 from raftfast.testing import Registers
-from raftfast.testing.workload import Change
+from raftfast.testing.workload import ChangeRequest
 
 FOUNDED = NodeJoin(FOUNDER, address(2, CLUSTER), True)
 JOINED = NodeJoin(ME, address(1, SHARD), False)
@@ -62,7 +62,7 @@ def test_joiner_that_gives_up_fails_its_waiting_commands() -> None:
     """They were meant for the cluster that it wanted to join, not for its new cluster of one."""
     member = joiner(FOUNDED)
     pass_time(member, 3 * T)
-    waiting = Change()
+    waiting = ChangeRequest()
     member.proposals.intake.submit(b"r0 x", waiting)
     pass_time(member, 5 * T)
     answer_callers(member.answers)

@@ -17,7 +17,7 @@ from raftfast import Config, Node
 from raftfast.errors import Busy, Expired, NodeClosed, RaftError, Rejected
 from raftfast.hot import batch, nodesconf
 from raftfast.node.session import Session
-from raftfast.testing.workload import Change
+from raftfast.testing.workload import ChangeRequest
 
 
 def test_caller_gets_its_answer_even_if_the_turn_fails(tmp_path: Path) -> None:
@@ -135,7 +135,7 @@ def test_unknown_vars_are_kept_in_every_rewrite(tmp_path: Path) -> None:
 
 def test_forgotten_node_reports_that_sent_commands_may_take_effect() -> None:
     member = alone()
-    sent, not_sent = Change(), Change()
+    sent, not_sent = ChangeRequest(), ChangeRequest()
     member.proposals.intake.submit(b"sent", sent)
     member.take_orders(0.0)
     member.proposals.complete(f"{new_id()}:0".encode(), None, None)
