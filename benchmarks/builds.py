@@ -1,6 +1,6 @@
 """Compares the speed of this checkout with that of another build of raftfast, with and without a secret.
 
-    python benchmarks/builds.py OTHER [--rounds 20] [--peer]
+    python benchmarks/builds.py OTHER [--rounds 70] [--peer]
 
 OTHER is the folder from which the other build is imported. For a release, these commands make one:
 
@@ -9,7 +9,8 @@ OTHER is the folder from which the other build is imported. For a release, these
     python benchmarks/builds.py /tmp/other/src
 
 All clusters have three processes on loopback, run all the time, and are loaded in turn, in a random order. The callers
-are in the leader's process. Each figure is the median of a ratio within one round, with its quartiles in brackets.
+are in the leader's process. The rounds are short, because the speed of a shared machine changes within a second. Each
+figure is the median of a ratio within one round. The brackets have the 95 % confidence interval of that median.
 `--peer` adds a cluster of the C library raft, which does not encrypt: see `peer.py`.
 """
 
@@ -17,6 +18,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import math
 import os
 import random
 import signal
@@ -25,12 +27,12 @@ import sys
 import tempfile
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from statistics import median, quantiles
+from statistics import median
 
 import peer
 from cluster import LOOP, MEMBER, Cluster
 
-SECONDS = 0.15
+SECONDS = 0.05
 RATIOS = {
     "secret: this / other": ("secret", "other secret"),
     "plain: this / other": ("plain", "other plain"),
@@ -56,14 +58,26 @@ def clusters(other: Path) -> Iterator[dict[str, Cluster]]:
 
 
 def measure(running: Mapping[str, Cluster], rounds: int, seconds: float = SECONDS) -> Rates:
-    """Gives each cluster each load once in each round."""
+    """Gives each cluster each load once in each round, for about `seconds`."""
+    counts = {
+        (load, name): int(4 * outstanding + seconds * cluster.measure(what, outstanding, peer.PAYLOAD, seconds).rate)
+        for load, (what, outstanding) in peer.LOADS.items()
+        for name, cluster in running.items()
+    }
     rng = random.Random(0)
     rates: Rates = {load: {name: [] for name in running} for load in peer.LOADS}
     for _ in range(rounds):
         for load, (what, outstanding) in peer.LOADS.items():
             for name in rng.sample(sorted(running), len(running)):
-                rates[load][name].append(running[name].measure(what, outstanding, peer.PAYLOAD, seconds).rate)
+                rates[load][name].append(running[name].run(what, outstanding, peer.PAYLOAD, counts[load, name]).rate)
     return rates
+
+
+def confidence_interval(values: list[float]) -> tuple[float, float]:
+    """Returns two of the values between which their true median lies with a probability of about 95 %."""
+    ordered = sorted(values)
+    outside = max(0, round(len(values) / 2 - 0.98 * math.sqrt(len(values))) - 1)
+    return ordered[outside], ordered[-1 - outside]
 
 
 def table(rates: Rates) -> Iterator[str]:
@@ -74,8 +88,8 @@ def table(rates: Rates) -> Iterator[str]:
         line = f"{load:18}{median(of_cluster['secret']):>18,.0f}"
         for one, other in columns.values():
             ratios = [a / b for a, b in zip(of_cluster[one], of_cluster[other], strict=True)]
-            low, middle, high = quantiles(ratios, method="inclusive")
-            line += f"{f'{middle:.2f} ({low:.2f}-{high:.2f})':>22}"
+            low, high = confidence_interval(ratios)
+            line += f"{f'{median(ratios):.2f} ({low:.2f}-{high:.2f})':>22}"
         yield line
 
 
@@ -94,7 +108,7 @@ def file_system() -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("other", type=Path, help="the folder that has the package raftfast of the other build")
-    parser.add_argument("--rounds", type=int, default=20, help="how often each cluster gets each load (20)")
+    parser.add_argument("--rounds", type=int, default=70, help="how often each cluster gets each load (70)")
     parser.add_argument("--peer", action="store_true", help="also measure the C library")
     parser.add_argument("--prefix", type=Path, metavar="DIR", help="where the C library is, as for peer.py")
     given = parser.parse_args()
