@@ -8,10 +8,12 @@ import io
 import itertools
 import os
 import random
+import resource
 import select
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 from memory_disk import MemoryDisk
@@ -206,9 +208,9 @@ def test_write_may_end_at_any_byte(log, last_write):
     """A limit for the size of files ends a write at any byte. A reader beside a running node may see that too."""
     last = last_write(log)
     for end in range(last.start, last.end):
-        found = read(last.after[:end] + last.before[end:])
-        # If one byte of filler is left, the file looks like one whose last line is damaged.
-        assert found in last.allowed or (found is None and end == len(last.before) - 1), end
+        assert read(last.after[:end]) in last.allowed, end
+        # Until the writer has removed the filler, a single byte of it looks like the end of a damaged line.
+        assert read(last.after[:end] + last.before[end:]) in last.allowed or end == len(last.before) - 1, end
 
 
 def test_dropped_bytes_are_reported_but_filler_is_not(log, impl):
@@ -375,6 +377,25 @@ def test_no_room_for_filler_is_no_error_and_a_full_disk_loses_nothing(tmp_path, 
     storage.close()
     assert stored >= 1
     assert len(facts_of(tmp_path)[4]) in (stored, stored + 1)
+
+
+@pytest.mark.parametrize("writer", [*IMPLEMENTATIONS, None])
+@pytest.mark.parametrize("filler_left", [0, 1, 2, 600])
+def test_storage_opens_after_a_size_limit_has_ended_a_write_in_the_filler(tmp_path, monkeypatch, writer, filler_left):
+    if writer is not None:
+        monkeypatch.setattr(QuickDisk, "writer", lambda _: leaf(writer, "disk").Writer())
+    storage = filled_storage(tmp_path)
+    write(storage, 1, [line(1)])
+    append = partial(storage.append, None, None) if writer is None else partial(write, storage)
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (os.path.getsize(storage.path) - filler_left, limits[1]))
+    try:
+        with pytest.raises(StorageError, match="append failed"):
+            append(2, [line(1, "x" * 5000)])
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+        storage.close()
+    assert facts_of(tmp_path)[4] == (line(1),)
 
 
 def test_filling_a_file_keeps_its_content_and_makes_older_releases_refuse_it(tmp_path):

@@ -178,6 +178,7 @@ _Job = tuple[int, int, bytes, int]
 
 class _SystemCalls:
     pwrite = os.pwrite
+    ftruncate = os.ftruncate
     fdatasync = staticmethod(_portable.fdatasync)
 
     @staticmethod
@@ -201,8 +202,8 @@ class Writer:
     __slots__ = ("_done_fd", "_is_busy", "_jobs", "_process", "_results", "_signal_fd", "_thread")
 
     def __init__(self, calls: Any = _SystemCalls) -> None:
-        """`calls` provides `size`, `pwrite` and `fdatasync`. Only this twin has the argument, which tests use to fail
-        calls."""
+        """`calls` provides `size`, `pwrite`, `ftruncate` and `fdatasync`. Only this twin has the argument, which tests
+        use to fail calls."""
         self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
         self._results: SimpleQueue[int] = SimpleQueue()
         self._is_busy = False

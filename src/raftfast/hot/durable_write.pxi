@@ -1,5 +1,5 @@
 # One durable write, without the interpreter. Included by disk_c.pyx. For a filled file it does the same as
-# `nodesconf_filled.write_sealed`, which gives the reasons for the sizes.
+# `nodesconf_filled.write_sealed`, which gives the reasons.
 
 from libc.string cimport memset
 
@@ -7,6 +7,7 @@ cdef extern from "unistd.h" nogil:
     int SEEK_END
     long long lseek(int fd, long long offset, int whence)
     Py_ssize_t pwrite(int fd, const void *data, size_t size, long long offset)
+    int ftruncate(int fd, long long size)
     int fdatasync(int fd)
 
 cdef extern from "sys/uio.h" nogil:
@@ -60,6 +61,8 @@ cdef Py_ssize_t store(Target *target, const char *data, Py_ssize_t size) noexcep
         while fdatasync(target.fd):
             if errno != EINTR:
                 return -errno
+    elif target.salt:
+        ftruncate(target.fd, target.offset + written)
     return written
 
 

@@ -58,6 +58,8 @@ class File(Protocol):
 
     def pwrite(self, fd: int, data: bytes, offset: int, /) -> int: ...
 
+    def ftruncate(self, fd: int, size: int, /) -> None: ...
+
 
 def seal(start: int, salt: int, crc64: Crc64, *, extends: bool = False) -> bytes:
     """Returns the last line of a write that begins at `start`. It proves that all earlier bytes were durable.
@@ -77,13 +79,17 @@ def is_seal(found: re.Match[bytes] | None, salt: int, crc64: Crc64) -> bool:
 def write_sealed(calls: File, fd: int, offset: int, text: bytes, salt: int, crc64: Crc64) -> int:
     """Writes `text` and its seal at `offset`, and adds filler if a small write has passed the end of the file.
 
-    Returns how many bytes of the text and the seal were written. Does not sync. Raises OSError, but not for the filler:
-    the file is valid with any amount of it.
+    Returns how many bytes of the text and the seal were written. If some are missing, the file ends after the others.
+    Does not sync. Raises OSError, but not for the filler: the file is valid with any amount of it.
     """
     end = offset + len(text) + SEAL_BYTES
     extends = end > calls.size(fd)
     written = calls.pwrite(fd, text + seal(offset, salt, crc64, extends=extends), offset)
-    if extends and offset + written == end and len(text) <= _MAX_SMALL_WRITE_BYTES:
+    if offset + written < end:
+        # A single byte of filler after the incomplete line would look like the end of a whole, damaged one.
+        with contextlib.suppress(OSError):
+            calls.ftruncate(fd, offset + written)
+    elif extends and len(text) <= _MAX_SMALL_WRITE_BYTES:
         stop = end + min(end, MAX_FILLER_BYTES)  # a small file stays small
         stop += -stop % _PAGE_BYTES
         with contextlib.suppress(OSError):

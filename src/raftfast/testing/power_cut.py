@@ -29,6 +29,9 @@ class FilledFile:
         self.data[offset : offset + len(data)] = data
         return len(data)
 
+    def ftruncate(self, fd: int, size: int) -> None:
+        del self.data[size:]
+
 
 def after_power_cut(before: bytes, after: bytes, size: int, is_written: Callable[[int], bool]) -> bytes:
     """Returns a file that a write was changing from `before` to `after` when the power failed.
