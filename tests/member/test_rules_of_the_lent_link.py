@@ -174,3 +174,15 @@ def test_the_link_is_not_lent_if_applying_has_ended_the_steady_path(monkeypatch:
     host.do_job()
     assert host.driver._path is None
     assert host.driver._lane is None
+
+
+def test_thread_keeps_the_link_while_the_follower_trims_its_log() -> None:
+    """Only a leader has anything to do after trimming."""
+    world, host = lent(trim_keep=1, trim_keep_time=0.0)
+    lane = host.driver._lane
+    boundary = host.member.raft.log.boundary_index
+    for _ in range(8):
+        world["a"].propose(b"x")
+        world.flow()
+    assert host.member.raft.log.boundary_index > boundary
+    assert host.driver._lane is lane

@@ -133,8 +133,9 @@ class Applier:
             self._barriers.serve(last)
         if proposals.waiting and proposals.admit_waiting(now):  # answers make room for waiting callers
             more_may_follow = True
-        # A member whose next entry was trimmed may need a snapshot now.
-        return more_may_follow or raft.commit_index > last or raft.log.boundary_index != boundary
+        if raft.log.boundary_index != boundary and raft.leadership is not None:
+            more_may_follow = True  # a member whose next entry was trimmed may need a snapshot now
+        return more_may_follow or raft.commit_index > last
 
     def _not_applied(self, key: bytes, known: Duplicate | EntryStatus, is_session_over: bool) -> None:
         """Answers the caller of a batch that was applied before, or that no open session covers (PROTOCOL 6.3)."""
