@@ -662,10 +662,11 @@ class Node(Changes, Shared[S]):
         Raises NotLinearizable if no leader confirms it in time, and ClusterReset if the node is reset meanwhile.
         """
         # This does not await `_read_index`, because a second coroutine makes each read about a third slower.
+        # The property `member.node_id` would cost 8 %.
         member = self._running().member
-        node_id = member.node_id
+        node_id = member.identity.node_id
         await member.barriers.intake.submit(b"")
-        if member.node_id != node_id:
+        if member.identity.node_id != node_id:
             raise ClusterReset("cluster reset")
 
     async def _read_index(self) -> int:
