@@ -70,7 +70,10 @@ PURE = (
     "replica",
     "membership",
     "member",
-    *(f"runtime.{name}" for name in ("driver", "procedures", "node_log", "transfers", "world")),
+    *(
+        f"runtime.{name}"
+        for name in ("compaction", "disk_space", "driver", "procedures", "node_log", "transfers", "world")
+    ),
 )
 IMPURE = {
     "asyncio",

@@ -125,7 +125,7 @@ def test_state_that_cannot_be_written_ends_the_pause_and_keeps_the_log() -> None
 
 def with_stored_state(monkeypatch: pytest.MonkeyPatch) -> Wiring:
     """Returns a cluster whose leader has stored 20 kB, and trimmed the log before it. `d` is no member yet."""
-    monkeypatch.setattr("raftfast.runtime.driver._MIN_SENT_STATE", 10_000)
+    monkeypatch.setattr("raftfast.runtime.compaction._MIN_SENT_STATE", 10_000)
     world = formed("abcd", trim_keep=0, trim_keep_time=0.0)
     leader = world["a"]
     world.done(leader.propose(b"x" * 20_000))

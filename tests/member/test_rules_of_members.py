@@ -83,7 +83,7 @@ def test_compaction_that_began_before_a_join_does_not_restore_the_old_cluster() 
     for slot in range(9):
         world.done(b.entry(SlotChange(None, 0, b.id, 0, ((slot, slot),))))
     b.install_held = True
-    assert b.driver.compact()
+    assert b.driver.compaction.start()
     world.done(a.meet(b))
     world.until(lambda: b.member.is_voter(b.id))
     b.install_held = False

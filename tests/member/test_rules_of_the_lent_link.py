@@ -131,7 +131,7 @@ def test_node_notices_that_the_lane_ends_while_it_takes_messages(monkeypatch: py
 def test_node_takes_the_link_back_to_check_the_disk_space() -> None:
     _, host = lent()
     host.driver.count_writes(1, [])
-    host.driver._due_bytes = 0
+    host.driver.disk.max_unchecked_bytes = 0
     host.driver.on_lane_progress()
     assert host.driver._lane is None
 

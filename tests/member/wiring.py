@@ -22,9 +22,9 @@ from raftfast.hot import Lane
 from raftfast.member import Event, Identity, Member, Origin, PeerNames
 from raftfast.messages import AppendEntries, Message, TimeoutNow
 from raftfast.records import Address
+from raftfast.runtime.disk_space import DiskSpace
 from raftfast.runtime.driver import Driver
 from raftfast.runtime.opening import restore_state
-from raftfast.runtime.reserve import Reserve
 from raftfast.runtime.world import Done, Worker
 from raftfast.storage import Storage, app_of
 from raftfast.testing.disk_thread import DiskThread
@@ -133,7 +133,7 @@ class Host:
         self.append = self.thread.append
         self.lend = self.thread.lend
         self.take_lane_entries = self.thread.take_lane_entries
-        self.driver = Driver(self.member, storage, Reserve(storage, 0), self)
+        self.driver = Driver(self.member, storage, DiskSpace(storage, 0), self)
         self.member.proposals.intake.serve(Token, self.driver.request_turn)
         self.up = True
 
@@ -273,7 +273,7 @@ class Host:
         done(work(), None)
 
     def compact(self) -> None:
-        self.driver.compact()
+        self.driver.compaction.start()
 
     # ------------------------------------------------------------------ its callers
 

@@ -150,7 +150,7 @@ def test_node_stores_its_state_later_if_it_cannot_create_the_file_now(
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
         return working(self, path, flags)
 
-    monkeypatch.setattr("raftfast.runtime.reserve.LOOK_INTERVAL", 0.01)
+    monkeypatch.setattr("raftfast.runtime.compaction._MIN_RETRY_DELAY", 0.01)
 
     async def main() -> None:
         async with cluster_of(tmp_path, 1, rewrite_min_bytes=400, rewrite_factor=0.1) as cluster:
@@ -192,7 +192,7 @@ class Room:
 
 @pytest.fixture
 def room(monkeypatch: pytest.MonkeyPatch) -> Room:
-    monkeypatch.setattr("raftfast.runtime.driver.LOOK_INTERVAL", 0.005)
+    monkeypatch.setattr("raftfast.runtime.disk_space._CHECK_INTERVAL", 0.005)
     return Room(monkeypatch)
 
 
@@ -233,7 +233,7 @@ def test_leader_without_disk_space_rejects_commands_from_followers(run, tmp_path
     async def main() -> None:
         async with cluster_of(tmp_path, 3, disk_reserve_bytes=1 << 20) as cluster:
             leader, (follower, other) = await cluster.leader(), await cluster.followers()
-            leader._engine.driver._room._least_bytes = 1 << 40
+            leader._engine.driver.disk.space.reserve_bytes = 1 << 40
             await cluster.until(
                 lambda: bool(leader._engine.member.proposals.low_disk_reason), "the shortage is noticed"
             )

@@ -40,7 +40,7 @@ async def paused(node: Node[Users], monkeypatch: pytest.MonkeyPatch) -> AsyncIte
     monkeypatch.setattr(LiveSnapshot, "freeze", lambda *args: go_on.wait(60) and freeze(*args))
     await node.barrier()
     try:
-        assert node._engine.driver.compact()
+        assert node._engine.driver.compaction.start()
         yield
         assert node._engine.member.pause.readers
     finally:
@@ -59,7 +59,7 @@ def test_snapshot_has_the_state_of_its_index_while_commands_go_on(run, tmp_path:
                 assert len(node.state.names) == RECORDS
                 assert node.ready
             await own
-            await cluster.wait_until(lambda: node._engine.driver.compacting is None)
+            await cluster.wait_until(lambda: node._engine.driver.compaction.in_progress is None)
             storage = node._engine.driver.storage
             stored = b"".join(storage.read_app(storage.stored_state.app))
             assert stored.count(b'"name ') == RECORDS

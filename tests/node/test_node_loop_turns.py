@@ -138,7 +138,7 @@ STORING = [
 def test_turns_go_on_while_an_append_or_a_rewrite_hangs(
     run, tmp_path: Path, hang: Hang, monkeypatch, call: str, part: str
 ) -> None:
-    monkeypatch.setattr("raftfast.runtime.driver.LOOK_INTERVAL", 0.005)
+    monkeypatch.setattr("raftfast.runtime.disk_space._CHECK_INTERVAL", 0.005)
 
     async def main() -> None:
         config = {"node_timeout": 20.0, "rewrite_min_bytes": 1, "rewrite_factor": 0.1}
@@ -146,12 +146,12 @@ def test_turns_go_on_while_an_append_or_a_rewrite_hangs(
             (node,) = cluster.live
             await propose_apart(node, [b"%d" % number for number in range(10)])
             await settled(node._engine)
-            node._engine.driver.compact(moves=False)
+            node._engine.driver.compaction.start(moves=False)
             await settled(node._engine)  # there is an app file, which the next rewrite removes
             closing.callback(hang.release)
             hang.begin([node], call, part)
             waiting = node.submit(b"x" * 1000)
-            node._engine.driver.compact(moves=False)
+            node._engine.driver.compaction.start(moves=False)
             await turns_on(hang, cluster, node)
             hang.release()
             await waiting

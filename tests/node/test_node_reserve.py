@@ -37,7 +37,7 @@ class Room:
 @pytest.fixture
 def room(monkeypatch: pytest.MonkeyPatch) -> Room:
     made = Room()
-    monkeypatch.setattr("raftfast.runtime.driver.LOOK_INTERVAL", 0.005)
+    monkeypatch.setattr("raftfast.runtime.disk_space._CHECK_INTERVAL", 0.005)
     monkeypatch.setattr(Disk, "free_bytes", lambda disk, path: made.free(path))
     return made
 
@@ -84,7 +84,7 @@ def test_file_is_rewritten_early_if_disk_space_is_short(run, tmp_path: Path, roo
                 await settled(engine)
             before = stored(node)
             assert before < node.status().last_applied
-            assert not engine.driver._file_has_grown()
+            assert not engine.driver.compaction._file_has_grown()
             free = RESERVE + storage.rewrite_bytes - 1
             room.set(node, free)
             await cluster.until(lambda: stored(node) > before, "the file is rewritten")
@@ -115,9 +115,9 @@ def test_node_without_space_for_a_rewrite_begins_none_and_goes_on(run, tmp_path:
             for slot in range(20):  # an operator's changes are still appended, so the log grows
                 await node.add_slots([slot])
             await settled(engine)
-            assert engine.driver._file_has_grown()
-            assert not engine.driver.compact()
-            assert not engine.driver.compact(moves=False)
+            assert engine.driver.compaction._file_has_grown()
+            assert not engine.driver.compaction.start()
+            assert not engine.driver.compaction.start(moves=False)
             assert stored(node) == before
             names = sorted(os.listdir(node.directory))
             await node.close()

@@ -195,7 +195,7 @@ def test_reset_waits_until_no_thread_reads_the_state_machine(run, tmp_path: Path
             (node,) = await cluster.start(0, state_machine=machine)
             try:
                 await node.propose(b"one")
-                assert node._engine.driver.compact()
+                assert node._engine.driver.compaction.start()
                 assert await asyncio.to_thread(machine.began.acquire, timeout=PATIENCE)
                 reset = asyncio.ensure_future(node.reset())
                 await asyncio.sleep(0)

@@ -26,7 +26,7 @@ def size_of(folder: Path) -> int:
 
 def test_the_folder_gets_small_after_flushall(run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The log is short, so its length is no reason for a rewrite. Without one, deleted data would stay for ever."""
-    monkeypatch.setattr("raftfast.runtime.driver.LOOK_INTERVAL", 0.01)
+    monkeypatch.setattr("raftfast.runtime.disk_space._CHECK_INTERVAL", 0.01)
 
     async def main() -> None:
         config = replace(CONFIG, rewrite_min_bytes=100_000)

@@ -13,16 +13,17 @@ from ..errors import SnapshotError
 from ..hot import nodesconf
 from ..member import Client, Orders
 from ..storage import SnapshotHead, Storage
+from .compaction import Compaction
+from .disk_space import DiskSpace
 from .driver import Driver
 from .opening import restore_pieces
-from .reserve import Reserve
 from .world import World
 
 __all__ = ["ClientDriver"]
 
 
 class _NoStorage:
-    """What a driver asks of its storage although its member never orders a job."""
+    """Has the few attributes of a storage that a driver reads although its member never orders a job."""
 
     state_bytes = 1
 
@@ -33,15 +34,26 @@ class _NoStorage:
         pass
 
 
+class _NoCompaction(Compaction):
+    """A client has no file to rewrite."""
+
+    def on_turn(self, *, wants_rewrite: bool) -> None:
+        pass
+
+    def _app_bytes(self) -> None:
+        return None
+
+
 class ClientDriver(Driver):
     """Runs a `Client` in a `World`."""
 
     member: Client
+    _compaction_class = _NoCompaction
 
     def __init__(self, client: Client, world: World) -> None:
         storage = cast(Storage, _NoStorage())
-        super().__init__(client, storage, Reserve(storage, 0), world)
-        self._look_at = float("inf")
+        super().__init__(client, storage, DiskSpace(storage, 0), world)
+        self.disk.check_at = float("inf")
 
     def dial_failed(self, key: str, reason: str) -> None:
         self.member.unanswered(key, reason)
@@ -49,12 +61,6 @@ class ClientDriver(Driver):
     def _tick_member(self, now: float) -> None:
         self.member.on_partial_frames(self._partial_frames(), now)
         self.member.tick(now)
-
-    def _maintain_file(self, *, wants_rewrite: bool) -> None:
-        pass
-
-    def _bytes_of_app(self) -> None:
-        return None
 
     def _carry_out(self, orders: Orders) -> None:
         super()._carry_out(orders)

@@ -1,23 +1,20 @@
-"""Carries out the orders of a member: turns, storage jobs, compaction, disk space, snapshots and the end of the node.
+"""Carries out the orders of a member: turns, storage jobs, messages, applying entries, and the end of the node.
 
 The driver does no I/O itself. It gets its clock, timer, workers and links from a `World`, either asyncio's (`engine`)
-or a simulated one (`testing`). The protocol's decisions are made in `member`, and operations that take several turns
-are in `procedures`.
+or a simulated one (`testing`). The protocol's decisions are made in `member`. The driver's parts are in `compaction`,
+`disk_space`, `transfers` and `feeds`. Operations that take several turns are in `procedures`.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
-from ..errors import NodeClosed, SnapshotError, StorageError
+from ..errors import NodeClosed, StorageError
 from ..hot import Lane, batch, lead
-from ..hot.nodesconf_filled import FILL_LEVEL
 from ..member import (
-    Capture,
     FollowerPath,
     LeaderPath,
     Member,
@@ -27,21 +24,18 @@ from ..member import (
     steady_path,
 )
 from ..messages import AppendEntries, Message, Module
-from ..records import AppFile, StoredState
-from ..statemachine import LeveledMachine, LiveSnapshot, StateMachine
+from ..statemachine import LeveledMachine, LiveSnapshot
 from ..storage import Storage
 from .command_context import new_command_context
+from .compaction import Compaction
+from .disk_space import DiskMonitor, DiskSpace
 from .feeds import Feeds
 from .group_commit import Rewrite, join_jobs
 from .node_log import NodeLog
-from .reserve import LOOK_INTERVAL, Reserve
 from .transfers import Transfers
 from .world import Link, Worker, World
 
 __all__ = ["Driver"]
-
-_WARNING = 30
-_CRITICAL = 50
 
 _LONG_STEP = 0.005
 """Maximum processor time in seconds that the commands of one entry should take. Shorter delays are never logged."""
@@ -55,15 +49,6 @@ It applies them at once if its log has no entry above them. Otherwise the leader
 
 _SLOW_DISK = "the disk was slow to store log entries"
 
-_EARLIER = 4
-"""While the disk is short of space, the file is rewritten when its log is this many times smaller than usual."""
-
-_MIN_SENT_STATE = 4 << 20
-"""Bytes of a stored state from which the log after it is kept in memory. A smaller snapshot is quickly made again."""
-
-_MAX_GUESSED_GROWTH = 4 << 20
-"""Bytes by which a state of unknown size is assumed to have grown at most since it was stored."""
-
 
 class Driver:
     """Runs one `Member` in a `World`, and receives the events of its links.
@@ -71,15 +56,17 @@ class Driver:
     Invariant: only one storage job runs at a time, in the order of the turns that made them.
     """
 
+    _compaction_class = Compaction
+
     def __init__(
         self,
         member: Member,
         storage: Storage,
-        room: Reserve,
+        space: DiskSpace,
         world: World,
         extra_vars: Mapping[str, int | str] | None = None,
     ) -> None:
-        """`room` must have checked the disk already.
+        """`space` must have checked the disk already.
 
         `extra_vars` are unknown names from the `vars` of the file, which a newer version wrote; they are written back
         unchanged (NODESCONF A).
@@ -96,17 +83,9 @@ class Driver:
         """Number of jobs in progress that read or replace the whole state of the state machine."""
         self.jobs_queued = 0
         self.jobs_done = 0
-        self.compacting: Capture | None = None
-        """The state that is being stored to replace the log, if a compaction is in progress."""
         self._config = member.config
-        self._extra_vars = {name: value for name, value in (extra_vars or {}).items() if name != "removed"}
         self._jobs: deque[StoreJob | Rewrite] = deque()
         self._jobs_taken = 0
-        self.transfers = Transfers(self, member, storage, room, world)
-        self.feeds = Feeds(self, self._wake)
-        self._wants_rewrite = False
-        self._is_filling = False
-        """Whether a job that makes the file a filled one is waiting or running."""
         self._scheduled = False
         self._is_due = False
         """Whether the next turn must be a whole one."""
@@ -125,18 +104,10 @@ class Driver:
             member.state_machine.defer = member.applier.deferred.append
         self._storing_since = 0.0
         """When the write in progress began."""
-        self._unlooked_bytes = 0
-        """Bytes stored since the free disk space and the size of the file were last checked."""
-        self._due_bytes = 0.0
-        """Number of stored bytes after which both are checked again."""
-        self._compacting_since = 0.0
-        self._waiting_since: float | None = None
-        """Since when a compaction has waited for its turn to pause."""
-        self._app_bytes = self._bytes_of_app()
-        """Size of the state machine's state when it was last stored."""
-        self._room = room
-        self._look_at = world.clock() + LOOK_INTERVAL if member.config.disk_reserve_bytes else float("inf")
-        self._note_room()
+        self.disk = DiskMonitor(self, member, space, world, self._on_disk_checked)
+        self.compaction = self._compaction_class(self, member, storage, space, world, self._node_log, extra_vars or {})
+        self.transfers = Transfers(self, member, storage, space, world, self.compaction)
+        self.feeds = Feeds(self, self._wake)
 
     # ------------------------------------------------------------------ commands
 
@@ -216,7 +187,7 @@ class Driver:
         first = self._jobs.popleft()
         self._storing_since = self.world.clock()
         if isinstance(first, Rewrite):
-            self.run("disk", lambda: self._rewrite(first), lambda error: self._on_rewritten(first, error))
+            self.run("disk", lambda: self.compaction.rewrite(first), lambda error: self._on_rewritten(first, error))
         else:
             joined = join_jobs(first, self._jobs) if self._jobs else first
             if joined.image is None and joined.hard_state is None and joined.truncate_from is None:
@@ -234,8 +205,9 @@ class Driver:
         self.jobs_done = self._jobs_taken
         self.count_writes(nbytes, [now - self._storing_since])
         path = self._path
+        disk = self.disk
         try:
-            if path is not None and now <= path.valid_until and self._unlooked_bytes <= self._due_bytes:
+            if path is not None and now <= path.valid_until and disk.unchecked_bytes <= disk.max_unchecked_bytes:
                 step = path.stored(job.ticket, now)
                 if (step is lead.QUIET and not self._jobs) or self._run_step(path, step, now):
                     if self.jobs_done == self.jobs_queued and isinstance(self._path, FollowerPath):
@@ -248,7 +220,7 @@ class Driver:
 
     def count_writes(self, nbytes: int, times: list[float]) -> None:
         """Counts writes to the log. `times` has how many seconds each took."""
-        self._unlooked_bytes += nbytes
+        self.disk.unchecked_bytes += nbytes
         for each in times:
             self.fsync_times.add(each)
             if each > _LONG_STEP:
@@ -299,7 +271,7 @@ class Driver:
         except BaseException as error:
             self.fail(error)
         # Asked last: the thread calls again for what comes after `take_lane_entries`.
-        if lane.has_ended or self._unlooked_bytes > self._due_bytes:
+        if lane.has_ended or self.disk.unchecked_bytes > self.disk.max_unchecked_bytes:
             self.end_offload()
 
     def end_offload(self) -> None:
@@ -376,7 +348,7 @@ class Driver:
             intake.most_entry_commands = min(intake.most_entry_commands * 2, batch.MOST_COMMANDS)
 
     def _wake(self, at: float) -> None:
-        at = min(at, self._look_at)
+        at = min(at, self.disk.check_at)
         if at < self._wakes_at:
             self._wakes_at = at
             self.world.wake(at)
@@ -415,25 +387,19 @@ class Driver:
         self._node_log.tick(now)
         self._wakes_at = float("inf")
         self.feeds.tick(now)
-        if self._path is not None and now < min(self._path.wake_at, self._look_at):
+        if self._path is not None and now < min(self._path.wake_at, self.disk.check_at):
             self._wake(self._path.wake_at)
             return
-        if now >= self._look_at:  # also if this node writes nothing, since other processes use the disk too
-            self._look()
+        if now >= self.disk.check_at:  # also if this node writes nothing, since other processes use the disk too
+            self.disk.start_check()
         self.guard(self._tick_member, now)
 
     def _tick_member(self, now: float) -> None:
         member = self.member
         member.on_partial_frames(self._partial_frames(), now)
-        if member.raft.leadership is not None and member.keeps_log_for_silent_members and not member.installing:
-            member.raft.leadership.snapshot_bytes = self._estimate_snapshot_bytes()
-        stored_bytes = self.storage.state_bytes
-        # With a longer log, a new snapshot is cheaper than the stored one and that log.
-        tail_bytes = stored_bytes // 2 if stored_bytes >= _MIN_SENT_STATE else 0
-        member.raft.keep_log_above(self.storage.stored_index, tail_bytes)
+        self.compaction.set_log_retention()
         member.tick(now)
-        if self._waiting_since is not None:
-            self._compact_if_grown()
+        self.compaction.tick()
 
     def _partial_frames(self) -> dict[int, int]:
         """Returns the arrived bytes of each incomplete frame. Polled, so that reading a link costs nothing more."""
@@ -488,14 +454,7 @@ class Driver:
             self._node_log.cluster_changed(event)
         for severity, text in orders.log:
             world.log(severity, text)
-        self._maintain_file(wants_rewrite=orders.wants_rewrite)
-
-    def _maintain_file(self, *, wants_rewrite: bool) -> None:
-        self._wants_rewrite = self._wants_rewrite or wants_rewrite
-        if self._wants_rewrite:
-            self._compact_in_turn(moves=False)
-        elif not self.storage.is_filled and self._is_filled_at(self.member.state.level):
-            self._fill_ahead()
+        self.compaction.on_turn(wants_rewrite=orders.wants_rewrite)
 
     def _send(self, sends: list[tuple[int, Message]]) -> None:
         """Sends the messages of a turn, joined into one write per link.
@@ -528,53 +487,22 @@ class Driver:
     def _store(self, job: StoreJob) -> None:
         hard_state = job.hard_state
         if job.image is not None:
-            stored = self._to_store(job.image)
+            stored = self.compaction.complete_image(job.image)
             self.storage.rewrite(stored, job.keep_above, hard_state=hard_state, reset=job.reset)
             hard_state = None
         self.storage.append(hard_state, job.truncate_from, job.first_index, job.lines)
-        self._room.look()
-
-    def _to_store(self, image: StoredState) -> StoredState:
-        return replace(image, extra={**self._extra_vars, **image.extra}, is_filled=self._is_filled_at(image.level))
-
-    def _is_filled_at(self, level: int) -> bool:
-        """Returns whether the file is filled ahead at a level. That of the control plane stays as Valkey reads it."""
-        return level >= FILL_LEVEL and self.member.state_machine is not None
-
-    def _fill_ahead(self) -> None:
-        """Makes the file a filled one now, because the next compaction may be far away. It needs no snapshot."""
-        if not self._is_filling and self.compacting is None and self._room.may_write_state(self.world.clock(), None):
-            self._is_filling = True
-            self.queue(Rewrite(None, None))
+        self.disk.space.check()
 
     def _on_stored(self, job: StoreJob) -> None:
         self.member.stored(job.ticket, self.world.clock())
-        self._room.took(self._unlooked_bytes)
-        self._unlooked_bytes = 0
-        if self._room.spare_bytes < 0:
-            self._look()
-        self._note_room()
+        self.disk.on_stored()
         self.queue()
-        self._compact_if_grown()
-
-    def _rewrite(self, rewrite: Rewrite) -> Exception | None:
-        """Rewrites the file. Returns the error if the rewrite must be postponed."""
-        work: Callable[[], None] = self.storage.fill_ahead
-        if rewrite.image is not None:
-            work = partial(self.storage.rewrite, self._to_store(rewrite.image), rewrite.keep_above)
-        error: Exception | None = self.tried(work)
-        self._room.look()
-        return error
+        self.compaction.start_if_grown()
 
     def _on_rewritten(self, rewrite: Rewrite, error: Exception | None) -> None:
         self.jobs_done = self._jobs_taken
-        self._note_room()
-        if rewrite.image is not None:
-            self._compacted(error, rewrite.image.app)
-        else:
-            self._is_filling = False
-            if error is not None:
-                self.put_off(error, self._storing_since)
+        self.disk.update_limits()
+        self.compaction.on_rewritten(rewrite, error, self._storing_since)
         self.queue()
 
     def run(self, worker: Worker, work: Callable[[], Any], then: Callable[[Any], None]) -> None:
@@ -590,18 +518,6 @@ class Driver:
                 self._on_worker_error(error)
 
         self.world.run(worker, work, done)
-
-    def tried(self, work: Callable[[], Any]) -> Any:
-        """Calls `work` in the current thread, which is that of a worker, and returns its result.
-
-        Returns its error if the storage is unharmed, so that the work can be repeated later.
-        """
-        try:
-            return work()
-        except (StorageError, SnapshotError, MemoryError) as error:
-            if self.storage.failed is not None:
-                raise
-            return error
 
     def _on_worker_error(self, error: BaseException) -> None:
         if not self.member.closed:
@@ -625,174 +541,12 @@ class Driver:
 
         self.run("state", work, done)
 
-    # ------------------------------------------------------------------ disk space
-
-    def _look(self) -> None:
-        if self._look_at != float("inf"):  # otherwise a check is in progress, or checks are disabled
-            self._look_at = float("inf")
-            self.run("disk", self._room.look, self._looked)
-
-    def _looked(self, _: None) -> None:
-        self._look_at = self.world.clock() + LOOK_INTERVAL
-        self._note_room()
-        if self._room.is_lost:
-            self._write_again()
+    def _on_disk_checked(self) -> None:
+        if self.disk.space.is_lost:
+            self.compaction.restore_lost_files()
         else:  # also if this node writes nothing, since other processes may need the space
-            self._compact_if_grown()
+            self.compaction.start_if_grown()
         self.transfers.write_held_pieces()
-
-    def _write_again(self) -> None:
-        """Writes the files of the node again after the folder, or a file in it, was removed.
-
-        Their contents are still in memory and in the open file. A node that is not a member has nothing to save, so it
-        ends.
-        """
-        text = f"{self.storage.path}, or an app state file beside it, was removed while the node was running"
-        if self.member.phase.is_outside:
-            raise StorageError(text)
-        if self.compacting is None:
-            self._node_log.repeated(_CRITICAL, text, "writing all files again", self.world.clock())
-            self.run("disk", self.storage.reclaim, self._reclaimed)
-
-    def _reclaimed(self, _: None) -> None:
-        self._wants_rewrite = True  # in the next turn
-
-    def _note_room(self) -> None:
-        self.member.proposals.is_disk_full = self._room.is_full
-        self._due_bytes = min(self._config.rewrite_min_bytes / 8, self._room.spare_bytes)
-        if self.member.proposals.low_disk_reason != self._room.shortage:
-            self.member.proposals.low_disk_reason = self._room.shortage
-            self.world.log(_WARNING, self._room.shortage or "the disk has enough space again: commands are accepted")
-
-    # ------------------------------------------------------------------ compaction of the file
-
-    def _compact_if_grown(self) -> None:
-        if self.compacting is None and not self.member.installing and self._file_has_grown():
-            self._compact_in_turn()
-        elif not self._wants_rewrite:
-            self._waiting_since = None
-
-    def _compact_in_turn(self, *, moves: bool = True) -> None:
-        """Compacts, unless that needs a pause and it is not this member's turn. The next tick tries again."""
-        member = self.member
-        machine = member.state_machine
-        now = self.world.clock()
-        if self._waiting_since is None and isinstance(machine, LeveledMachine):
-            if member.installing:
-                return
-            self._waiting_since = now if machine.needs_pause() else None
-        if self._waiting_since is not None:
-            is_turn = member.pause.may_begin(member.node_id, member.state.nodes, self._waiting_since, now)
-            if self.states_running or not is_turn:  # the pause would also last while the worker ends its present job
-                return
-        self._waiting_since = None
-        self.compact(moves=moves)
-
-    def _file_has_grown(self) -> bool:
-        """Returns whether a rewrite frees enough space for what it writes: the state, and the log lines not applied
-        yet.
-
-        It frees the other log lines, and what was deleted from the state if the state machine reports its size.
-        """
-        config = self._config
-        storage = self.storage
-        raft = self.member.raft
-        deleted = max(0, (self._app_bytes or 0) - (self._bytes_of_app() or 0))
-        gone, kept = storage.bytes_up_to(raft.last_applied)
-        least = config.rewrite_min_bytes
-        factor = config.rewrite_factor
-        if self._room.shortage:
-            least = min(least, config.disk_reserve_bytes) // _EARLIER
-            factor = factor / _EARLIER
-        limit = max(least, factor * (storage.state_bytes - deleted), kept)
-        return gone + deleted > limit and raft.last_applied > storage.stored_index
-
-    def discard(self, app: AppFile) -> None:
-        """Removes an app state file that is not needed."""
-        self.run("pieces", lambda: self.storage.discard_app(app), lambda _: None)
-
-    def has_new_state(self) -> None:
-        """Remembers the size of the state machine's state, which was just stored or restored."""
-        self._app_bytes = self._bytes_of_app()
-
-    def _bytes_of_app(self) -> int | None:
-        """Returns the approximate size of the state machine's state, or None if the state machine does not report
-        it."""
-        machine = self.member.state_machine
-        return machine.snapshot_bytes() if isinstance(machine, StateMachine) else None
-
-    def _estimate_snapshot_bytes(self) -> int:
-        """Returns about how many bytes a snapshot would have now."""
-        reported = self._bytes_of_app()
-        if reported is not None:
-            return reported
-        growth, _ = self.storage.bytes_up_to(self.member.raft.log.boundary_index)
-        return self.storage.state_bytes + min(growth, _MAX_GUESSED_GROWTH)
-
-    def compact(self, *, moves: bool = True) -> bool:
-        """Moves the stored state up to the last applied entry: writes the app state, then rewrites the file atomically.
-
-        Returns whether this has started. With `moves=False` it also starts if the index stays the same, because other
-        data of the node has changed. It does not start if the disk has no space for it: a node with a long log is
-        better than one that fails.
-
-        No newer state can overtake this one. A snapshot is installed by the same worker, later, and a reset waits for
-        the worker.
-        """
-        member = self.member
-        beginnings = member.raft.reset_count
-        ready = not member.phase.is_outside and not member.installing
-        began = self.world.clock()
-        ready = ready and self._room.may_write_state(began, self._bytes_of_app())
-        if self.compacting is not None or not ready or member.raft.last_applied < self.storage.stored_index + moves:
-            return False
-        self._wants_rewrite = False
-        try:
-            capture = self.compacting = member.capture()
-        except SnapshotError as error:
-            self.put_off(error, began)
-            return False
-        self._compacting_since = began
-        self._app_bytes = self._bytes_of_app()
-
-        def write() -> AppFile | None:
-            if capture.app_pieces is None:
-                return None
-            return self.storage.write_app(capture.index, capture.app_pieces, lambda: self.member.closed)
-
-        def queue(app: AppFile | Exception | None) -> None:
-            if isinstance(app, Exception):
-                self._compacted(app, None)
-            elif member.raft.reset_count != beginnings:  # the node has stepped down meanwhile
-                self.compacting = None
-                if app is not None:
-                    self.discard(app)
-            else:
-                image = capture.image if app is None else replace(capture.image, app=app)
-                self.queue(Rewrite(image, capture.index))
-
-        self.run_state(lambda: self.tried(write), queue, capture.live)
-        return True
-
-    def _compacted(self, error: Exception | None, app: AppFile | None) -> None:
-        """Ends a compaction. After an `error` a later turn tries again."""
-        self.compacting = None
-        if error is not None:
-            self._wants_rewrite = True
-            self.put_off(error, self._compacting_since)
-            if app is not None:
-                self.discard(app)
-
-    def put_off(self, error: Exception, began: float) -> None:
-        """Postpones storing the state, which has failed. `began` is the time at which the attempt started."""
-        now = self.world.clock()
-        self._room.put_off(began, now)
-        self._node_log.repeated(
-            _WARNING,
-            "the state can't be stored now, so the log keeps growing",
-            str(error) or repr(error),
-            now,
-        )
 
     # ------------------------------------------------------------------ end
 

@@ -90,7 +90,7 @@ class Engine:
         if isinstance(opened, Client):
             self.driver: Driver = ClientDriver(opened, self)
         else:
-            self.driver = Driver(opened.member, opened.storage, opened.room, self, opened.extra_vars)
+            self.driver = Driver(opened.member, opened.storage, opened.space, self, opened.extra_vars)
             self._writer = opened.storage.writer
             self.loop.add_reader(self._writer, self._on_written)
         self.member: Member = self.driver.member

@@ -21,8 +21,8 @@ from ..replica.feed_messages import BEGIN, BYE, PIECE, POLL, REFUSAL, WINDOW_BYT
 from ..replica.links import TOOLS
 from ..storage import SnapshotFile, Storage
 from .ready import is_ready, waits_for
-from .transfers import Transfers, TransfersOwner
-from .world import Link, World
+from .transfers import Transfers
+from .world import Jobs, Link, World
 
 __all__ = ["Feeds"]
 
@@ -97,8 +97,8 @@ class _Request:
         return self.feed.is_closed
 
 
-class FeedsOwner(TransfersOwner, Protocol):
-    """What `Feeds` needs from the driver."""
+class FeedsOwner(Jobs, Protocol):
+    """The parts and calls of the driver that `Feeds` uses."""
 
     member: Member
     storage: Storage

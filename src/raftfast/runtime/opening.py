@@ -21,7 +21,7 @@ from ..net import is_ours
 from ..records import Address, AppFile, NodesConf
 from ..statemachine import StateMachine
 from ..storage import Loaded, Storage
-from .reserve import Reserve
+from .disk_space import DiskSpace
 
 __all__ = [
     "Loading",
@@ -45,11 +45,11 @@ class Loading(NamedTuple):
 
 
 class Opened(NamedTuple):
-    """A loaded member and its storage. `room` and `extra_vars` are arguments of `Driver`."""
+    """A loaded member and its storage. `space` and `extra_vars` are arguments of `Driver`."""
 
     member: Member
     storage: Storage
-    room: Reserve
+    space: DiskSpace
     extra_vars: Mapping[str, int | str]
     keeps_state: bool = False
     """Whether the state machine was left as a client had it; see `Member.take_over`."""
@@ -115,9 +115,9 @@ def restore_member(
     member = Member(origin, config, rng, new_id, state_machine, sessions, names, now=now)
     for warning in loaded.warnings:
         member.report(warning)
-    room = Reserve(storage, config.disk_reserve_bytes)
-    room.look()
-    return Opened(member, storage, room, loaded.stored.extra if loaded.stored is not None else {}, keeps_state)
+    space = DiskSpace(storage, config.disk_reserve_bytes)
+    space.check()
+    return Opened(member, storage, space, loaded.stored.extra if loaded.stored is not None else {}, keeps_state)
 
 
 def _at_home(origin: Origin, address: Address) -> Origin:

@@ -36,8 +36,8 @@ def settle(driver: Driver) -> Procedure[None]:
     queued = driver.jobs_queued
     while driver.jobs_done < queued and not member.closed:
         yield
-    compaction = driver.compacting
-    while compaction is not None and driver.compacting is compaction and not member.closed:
+    capture = driver.compaction.in_progress
+    while capture is not None and driver.compaction.in_progress is capture and not member.closed:
         yield
 
 
@@ -60,7 +60,7 @@ def end(driver: Driver) -> Procedure[None]:
     """Transfers leadership and stores the state. The caller then stops the driver."""
     yield from _hand_over(driver)
     yield from settle(driver)
-    driver.guard(driver.compact)
+    driver.guard(driver.compaction.start)
     yield from settle(driver)
 
 

@@ -6,8 +6,6 @@ The driver runs the blocking parts in a `World`.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
-from typing import Any, Protocol
 
 from ..cluster.sessions import Sessions
 from ..cluster.snapshot import UNNAMED_LEVEL, node_lines
@@ -16,28 +14,15 @@ from ..errors import SnapshotError, StorageError
 from ..member import Capture, Member, Orders, PieceRead, PieceWrite
 from ..records import AppFile, StoredState
 from ..replica.orders import SnapshotName
-from ..statemachine import LiveSnapshot
 from ..storage import IncomingSnapshot, SnapshotFile, Storage
+from .compaction import Compaction, try_storing
+from .disk_space import DiskSpace
 from .opening import restore_state
-from .reserve import Reserve
-from .world import Worker, World
+from .world import Jobs, World
 
-__all__ = ["Transfers", "TransfersOwner"]
+__all__ = ["Transfers"]
 
 _WARNING = 30
-
-
-class TransfersOwner(Protocol):
-    """What `Transfers` needs from the driver."""
-
-    def run(self, worker: Worker, work: Callable[[], Any], then: Callable[[Any], None]) -> None: ...
-    def run_state(
-        self, work: Callable[[], Any], then: Callable[[Any], None], live: LiveSnapshot | None = None
-    ) -> None: ...
-    def tried(self, work: Callable[[], Any]) -> Any: ...
-    def put_off(self, error: Exception, began: float) -> None: ...
-    def discard(self, app: AppFile) -> None: ...
-    def has_new_state(self) -> None: ...
 
 
 def _head_of(stored: StoredState) -> bytes:
@@ -50,12 +35,15 @@ class Transfers:
     Invariant: at most one snapshot is being received, and its pieces are written in order.
     """
 
-    def __init__(self, owner: TransfersOwner, member: Member, storage: Storage, room: Reserve, world: World) -> None:
-        self._owner = owner
+    def __init__(
+        self, jobs: Jobs, member: Member, storage: Storage, space: DiskSpace, world: World, compaction: Compaction
+    ) -> None:
+        self._jobs = jobs
         self._member = member
         self._storage = storage
-        self._room = room
+        self._space = space
         self._world = world
+        self._compaction = compaction
         self._incoming: IncomingSnapshot | None = None
         self._held: list[PieceWrite] = []
         """Pieces that wait for space on the disk."""
@@ -77,7 +65,7 @@ class Transfers:
             self._read_piece(read)
         if orders.abandon_incoming:
             self._held.clear()
-            self._owner.run("pieces", self._abandon, lambda _: None)
+            self._jobs.run("pieces", self._abandon, lambda _: None)
         for write in orders.piece_writes:
             self._write_piece(write)
         if orders.install is not None:
@@ -88,25 +76,27 @@ class Transfers:
     def _build(self) -> None:
         member = self._member
         began = self._world.clock()
-        if member.installing or not self._room.may_write_state(began, None):
+        if member.installing or not self._compaction.may_write_state(began, None):
             member.snapshot_sender.on_build_failed()  # a later turn builds the snapshot for the member that needs it
             return
         try:
             capture = member.capture()
         except SnapshotError as error:
-            self._owner.put_off(error, began)
+            self._compaction.postpone(error, began)
             member.snapshot_sender.on_build_failed()
             return
 
         def built(file: SnapshotFile | Exception) -> None:
             if isinstance(file, Exception):
-                self._owner.put_off(file, began)
+                self._compaction.postpone(file, began)
                 member.snapshot_sender.on_build_failed()
                 return
             for unused in member.snapshot_sender.on_built(capture, file.total, file):
                 self.release_snapshot(unused)
 
-        self._owner.run_state(lambda: self._owner.tried(lambda: self.write_snapshot(capture)), built, capture.live)
+        self._jobs.run_state(
+            lambda: try_storing(self._storage, lambda: self.write_snapshot(capture)), built, capture.live
+        )
 
     def can_send(self, stored: StoredState) -> bool:
         """Returns whether the stored state and the log in memory can bring any member up to date."""
@@ -126,7 +116,7 @@ class Transfers:
             for unused in sender.on_built(capture, file.total, file, is_stored=True):
                 self.release_snapshot(unused)
 
-        self._owner.run("pieces", lambda: self._owner.tried(lambda: self.open_stored(stored)), opened)
+        self._jobs.run("pieces", lambda: try_storing(self._storage, lambda: self.open_stored(stored)), opened)
 
     def open_stored(self, stored: StoredState) -> SnapshotFile:
         """Opens the stored state as a snapshot, which is kept like that of `write_snapshot`. Runs in a worker."""
@@ -150,7 +140,7 @@ class Transfers:
         """Removes the file of a snapshot that is no longer read."""
         if file in self._lent and not self._member.closed:
             self._lent.remove(file)
-            self._owner.run("pieces", file.close, lambda _: None)
+            self._jobs.run("pieces", file.close, lambda _: None)
 
     def _read_piece(self, order: PieceRead) -> None:
         def done(data: bytes | StorageError) -> None:
@@ -169,7 +159,7 @@ class Transfers:
                 return error
             return data
 
-        self._owner.run("pieces", read, done)
+        self._jobs.run("pieces", read, done)
 
     # ------------------------------------------------------------------ receiving
 
@@ -181,7 +171,7 @@ class Transfers:
         name = order.name
         if not order.offset:
             self._held.clear()
-            if not self._room.has_room_for(name.total):
+            if not self._space.fits(name.total):
                 self._world.log(_WARNING, f"a snapshot of {name.total} bytes waits for space on the disk")
                 self._held.append(order)
                 return
@@ -213,9 +203,9 @@ class Transfers:
             elif result is None:
                 receiver.on_piece_written(name, order.offset + len(order.data), now)
             elif not receiver.on_complete(name, *result) and result[1] is not None:
-                self._owner.discard(result[1])
+                self._compaction.discard_app(result[1])
 
-        self._owner.run("pieces", write, done)
+        self._jobs.run("pieces", write, done)
 
     def _abandon(self) -> None:
         if self._incoming is not None:
@@ -236,23 +226,23 @@ class Transfers:
 
         def done(result: Sessions | SnapshotError) -> None:
             # From here on the app file belongs to the rewrite that stores it, so `_abandon` must not remove it.
-            self._owner.run("pieces", self._forget_incoming, lambda _: None)
+            self._jobs.run("pieces", self._forget_incoming, lambda _: None)
             if isinstance(result, SnapshotError):
                 member.snapshot_receiver.on_refused(name, str(result))
                 if app is not None:
-                    self._owner.discard(app)
+                    self._compaction.discard_app(app)
             else:
                 member.on_installed(name, result, app, self._world.clock())
-                self._owner.has_new_state()
+                self._compaction.on_state_replaced()
 
-        self._owner.run_state(restore, done)
+        self._jobs.run_state(restore, done)
 
     def _forget_incoming(self) -> None:
         self._incoming = None
 
     def write_held_pieces(self) -> None:
         """Writes the held pieces if the last check of the disk has found enough space."""
-        if self._held and self._room.has_room_for(self._held[0].name.total):
+        if self._held and self._space.fits(self._held[0].name.total):
             held = self._held
             self._held = []
             for order in held:

@@ -1,6 +1,6 @@
 """The interfaces that a driver needs: a clock, a timer, workers, links and callbacks.
 
-`engine` implements them with asyncio, `testing` with a simulation.
+`engine` implements them with asyncio, `testing` with a simulation. The driver in turn offers `Jobs` to its parts.
 """
 
 from __future__ import annotations
@@ -11,8 +11,10 @@ from typing import Any, Literal, Protocol
 from ..hot import Lane
 from ..member import Event
 from ..messages import AppendEntries, Message
+from ..statemachine import LiveSnapshot
+from .group_commit import Rewrite
 
-__all__ = ["Done", "Link", "Worker", "World", "answer_callers"]
+__all__ = ["Done", "Jobs", "Link", "Worker", "World", "answer_callers"]
 
 Worker = Literal["disk", "state", "pieces"]
 """The worker for the log and its file, the one for whole states of the state machine, and the one for pieces of
@@ -122,6 +124,18 @@ class World(Protocol):
 
     def node_ends(self) -> None:
         """Reports that no turn will follow, so that all waiting callers give up."""
+
+
+class Jobs(Protocol):
+    """The calls by which the parts of a driver use its workers. `Driver` documents them."""
+
+    states_running: int
+
+    def queue(self, job: Rewrite, /) -> None: ...
+    def run(self, worker: Worker, work: Callable[[], Any], then: Callable[[Any], None]) -> None: ...
+    def run_state(
+        self, work: Callable[[], Any], then: Callable[[Any], None], live: LiveSnapshot | None = None
+    ) -> None: ...
 
 
 def answer_callers(answers: list[tuple[Any, Any, Exception | None]]) -> None:

@@ -17,11 +17,11 @@ from ..messages import AppendEntries, Message
 from ..net.dialer import backoff_delay
 from ..records import Address
 from ..runtime import procedures
+from ..runtime.disk_space import DiskSpace
 from ..runtime.driver import Driver
 from ..runtime.group_commit import Rewrite
 from ..runtime.opening import restore_state
 from ..runtime.procedures import Procedure
-from ..runtime.reserve import Reserve
 from ..runtime.world import Done, Link, Worker, answer_callers
 from ..statemachine import StateMachine
 from ..storage import Storage, app_of
@@ -65,8 +65,8 @@ class _Member(Member):
 class _Driver(Driver):
     """A driver that shows the checks its storage jobs, its messages, and committed entries before they are applied."""
 
-    def __init__(self, node: SimulatedNode, member: Member, storage: Storage, room: Reserve) -> None:
-        super().__init__(member, storage, room, node)
+    def __init__(self, node: SimulatedNode, member: Member, storage: Storage, space: DiskSpace) -> None:
+        super().__init__(member, storage, space, node)
         self._node = node
 
     def queue(self, job: StoreJob | Rewrite | None = None) -> None:
@@ -273,10 +273,10 @@ class SimulatedNode:
         now = self.clock()
         member = _Member(origin, config, simulation.rng, simulation.new_id, machine, sessions, names, now=now)
         member.watched_by = self
-        reserve = Reserve(storage, config.disk_reserve_bytes)
-        reserve.look()
+        space = DiskSpace(storage, config.disk_reserve_bytes)
+        space.check()
         self.member = member
-        self.driver = _Driver(self, member, storage, reserve)
+        self.driver = _Driver(self, member, storage, space)
         member.proposals.intake.serve(lambda: None, self.driver.request_turn)
         self.note("start", (origin.standing.value, origin.hard_state.current_term, self.node_id[:8]))
         self._checks.started(self)
@@ -426,7 +426,7 @@ class SimulatedNode:
 
     def compact(self) -> bool:
         """Stores the state as applied now, and drops the log before it. Returns whether that has begun."""
-        return self.is_up and self.driver.compact()
+        return self.is_up and self.driver.compaction.start()
 
     def compact_slowly(self, seconds: float) -> None:
         """Compacts as a node with a large state does: it applies nothing for some seconds.
@@ -437,7 +437,7 @@ class SimulatedNode:
             self.note("large", f"{seconds:.3f}")
             self.machine.is_large = True
             self._workers["state"].busy_until = self._timeline.now + seconds
-            self.now(self.driver.compact)
+            self.now(self.driver.compaction.start)
 
     def trim(self) -> None:
         """Drops all applied entries from the log in memory, even if peers still need them: always allowed."""

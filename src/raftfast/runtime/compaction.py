@@ -1,0 +1,307 @@
+"""Log compaction: replaces the applied part of the log by the state, in `nodes.conf` and an app state file.
+
+A compaction has two jobs. The "state" worker writes the app state file, and then the "disk" worker rewrites
+`nodes.conf`. If either fails and the storage is unharmed, the node keeps its log and tries again later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from ..errors import SnapshotError, StorageError
+from ..hot.nodesconf_filled import FILL_LEVEL
+from ..member import Capture, Member
+from ..records import AppFile, StoredState
+from ..statemachine import LeveledMachine, StateMachine
+from ..storage import Storage
+from .disk_space import DiskSpace
+from .group_commit import Rewrite
+from .node_log import NodeLog
+from .world import Jobs, World
+
+__all__ = ["Compaction", "try_storing"]
+
+_WARNING = 30
+_CRITICAL = 50
+
+_MIN_RETRY_DELAY = 1.0
+"""Seconds after a failed attempt to write the state before the next one may begin."""
+
+_EARLIER = 4
+"""While the disk is short of space, the file is rewritten when its log is this many times smaller than usual."""
+
+_MIN_SENT_STATE = 4 << 20
+"""Bytes of a stored state from which the log after it is kept in memory. A smaller snapshot is quickly made again."""
+
+_MAX_GUESSED_GROWTH = 4 << 20
+"""Bytes by which a state of unknown size is assumed to have grown at most since it was stored."""
+
+
+def try_storing(storage: Storage, work: Callable[[], Any]) -> Any:
+    """Calls `work` and returns its result. For worker threads.
+
+    Returns its error if the storage is unharmed, so that the work can be repeated later.
+    """
+    try:
+        return work()
+    except (StorageError, SnapshotError, MemoryError) as error:
+        if storage.failed is not None:
+            raise
+        return error
+
+
+class Compaction:
+    """Decides when the file of one node is rewritten, and rewrites it.
+
+    Invariant: at most one compaction is in progress.
+    """
+
+    def __init__(
+        self,
+        jobs: Jobs,
+        member: Member,
+        storage: Storage,
+        space: DiskSpace,
+        world: World,
+        node_log: NodeLog,
+        extra_vars: Mapping[str, int | str],
+    ) -> None:
+        self.in_progress: Capture | None = None
+        """The state that is being stored to replace the log."""
+        self._jobs = jobs
+        self._member = member
+        self._storage = storage
+        self._space = space
+        self._world = world
+        self._node_log = node_log
+        self._extra_vars = {name: value for name, value in extra_vars.items() if name != "removed"}
+        self._wants_rewrite = False
+        self._is_filling = False
+        """Whether a job that makes the file a filled one is waiting or running."""
+        self._started_at = 0.0
+        self._retry_at = float("-inf")
+        self._waiting_since: float | None = None
+        """Since when a compaction has waited for its turn to pause."""
+        self._stored_app_bytes = self._app_bytes()
+        """Size of the state machine's state when it was last stored or restored."""
+
+    # ------------------------------------------------------------------ when to rewrite
+
+    def on_turn(self, *, wants_rewrite: bool) -> None:
+        """Starts a rewrite that the member has ordered, now or earlier, or that its level needs."""
+        self._wants_rewrite = self._wants_rewrite or wants_rewrite
+        if self._wants_rewrite:
+            self._start_in_turn(moves=False)
+        elif not self._storage.is_filled and self._is_filled_at(self._member.state.level):
+            self._fill_ahead()
+
+    def tick(self) -> None:
+        """Tries again to start a compaction that waits for its turn to pause."""
+        if self._waiting_since is not None:
+            self.start_if_grown()
+
+    def start_if_grown(self) -> None:
+        """Starts a compaction if it frees enough space."""
+        if self.in_progress is None and not self._member.installing and self._file_has_grown():
+            self._start_in_turn()
+        elif not self._wants_rewrite:
+            self._waiting_since = None
+
+    def _start_in_turn(self, *, moves: bool = True) -> None:
+        """Compacts, unless that needs a pause and it is not this member's turn. The next tick tries again."""
+        member = self._member
+        machine = member.state_machine
+        now = self._world.clock()
+        if self._waiting_since is None and isinstance(machine, LeveledMachine):
+            if member.installing:
+                return
+            self._waiting_since = now if machine.needs_pause() else None
+        if self._waiting_since is not None:
+            is_turn = member.pause.may_begin(member.node_id, member.state.nodes, self._waiting_since, now)
+            # During another state job, the pause would also last until the worker has ended that job.
+            if self._jobs.states_running or not is_turn:
+                return
+        self._waiting_since = None
+        self.start(moves=moves)
+
+    def _file_has_grown(self) -> bool:
+        """Returns whether a rewrite frees enough space for what it writes: the state and the unapplied log lines.
+
+        It frees the other log lines, and what was deleted from the state if the state machine reports its size.
+        """
+        config = self._member.config
+        storage = self._storage
+        raft = self._member.raft
+        deleted = max(0, (self._stored_app_bytes or 0) - (self._app_bytes() or 0))
+        gone, kept = storage.bytes_up_to(raft.last_applied)
+        least = config.rewrite_min_bytes
+        factor = config.rewrite_factor
+        if self._space.shortage:
+            least = min(least, config.disk_reserve_bytes) // _EARLIER
+            factor = factor / _EARLIER
+        limit = max(least, factor * (storage.state_bytes - deleted), kept)
+        return gone + deleted > limit and raft.last_applied > storage.stored_index
+
+    def restore_lost_files(self) -> None:
+        """Writes the files of the node again after the folder, or a file in it, was removed.
+
+        Their contents are still in memory and in the open file. A node that is not a member has nothing to save, so it
+        ends.
+        """
+        text = f"{self._storage.path}, or an app state file beside it, was removed while the node was running"
+        if self._member.phase.is_outside:
+            raise StorageError(text)
+        if self.in_progress is None:
+            self._node_log.repeated(_CRITICAL, text, "writing all files again", self._world.clock())
+            self._jobs.run("disk", self._storage.reclaim, self._on_reclaimed)
+
+    def _on_reclaimed(self, _: None) -> None:
+        self._wants_rewrite = True  # in the next turn
+
+    # ------------------------------------------------------------------ the rewrite
+
+    def start(self, *, moves: bool = True) -> bool:
+        """Moves the stored state up to the last applied entry: writes the app state, then rewrites the file atomically.
+
+        Returns whether this has started. With `moves=False` it also starts if the index stays the same, because other
+        data of the node has changed. It does not start if the disk has no space for it: a node with a long log is
+        better than one that fails.
+
+        No newer state can overtake this one. A snapshot is installed by the same worker, later, and a reset waits for
+        the worker.
+        """
+        member = self._member
+        reset_count = member.raft.reset_count
+        ready = not member.phase.is_outside and not member.installing
+        began = self._world.clock()
+        ready = ready and self.may_write_state(began, self._app_bytes())
+        if self.in_progress is not None or not ready or member.raft.last_applied < self._storage.stored_index + moves:
+            return False
+        self._wants_rewrite = False
+        try:
+            capture = self.in_progress = member.capture()
+        except SnapshotError as error:
+            self.postpone(error, began)
+            return False
+        self._started_at = began
+        self._stored_app_bytes = self._app_bytes()
+
+        def write() -> AppFile | None:
+            if capture.app_pieces is None:
+                return None
+            return self._storage.write_app(capture.index, capture.app_pieces, lambda: self._member.closed)
+
+        def queue(app: AppFile | Exception | None) -> None:
+            if isinstance(app, Exception):
+                self._end(app, None)
+            elif member.raft.reset_count != reset_count:  # the node has stepped down meanwhile
+                self.in_progress = None
+                if app is not None:
+                    self.discard_app(app)
+            else:
+                image = capture.image if app is None else replace(capture.image, app=app)
+                self._jobs.queue(Rewrite(image, capture.index))
+
+        self._jobs.run_state(lambda: try_storing(self._storage, write), queue, capture.live)
+        return True
+
+    def _end(self, error: Exception | None, app: AppFile | None) -> None:
+        """Ends a compaction. After an `error` a later turn tries again."""
+        self.in_progress = None
+        if error is not None:
+            self._wants_rewrite = True
+            self.postpone(error, self._started_at)
+            if app is not None:
+                self.discard_app(app)
+
+    def discard_app(self, app: AppFile) -> None:
+        """Removes an app state file that is not needed."""
+        self._jobs.run("pieces", lambda: self._storage.discard_app(app), lambda _: None)
+
+    def complete_image(self, image: StoredState) -> StoredState:
+        """Returns the image as it goes into the file: with the unknown `vars`, and filled ahead from its level on."""
+        return replace(image, extra={**self._extra_vars, **image.extra}, is_filled=self._is_filled_at(image.level))
+
+    def _is_filled_at(self, level: int) -> bool:
+        """Returns whether the file is filled ahead at a level. That of the control plane stays as Valkey reads it."""
+        return level >= FILL_LEVEL and self._member.state_machine is not None
+
+    def _fill_ahead(self) -> None:
+        """Makes the file a filled one now, because the next compaction may be far away. It needs no snapshot."""
+        if not self._is_filling and self.in_progress is None and self.may_write_state(self._world.clock(), None):
+            self._is_filling = True
+            self._jobs.queue(Rewrite(None, None))
+
+    def rewrite(self, rewrite: Rewrite) -> Exception | None:
+        """Rewrites the file. Returns the error if the rewrite must be postponed. Runs in the "disk" worker."""
+        work: Callable[[], None] = self._storage.fill_ahead
+        if rewrite.image is not None:
+            work = partial(self._storage.rewrite, self.complete_image(rewrite.image), rewrite.keep_above)
+        error: Exception | None = try_storing(self._storage, work)
+        self._space.check()
+        return error
+
+    def on_rewritten(self, rewrite: Rewrite, error: Exception | None, began: float) -> None:
+        """Handles the result of `rewrite`, which started at the time `began`."""
+        if rewrite.image is not None:
+            self._end(error, rewrite.image.app)
+        else:
+            self._is_filling = False
+            if error is not None:
+                self.postpone(error, began)
+
+    # ------------------------------------------------------------------ failed attempts
+
+    def may_write_state(self, now: float, app_bytes: int | None) -> bool:
+        """Returns whether a second copy of the state fits on the disk, and no attempt to write one has just failed.
+
+        `app_bytes` is the size of the state machine's part, or None if it is not known.
+        """
+        most = self._storage.rewrite_bytes
+        return now >= self._retry_at and self._space.fits(most if app_bytes is None else min(most, app_bytes))
+
+    def postpone(self, error: Exception, began: float) -> None:
+        """Postpones storing the state, which has failed. `began` is the time at which the attempt started.
+
+        The longer the attempt took, the longer the delay.
+        """
+        now = self._world.clock()
+        self._retry_at = now + max(_MIN_RETRY_DELAY, 10 * (now - began))
+        self._node_log.repeated(
+            _WARNING,
+            "the state can't be stored now, so the log keeps growing",
+            str(error) or repr(error),
+            now,
+        )
+
+    # ------------------------------------------------------------------ sizes, and the log in memory
+
+    def set_log_retention(self) -> None:
+        """Tells Raft how much of the applied log to keep in memory for members that are behind."""
+        member = self._member
+        if member.raft.leadership is not None and member.keeps_log_for_silent_members and not member.installing:
+            member.raft.leadership.snapshot_bytes = self._estimate_snapshot_bytes()
+        stored_bytes = self._storage.state_bytes
+        # With a longer log, a new snapshot is cheaper than the stored one and that log.
+        tail_bytes = stored_bytes // 2 if stored_bytes >= _MIN_SENT_STATE else 0
+        member.raft.keep_log_above(self._storage.stored_index, tail_bytes)
+
+    def on_state_replaced(self) -> None:
+        """Remembers the size of the state machine's state, which was just restored."""
+        self._stored_app_bytes = self._app_bytes()
+
+    def _app_bytes(self) -> int | None:
+        """Returns the approximate size of the state machine's state, or None if it does not report one."""
+        machine = self._member.state_machine
+        return machine.snapshot_bytes() if isinstance(machine, StateMachine) else None
+
+    def _estimate_snapshot_bytes(self) -> int:
+        """Returns about how many bytes a snapshot would have now."""
+        reported = self._app_bytes()
+        if reported is not None:
+            return reported
+        growth, _ = self._storage.bytes_up_to(self._member.raft.log.boundary_index)
+        return self._storage.state_bytes + min(growth, _MAX_GUESSED_GROWTH)

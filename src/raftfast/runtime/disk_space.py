@@ -1,0 +1,138 @@
+"""Watches the free disk space, so that commands are refused before the disk is full.
+
+`DiskSpace` measures it. `DiskMonitor` decides when to measure, and tells the member to refuse or accept commands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ..errors import StorageError
+from ..member import Member
+from ..storage import Storage
+from .world import Jobs, World
+
+__all__ = ["DiskMonitor", "DiskSpace"]
+
+_WARNING = 30
+
+_CHECK_INTERVAL = 1.0
+"""Seconds between two checks of a disk to which the node writes nothing."""
+
+
+class DiskSpace:
+    """The free space of a folder's file system, compared with the reserve.
+
+    A shortage begins when fewer than `reserve_bytes` would be left after the next rewrite, so that the rewrite that
+    frees space always has enough space itself. It ends only when an eighth more is free, so that it does not begin and
+    end with each write.
+
+    `check` runs in a worker thread. The attributes may be read in any thread.
+    """
+
+    def __init__(self, storage: Storage, reserve_bytes: int) -> None:
+        self._storage = storage
+        self.reserve_bytes = reserve_bytes
+        self._free: int | None = None
+        self.shortage = ""
+        """What is wrong, as text for people. Empty if there is enough space."""
+        self.is_lost = False
+        """Whether files of the node were removed while it was running."""
+
+    def check(self) -> None:
+        """Checks the free space.
+
+        If the file system does not report it, nothing changes. Blocking; for any worker thread.
+        """
+        if not self.reserve_bytes:
+            return
+        try:
+            self.is_lost = not self._storage.is_in_place
+            free = self._free = self._storage.free_bytes()
+        except StorageError:
+            return
+        rewrite = self._storage.rewrite_bytes
+        least = self.reserve_bytes + rewrite
+        if free >= least + (least // 8 if self.shortage else 0):
+            self.shortage = ""
+        elif not self.shortage:
+            self.shortage = (
+                f"{self._storage.path}: {free} bytes are free on the disk, but {self.reserve_bytes} "
+                f"(disk_reserve_bytes) and {rewrite} for the next rewrite are needed: commands are refused"
+            )
+
+    def subtract(self, nbytes: int) -> None:
+        """Subtracts bytes that were written since the last check."""
+        if self._free is not None:
+            self._free -= nbytes
+
+    @property
+    def spare_bytes(self) -> float:
+        """Bytes that may be written before the next check is due. Infinite if checks are disabled.
+
+        This is half of the free space, because the written bytes also make the next rewrite larger.
+        """
+        if self._free is None:
+            return float("inf")
+        return (self._free - self.reserve_bytes - self._storage.rewrite_bytes) / 2
+
+    @property
+    def is_full(self) -> bool:
+        """Whether less than a quarter of the reserve is left. Then the node writes only what it must."""
+        return self._free is not None and self._free < self.reserve_bytes // 4
+
+    def fits(self, size: int) -> bool:
+        """Returns whether `size` bytes fit on the disk, according to the last check. True if checks are disabled."""
+        return self._free is None or self._free >= size
+
+
+class DiskMonitor:
+    """Schedules the checks of `space`: once a second, and whenever the node has written its spare bytes.
+
+    The driver adds to `unchecked_bytes` after each write. It must call `on_stored` if they exceed
+    `max_unchecked_bytes`, and `start_check` at the time `check_at`. `on_checked` is called after each such check.
+    """
+
+    def __init__(
+        self, jobs: Jobs, member: Member, space: DiskSpace, world: World, on_checked: Callable[[], None]
+    ) -> None:
+        self.space = space
+        self.unchecked_bytes = 0
+        """Bytes stored since the free disk space and the size of the file were last checked."""
+        self.max_unchecked_bytes = 0.0
+        self.check_at = world.clock() + _CHECK_INTERVAL if member.config.disk_reserve_bytes else float("inf")
+        """Infinite while a check is in progress, and if checks are disabled."""
+        self._jobs = jobs
+        self._member = member
+        self._world = world
+        self._on_checked = on_checked
+        self.update_limits()
+
+    def on_stored(self) -> None:
+        """Subtracts `unchecked_bytes` from the free space, and starts a check if no spare bytes are left."""
+        self.space.subtract(self.unchecked_bytes)
+        self.unchecked_bytes = 0
+        if self.space.spare_bytes < 0:
+            self.start_check()
+        self.update_limits()
+
+    def start_check(self) -> None:
+        """Has the disk's worker measure the free space, unless it does so already."""
+        if self.check_at != float("inf"):
+            self.check_at = float("inf")
+            self._jobs.run("disk", self.space.check, self._end_check)
+
+    def _end_check(self, _: None) -> None:
+        self.check_at = self._world.clock() + _CHECK_INTERVAL
+        self.update_limits()
+        self._on_checked()
+
+    def update_limits(self) -> None:
+        """Derives from the last measurement whether the member accepts commands, and `max_unchecked_bytes`."""
+        space = self.space
+        proposals = self._member.proposals
+        proposals.is_disk_full = space.is_full
+        self.max_unchecked_bytes = min(self._member.config.rewrite_min_bytes / 8, space.spare_bytes)
+        if proposals.low_disk_reason != space.shortage:
+            proposals.low_disk_reason = space.shortage
+            self._world.log(_WARNING, space.shortage or "the disk has enough space again: commands are accepted")
