@@ -14,7 +14,7 @@ cdef inline int write(Heading *heading, const void *data, Py_ssize_t size) excep
 
 
 cdef Py_ssize_t digits_of(uint64_t number, uint8_t *digits) noexcept nogil:
-    """Writes the decimal digits and returns how many. `digits` must have room for MOST_NUMBER_DIGITS."""
+    """Writes the decimal digits and returns how many. `digits` must have room for MAX_NUMBER_DIGITS."""
     cdef uint8_t reversed_digits[MAX_NUMBER_DIGITS]
     cdef Py_ssize_t size = 0, i
     while True:

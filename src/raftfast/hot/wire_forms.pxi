@@ -431,7 +431,7 @@ cdef bytes canonical_line(const uint8_t *start, Span entry, Span kind):
     cdef uint8_t upper[MAX_TYPE_BYTES + 1]
     cdef Py_ssize_t i
     cdef bytes line
-    for i in range(size_of(kind)):  # in bounds: type_span returns at most MOST_TYPE_BYTES + 1
+    for i in range(size_of(kind)):  # in bounds: type_span returns at most MAX_TYPE_BYTES + 1
         upper[i] = upper_case(kind.at[i])
     if not is_type(upper, size_of(kind)):
         return None

@@ -87,7 +87,7 @@ class Client(Member):
         self._sources: dict[int, _Upstream] = {}
         self._source: _Upstream | None = None
         """The member that feeds this client."""
-        self._troubles: dict[str, str] = {}
+        self._unserved_reasons: dict[str, str] = {}
         """Why each target does not serve."""
         self._refusals: dict[str, str] = {}
         self._refused_at = 0.0
@@ -116,7 +116,7 @@ class Client(Member):
         """Why the client is not ready, as text for people. Empty if it is ready."""
         source = self._source
         if source is None or not source.serves:
-            troubles = [f"{key} ({self._troubles.get(key, 'no answer')})" for key in sorted(self._wanted())]
+            troubles = [f"{key} ({self._unserved_reasons.get(key, 'no answer')})" for key in sorted(self._wanted())]
             return f"waiting for a member that serves clients: {', '.join(troubles) or 'none is known'}"
         if self.installing:
             return f"loading the state from {source.info.target}"
@@ -159,7 +159,7 @@ class Client(Member):
 
     def unanswered(self, key: str, reason: str) -> None:
         """Notes why a dial or a link has failed."""
-        self._troubles[key] = self._refusals.get(key, reason)
+        self._unserved_reasons[key] = self._refusals.get(key, reason)
 
     def _close(self, source: _Upstream, reason: str) -> None:
         self.orders.closes.append((source.info.link, reason))
@@ -176,7 +176,7 @@ class Client(Member):
         source.offer = offer
         source.info.node_id = offer.node_id
         self._refusals.pop(key, None)
-        self._troubles[key] = offer.waits_for or "connected"
+        self._unserved_reasons[key] = offer.waits_for or "connected"
         self.orders.identified.append(source.info.link)
         current = self._source
         if source.serves and source is not current:
@@ -285,7 +285,7 @@ class Client(Member):
         self.state = state
         self.sessions = sessions
         self.raft.last_applied = index
-        self.peers.moved = True
+        self.peers.members_changed = True
         self.caught_up_by = "snapshot"
         self.count("snapshots_installed")
         self.event("snapshot-installed", None)
@@ -326,8 +326,8 @@ class Client(Member):
         if not self.installing:
             raft.log.trim_to(raft.last_applied)
             self.barriers.serve(raft.last_applied)
-            if self.peers.moved:
-                self.peers.moved = False
+            if self.peers.members_changed:
+                self.peers.members_changed = False
                 raft.reread_voters(raft.last_applied, self.state.voters())
         self.proposals.admit_waiting(now)
         self.barriers.gather(now)

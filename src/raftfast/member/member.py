@@ -190,10 +190,10 @@ class Member(Context):
         if info.is_meet:
             self.meetings.on_link_bound(info)
         elif not info.outbound:
-            self.peers.moved |= node_id in self.peers  # it may have a new address
+            self.peers.members_changed |= node_id in self.peers  # it may have a new address
             self.peers.tell_forgotten(info, now)
         else:
-            self.peers.moved |= info.is_named
+            self.peers.members_changed |= info.is_named
             self.raft.on_link_up(node_id, now)
             if node_id == self.raft.leader_id and not self.raft.is_leader:
                 self.proposals.send_all_again()  # the link to the same leader is new
@@ -204,7 +204,7 @@ class Member(Context):
         if node_id != self.node_id:
             self.report(f"the link with {node_id} ({info.target or info.peer_ip}) is refused: {refusal}", once=refusal)
             self.founding.on_refused(info, self.now)
-            self.peers.moved |= node_id in self.peers
+            self.peers.members_changed |= node_id in self.peers
         elif info.is_named:
             self.founding.on_dialled_self(info, self.now)
 
@@ -590,7 +590,7 @@ class Member(Context):
             self.barriers.serve(self.raft.last_applied, self.raft.commit_index)
         self.snapshot_sender.serve(self.raft.leadership, update.needs_snapshot, now)
         self._notice_leader()
-        if self.peers.moved:
+        if self.peers.members_changed:
             self.peers.publish_members()
             self.orders.dial = self.meetings.dialled_with(self.orders.dial or {})
         self.orders.wake_at = update.wake_at

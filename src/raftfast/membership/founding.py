@@ -32,11 +32,11 @@ class Founding:
         self._links = links
         self._peers = peers
         self._lifecycle = lifecycle
-        self._said = context.cluster_token
+        self._greeted_token = context.cluster_token
         myself = context.state.nodes.get(context.node_id)
-        self._began_without = myself is not None and not myself.name
+        self._began_without_peers = myself is not None and not myself.name
         """Whether this node may have founded its cluster earlier, when it was started without `peers`."""
-        self._knows_until = 0.0
+        self._knows_cluster_until = 0.0
         self._own_names: set[str] = set()
         """The entries of `peers` that were dialled and led back to this node."""
         self._foreign_ip = ""
@@ -64,7 +64,7 @@ class Founding:
             context.log(f"this node is {name}")
             self._lifecycle.set_address(address.named(name), now)
             self._greet_anew("this node knows its name now")
-            self._peers.moved = True
+            self._peers.members_changed = True
 
     def unanswered(self, key: str, reason: str) -> None:
         """Records why dialling `key` failed, or why its link ended."""
@@ -120,8 +120,8 @@ class Founding:
         links = self._links
         others = [info for info in links.infos.values() if info.founders or info.cluster in (None, *NO_CLUSTER)]
         if len(others) < len(links.infos):
-            self._knows_until = now + context.config.replace_timeout
-        if context.knows_cluster != (now < self._knows_until):
+            self._knows_cluster_until = now + context.config.replace_timeout
+        if context.knows_cluster != (now < self._knows_cluster_until):
             context.knows_cluster = not context.knows_cluster
             why = "this node has heard of a cluster" if context.knows_cluster else "no cluster member was heard lately"
             for info in others:
@@ -143,12 +143,12 @@ class Founding:
         """
         context = self._context
         names = context.names.listed
-        if self._began_without and context.raft.last_applied == context.raft.log.last_index:
-            self._began_without = False
+        if self._began_without_peers and context.raft.last_applied == context.raft.log.last_index:
+            self._began_without_peers = False
             if phase_of(context.raft, context.sessions, has_peers=False) is Phase.ALONE:
                 self._lifecycle.give_up("this node was a single-node cluster, and has `peers` now", now)
-        if self._said != context.cluster_token:
-            self._said = context.cluster_token
+        if self._greeted_token != context.cluster_token:
+            self._greeted_token = context.cluster_token
             self._greet_anew("this node has joined or left a cluster")
         phase = context.phase
         if not phase.may_found:

@@ -69,7 +69,7 @@ class LeaderWork:
         self._waiting: list[_ProposalRequest] = []
         """Proposals that must wait, because this leader is handing over or another voter change is under way."""
         self._waiting_bytes = 0
-        self._wanted: tuple[AddVoter | DelVoter, _ProposalRequest] | None = None
+        self._wanted_change: tuple[AddVoter | DelVoter, _ProposalRequest] | None = None
         """The voter change that the policy chose at the last heartbeat, while it waits for its round."""
         self._next_change_at = 0.0
         """When the policy may choose its next voter change. A new leader's first tick may come before its heartbeat."""
@@ -77,13 +77,13 @@ class LeaderWork:
         self.leadership = context.raft.leadership
         self._common_level = (1, 0.0)
         """The highest level that all members agree to, and since when."""
-        self._ahead = (-1, context.state)
+        self._log_state = (-1, context.state)
         """The state after the log up to an index, which may be ahead of the applied state."""
 
     @property
     def is_idle(self) -> bool:
         """Whether no proposal and no voter change of the policy is waiting."""
-        return not self._waiting and self._wanted is None
+        return not self._waiting and self._wanted_change is None
 
     # ------------------------------------------------------------------ proposals
 
@@ -126,7 +126,7 @@ class LeaderWork:
             or raft.accepts_proposals
             or (len(self._waiting) < config.max_pending and len(raw) <= config.max_pending_bytes - self._waiting_bytes)
         ):
-            self._keep(request)  # appended in this turn, after everything that came earlier
+            self._defer(request)  # appended in this turn, after everything that came earlier
 
     def _frees_disk_space(self, raw: bytes) -> bool:
         """Returns whether every command of an entry frees disk space, and enough space is left to store the entry."""
@@ -148,7 +148,7 @@ class LeaderWork:
             and context.raft.accepts_proposals
         ):
             self._raise_level(now)  # at once, so that the first command already has the new level
-        if self._wanted is not None and context.raft.accepts_proposals:
+        if self._wanted_change is not None and context.raft.accepts_proposals:
             self._try_wanted(now)
         if self._waiting and context.raft.accepts_proposals:
             waiting = self._waiting
@@ -167,9 +167,9 @@ class LeaderWork:
             self._refuse(request, error)
         else:
             if not is_done:
-                self._keep(request)
+                self._defer(request)
 
-    def _keep(self, request: _ProposalRequest) -> None:
+    def _defer(self, request: _ProposalRequest) -> None:
         self._waiting.append(request)
         self._waiting_bytes += len(request.raw)
 
@@ -289,11 +289,11 @@ class LeaderWork:
         applied = context.raft.last_applied
         if applied == log.last_index:
             return context.state
-        seen, state = self._ahead
+        seen, state = self._log_state
         if seen < applied:
             seen = applied
             state = context.state.copy()
-        self._ahead = (log.last_index, state)
+        self._log_state = (log.last_index, state)
         for index, line in log.cluster_lines(seen + 1, log.last_index + 1):
             try:
                 state.apply(index, parse_entry(line.split(b" ", 1)[1]))
@@ -450,8 +450,8 @@ class LeaderWork:
             self._changes.add_as_leader(Failover(replica.id, primary.id, primary.shard_id, epoch).encode(), now)
         is_free = not (self._waiting or context.raft.voter_change_pending) and now >= self._next_change_at
         change = voter_entry(view, config.max_voters, config.replace_timeout) if is_free else None
-        if self._wanted is None or self._wanted[0] != change:
-            self._wanted = None if change is None else (change, _ProposalRequest(change.encode(), None))
+        if self._wanted_change is None or self._wanted_change[0] != change:
+            self._wanted_change = None if change is None else (change, _ProposalRequest(change.encode(), None))
         if change is not None:
             self._next_change_at = now + config.heartbeat_interval
         self._try_wanted(now)
@@ -462,9 +462,9 @@ class LeaderWork:
 
     def _try_wanted(self, now: float) -> None:
         """Appends the voter change of the policy if it is due. A refused one is tried again at the next heartbeat."""
-        if self._wanted is None:
+        if self._wanted_change is None:
             return
         with suppress(Rejected):
-            if not self._change_voters(*self._wanted, now):
+            if not self._change_voters(*self._wanted_change, now):
                 return
-        self._wanted = None
+        self._wanted_change = None

@@ -224,7 +224,7 @@ class Lifecycle:
             node_id: Any = getattr(entry, "node_id", None)
             context.event(event, node_id, index)
         if isinstance(entry, (AddVoter, DelVoter, NodeInfo, NodeJoin, NodeForget)):
-            self._peers.moved = True
+            self._peers.members_changed = True
         if isinstance(entry, SlotChange) and entry.source_id == context.node_id and context.state_machine is None:
             self._follow_last_slot(index, entry.target_id, now)
         if isinstance(entry, SetReplicaOf):
@@ -356,7 +356,7 @@ class Lifecycle:
             raise Replaced(self._successor())
         context.raft.remove(now)
         self._fail_waiting(lambda sent: Forgotten(FORGOTTEN).once_sent(sent), "forgotten")
-        self._peers.moved = True
+        self._peers.members_changed = True
         context.orders.wants_rewrite = True
         context.event("removed", context.node_id)
         context.report("this node was forgotten by its cluster: it waits for CLUSTER RESET")

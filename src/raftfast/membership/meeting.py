@@ -81,7 +81,7 @@ class Meetings:
     def _dial(self, asked: _OwnMeet) -> None:
         self._count += 1
         self.asked[f"{MEET_TARGET}{self._count}"] = asked
-        self._peers.moved = True
+        self._peers.members_changed = True
 
     @property
     def _ring_timeout(self) -> float:
@@ -157,7 +157,7 @@ class Meetings:
 
     def _set_answered(self, asked: _OwnMeet) -> None:
         """Marks the MEET as answered, so that the other node is dialled like any member."""
-        self._peers.moved |= not asked.answered
+        self._peers.members_changed |= not asked.answered
         asked.answered = True
 
     def tick(self, now: float) -> None:
@@ -212,7 +212,7 @@ class Meetings:
             return
         if asked.info is not None:
             self._links.close(asked.info, "the MEET is over")
-        self._peers.moved = True
+        self._peers.members_changed = True
         self._context.answer(asked.token, None, None if error is None else MeetError(error))
         self._context.orders.busy |= bool(self.kept)
 

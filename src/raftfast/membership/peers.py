@@ -35,7 +35,7 @@ class Peers:
         self._links = links
         self._changes = changes
         self.tail: dict[str, tuple[int, Address]] = {}
-        self.moved = True
+        self.members_changed = True
         """Whether members or addresses have changed since the last `publish_members`."""
         self._by_name: frozenset[str] = frozenset()
         """Members that are dialled by their own names now."""
@@ -111,7 +111,7 @@ class Peers:
         log = self._context.raft.log
         self.tail.clear()
         self.on_appended(self._context.raft.last_applied + 1, log.last_index + 1)
-        self.moved = True
+        self.members_changed = True
 
     def on_appended(self, first: int, end: int) -> None:
         """Reads new log lines, so that the nodes they name are known at once."""
@@ -123,7 +123,7 @@ class Peers:
                     continue  # it will have no effect, which is reported when it is applied
                 if isinstance(entry, NodeJoin):
                     self.tail[entry.node_id] = (index, nodesconf.parse_address(entry.address))
-                    self.moved = True
+                    self.members_changed = True
 
     def on_applied(self) -> None:
         """Forgets the NODE_JOINs that are part of the applied state now."""
@@ -191,7 +191,7 @@ class Peers:
             )
         if away != self._by_name:
             self._by_name = away
-            self.moved = True
+            self.members_changed = True
 
     def _other_address(self, info: LinkInfo) -> NodeInfo | None:
         """Returns the entry that stores the address which a member announces; None if the state already has it."""
@@ -210,7 +210,7 @@ class Peers:
     def publish_members(self) -> None:
         """Tells Raft who the members are, and the node whom to dial."""
         context = self._context
-        self.moved = False
+        self.members_changed = False
         context.orders.busy = True
         context.orders.dial = {}
         if context.phase is not Phase.FORGOTTEN:

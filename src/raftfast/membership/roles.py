@@ -61,11 +61,11 @@ class Roles:
         self._pause: _WritePause | None = None
         self._links = links
         self.data_plane = DataPlane()
-        self._told: object = None
+        self._notified_role: object = None
         """The role that the data plane was last told."""
-        self._shared: dict[int, dict[str, int]] = {}
+        self._sent_offsets: dict[int, dict[str, int]] = {}
         """The offsets that were last sent on each link."""
-        self._stored = self._seen = context.open_slots
+        self._stored_slots = self._seen_slots = context.open_slots
         self.paused_at: int | None = None
         """The offset at which the primary paused its writes, after `ask_for_pause`."""
 
@@ -77,8 +77,8 @@ class Roles:
             return
         primary = context.state.nodes.get(mine.primary_id or "")
         role = mine.slot_bits if primary is None else (primary.address.ip, primary.address.port)
-        if role != self._told and context.phase.is_inside:
-            self._told = role
+        if role != self._notified_role and context.phase.is_inside:
+            self._notified_role = role
             if primary is None:
                 context.open_slots = context.open_slots.of_owner(mine.slot_bits)
                 self.data_plane.lead(mine)
@@ -98,15 +98,15 @@ class Roles:
         context = self._context
         if self._pause is not None:
             self._extend_pause(self._pause, now)
-        stays = context.open_slots == self._seen
-        self._seen = context.open_slots
-        if stays and context.open_slots != self._stored:
-            self._stored = context.open_slots
+        stays = context.open_slots == self._seen_slots
+        self._seen_slots = context.open_slots
+        if stays and context.open_slots != self._stored_slots:
+            self._stored_slots = context.open_slots
             context.orders.wants_rewrite = True
         if context.raft.leadership is not None:
             self._share_offsets(context.raft.leadership, now)
         else:
-            self._shared = {}  # another leader may send other offsets meanwhile
+            self._sent_offsets = {}  # another leader may send other offsets meanwhile
 
     def _share_offsets(self, leadership: Leadership, now: float) -> None:
         """Sends all known replication offsets to every member when they have changed.
@@ -121,15 +121,15 @@ class Roles:
         relevant = previous.keys() | {node.primary_id for node in context.state.nodes.values()}
         known = previous | {node_id: offset for node_id, offset in heard.items() if offset or node_id in relevant}
         offsets = {node_id: known[node_id] for node_id in known if node_id in context.state.nodes}
-        if offsets != previous:  # otherwise keep the same object, because `_shared` compares by identity
+        if offsets != previous:  # otherwise keep the same object, because `_sent_offsets` compares by identity
             context.repl_offsets = offsets
         offsets = context.repl_offsets
-        before = self._shared
-        self._shared = {}
+        before = self._sent_offsets
+        self._sent_offsets = {}
         message = ReplOffsets(tuple(offsets.items()))
         for peer, info in self._links.outbound.items():
             if offsets and peer in leadership.peers:
-                self._shared[info.link] = offsets
+                self._sent_offsets[info.link] = offsets
                 if before.get(info.link) is not offsets:
                     self._links.send(info, message, now)
 

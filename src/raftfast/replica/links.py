@@ -295,8 +295,8 @@ class Links:
         if info.outbound is isinstance(greeting, Hello) or info.node_id is not None:
             self.close(info, f"an unexpected {type(greeting).__name__.upper()}")
             return
-        self._read(info, greeting)
-        self._remember(greeting.node_id, info.address, is_valkey=greeting.cluster is None)
+        self._record_greeting(info, greeting)
+        self._remember_address(greeting.node_id, info.address, is_valkey=greeting.cluster is None)
         if not info.outbound:  # also before a refusal, because it tells the peer the reason
             self.send(info, Hi(*self._context.greeting(to_raftfast=greeting.cluster is not None)), now)
         refusal = self._refusal(info, greeting)
@@ -333,7 +333,7 @@ class Links:
             return f"this cluster is at level {level}: install raftfast {release} or newer there, and check `max_level`"
         return None
 
-    def _read(self, info: LinkInfo, greeting: Hello | Hi) -> None:
+    def _record_greeting(self, info: LinkInfo, greeting: Hello | Hi) -> None:
         info.cluster = greeting.cluster
         info.level = max(1, greeting.level)
         try:
@@ -352,7 +352,7 @@ class Links:
             address = Address(info.peer_ip, address.port, address.cport, address.hostname, address.aux)
         info.address = address
 
-    def _remember(self, node_id: str, address: Address | None, *, is_valkey: bool) -> None:
+    def _remember_address(self, node_id: str, address: Address | None, *, is_valkey: bool) -> None:
         if address is not None:
             self.heard_addresses.pop(node_id, None)
             self.heard_addresses[node_id] = address

@@ -31,7 +31,7 @@ class SnapshotReceiver:
         self._context = context
         self._links = links
         self._max_waiting = 2 * context.config.snapshot_inflight * context.config.snapshot_piece_bytes
-        self._asked_meanwhile: tuple[int, InstallSnapshot | SnapshotPiece] | None = None
+        self._deferred: tuple[int, InstallSnapshot | SnapshotPiece] | None = None
         self._link = 0
         self._clear()
 
@@ -48,7 +48,7 @@ class SnapshotReceiver:
     @property
     def is_busy(self) -> bool:
         """Whether a snapshot is being received or installed."""
-        return self.ordered > 0 or self._context.installing or self._asked_meanwhile is not None
+        return self.ordered > 0 or self._context.installing or self._deferred is not None
 
     # ------------------------------------------------------------------ pieces
 
@@ -74,7 +74,7 @@ class SnapshotReceiver:
         )
         is_here = self._context.installing or (self.name == name and self.ordered == total)
         if is_here and name != self.name:
-            self._asked_meanwhile = (info.link, message)  # taken after the install; the sender waits until then
+            self._deferred = (info.link, message)  # taken after the install; the sender waits until then
             return
         if not is_here and (name != self.name or isinstance(message, InstallSnapshot)):
             self.give_up()
@@ -189,8 +189,8 @@ class SnapshotReceiver:
 
     def resume_deferred(self, now: float) -> None:
         """Handles the message that had to wait for the end of the install."""
-        asked = self._asked_meanwhile
-        self._asked_meanwhile = None
+        asked = self._deferred
+        self._deferred = None
         if asked is not None:
             info = self._links.infos.get(asked[0])
             if info is not None:
