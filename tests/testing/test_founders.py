@@ -146,7 +146,7 @@ def test_simulator_keeps_a_majority_of_the_folders_once_all_have_stored_the_foun
     simulation = simulated()
     assert simulation.run_until(lambda: all(map(has_stored_founding, simulation.nodes)), 10.0)
     first, second, _ = simulation.nodes
-    seen = founders._Seen()
+    seen = founders._SeenClusters()
     assert founders._may_lose(simulation, first, seen)
     first.wipe()
     assert not founders._may_lose(simulation, second, seen)
