@@ -1,6 +1,6 @@
 """Compares the speed of this checkout with that of another build of raftfast, with and without a secret.
 
-    python benchmarks/builds.py OTHER [--rounds 70] [--peer]
+    python benchmarks/builds.py OTHER [--rounds 60] [--peer]
 
 OTHER is the folder from which the other build is imported. For a release, these commands make one:
 
@@ -108,7 +108,7 @@ def file_system() -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("other", type=Path, help="the folder that has the package raftfast of the other build")
-    parser.add_argument("--rounds", type=int, default=70, help="how often each cluster gets each load (70)")
+    parser.add_argument("--rounds", type=int, default=60, help="how often each cluster gets each load (60)")
     parser.add_argument("--peer", action="store_true", help="also measure the C library")
     parser.add_argument("--prefix", type=Path, metavar="DIR", help="where the C library is, as for peer.py")
     given = parser.parse_args()
