@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable, Iterator
 
+import pytest
 from wiring import End, Host, Wiring
 
 from raftfast.cluster.entries import NodeForget
+from raftfast.errors import SnapshotError
 from raftfast.member import Client, PeerNames
 from raftfast.messages import Message, Module, Propose
 from raftfast.runtime.client_driver import ClientDriver
@@ -38,17 +41,22 @@ class ClientHost(Host):
         return False
 
 
+def add_client(world: Wiring, peers: str) -> Host:
+    client = world.hosts["x"] = ClientHost(world, "x", 9)
+    client.names = PeerNames(tuple(f"{name}:17000" for name in sorted(peers)))
+    client.start()
+    return client
+
+
 def cluster_with_client(member: str, later: str = "") -> tuple[Wiring, Host]:
     """Returns a cluster that `a` leads, and a ready client of `member`. It may change to those in `later`."""
     world = Wiring("abc")
     world.form("abc")
     world.done(world["a"].propose(b"first"))
     world.run(0.1)
-    client = world.hosts["x"] = ClientHost(world, "x", 9)
-    client.names = PeerNames(tuple(f"{name}:17000" for name in sorted(member + later)))
+    client = add_client(world, member + later)
     for name in later:
         world.part("x", name)
-    client.start()
     world.until(lambda: not client.member.waits_for)
     world.heal()
     return world, client
@@ -108,3 +116,30 @@ def test_client_sends_its_command_to_another_member_if_its_own_is_forgotten() ->
     world.done(world["a"].entry(NodeForget(world["b"].id, 0)))
     world.done(client.propose(b"second"))
     assert client.machine.applied == [b"first", b"second"]
+
+
+@pytest.mark.parametrize("fails_at_once", [False, True])
+def test_client_does_not_make_members_repeat_a_snapshot_that_fails(fails_at_once: bool) -> None:
+    world = Wiring("abc", trim_keep=1, trim_keep_time=0.0)  # so that no stored state is new enough
+    world.form("abc")
+    world.done(world["a"].propose(b"first"))
+    world.run(0.3)
+    attempts = []
+
+    def failing_pieces() -> Iterator[bytes]:
+        raise SnapshotError("a value of a wrong type")
+        yield b""
+
+    def snapshot() -> Iterable[bytes]:
+        attempts.append(world.now)
+        return list(failing_pieces()) if fails_at_once else failing_pieces()
+
+    for name in "abc":
+        world[name].machine.snapshot = snapshot
+    client = add_client(world, "abc")
+    world.run(3.0)
+    assert len(attempts) == 3
+    assert client.member.waits_for.count("a value of a wrong type") == 3
+    for name in "abc":
+        del world[name].machine.snapshot
+    world.until(lambda: client.machine.applied == [b"first"])

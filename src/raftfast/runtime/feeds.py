@@ -40,6 +40,9 @@ _HEAD_BYTES = 70
 _SILENT_TIMEOUTS = 10
 """Node timeouts after which a silent client is dropped, and an unused snapshot is deleted."""
 
+_RETRY_TIMEOUTS = 4
+"""Node timeouts after which a snapshot that failed is tried again. Each attempt may pause this member."""
+
 _ORPHAN_TIMEOUTS = 4
 """Node timeouts for which the session of a lost client must be unused. By then none of its commands is open."""
 
@@ -129,6 +132,8 @@ class Feeds:
         self._check_at = 0.0
         self._snapshots: list[_Snapshot] = []
         self._failed_app: AppFile | None = None
+        self._failure = ("", 0.0)
+        """Why the last snapshot has failed, and until when clients that need one are refused."""
         self._orphans: dict[str, int | None] = {}
         """The sessions of lost clients, each with the index of its last entry at the previous check."""
         self._orphans_at = 0.0
@@ -206,7 +211,7 @@ class Feeds:
     def _on_poll(self, feed: _Feed, poll: FeedPoll) -> None:
         member = self._member
         config = self._config
-        refusal = self._refusal()
+        refusal = self._refusal() or (self._recent_failure() if poll.needs_state and feed.after is None else "")
         if refusal:
             self._refuse(feed, refusal)
             return
@@ -377,10 +382,15 @@ class Feeds:
         if not self._snapshots or self._snapshots[-1].index < least_index:
             if member.raft.last_applied < max(least_index, member.ahead.index) or member.installing:
                 return
+            if refusal := self._recent_failure():
+                self._refuse(feed, refusal)
+                return
             try:
                 self._make_snapshot(least_index)
             except Exception as error:  # also of the user's `snapshot`: no client may end its member
-                self._refuse(feed, f"it can't write a snapshot: {error}")
+                refusal = f"it can't write a snapshot: {error}"
+                self._note_failure(refusal)
+                self._refuse(feed, refusal)
                 return
         snapshot = feed.snapshot = self._snapshots[-1]
         snapshot.used_at = self._clock()
@@ -442,12 +452,22 @@ class Feeds:
             return
         self._delete(snapshot)
         self._failed_app = snapshot.stored  # a rewrite may have replaced it
+        if snapshot.stored is None:
+            self._note_failure(reason)
         for feed in [feed for feed in self.by_link.values() if feed.snapshot is snapshot]:
             if snapshot.stored is None:
-                self._driver.world.log(_WARNING, f"this member refuses a client: {reason}")
                 self._refuse(feed, reason)
             else:
                 self._begin_snapshot(feed, snapshot.index)
+
+    def _note_failure(self, reason: str) -> None:
+        self._failure = (reason, self._clock() + _RETRY_TIMEOUTS * self._config.node_timeout)
+        self._driver.world.log(_WARNING, f"this member refuses a client: {reason}")
+
+    def _recent_failure(self) -> str:
+        """Returns why a snapshot has failed lately, or an empty text."""
+        reason, until = self._failure
+        return reason if self._clock() < until else ""
 
     def _delete(self, snapshot: _Snapshot) -> None:
         self._snapshots.remove(snapshot)
