@@ -223,7 +223,7 @@ def _follow(disk: ModuleType) -> Call:
         for frame in frames:
             lane.feed(frame)
             lane.stored()
-        lane.take()
+        lane.take_message()
 
     return follow
 

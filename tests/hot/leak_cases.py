@@ -393,7 +393,7 @@ def disk() -> Iterable[tuple[str, list[Call], int]]:
     yield "write", [lambda data=data: _written(writer, file, data) for data in LINES[:4]], CALLS // 5
     yield "write to no file", [lambda: _written(writer, 1 << 30, LINES[2])], CALLS // 5
     refused = [(None, 0, LINES[2]), (file, -1, LINES[2]), (file, 0, None)]
-    yield "write and take, refused", [writer.take, *calling(lambda given: writer.write(*given), refused)], CALLS
+    yield "write and take, refused", [writer.take_result, *calling(lambda given: writer.write(*given), refused)], CALLS
     yield "Writer, closed", [lambda: disk_c.Writer().close()], SLOW_CALLS // 3
     yield "Writer, dropped", [_dropped], SLOW_CALLS // 3
 
@@ -401,7 +401,7 @@ def disk() -> Iterable[tuple[str, list[Call], int]]:
 def _written(writer: disk_c.Writer, file: int, data: bytes) -> None:
     writer.write(file, 0, data)
     select.select([writer], [], [])
-    writer.take()
+    writer.take_result()
 
 
 def _dropped() -> None:

@@ -287,7 +287,7 @@ def test_twins_agree_over_long_random_sequences_of_calls() -> None:
         limits = source.choice((1, 3, 50)), source.choice((1, 60, 4000)), source.choice((-127, 30, 200))
         twins = [intake_of(batch, *limits) for batch in TWINS]
         for intake in twins:
-            intake.most_entry_commands = 1 + seed % 7
+            intake.max_entry_commands = 1 + seed % 7
         held: list[list[Any]] = [[] for _ in twins]
         for _ in range(120):
             commands = [source.choice((b"", b"x", b"\n\\", b"." * 33)) for _ in range(source.randrange(9))]
@@ -426,7 +426,7 @@ def test_finalizer_can_submit_a_command_while_others_are_added() -> None:
     try:
         for _ in range(20):
             intake = intake_of(batch, 1000, 1 << 20)
-            intake.most_entry_commands = 3
+            intake.max_entry_commands = 3
             waiters = [Waiter() for _ in range(40)]
             mine = [[b"mine"] * (1 + number % 2) for number in range(40)]
             kept = [(number, number) for number in range(3000)]  # so that no freed tuple can be reused

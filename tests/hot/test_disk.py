@@ -45,7 +45,7 @@ def file(tmp_path):
 def result_of(writer, fd: int, offset: int, data: bytes) -> int:
     writer.write(fd, offset, data)
     select.select([writer], [], [])
-    return writer.take()
+    return writer.take_result()
 
 
 def threads() -> list[threading.Thread]:
@@ -85,7 +85,7 @@ def test_event_loop_can_watch_the_writer(writer, file, run):
         sizes: list[int] = []
 
         def take() -> None:
-            sizes.append(writer.take())
+            sizes.append(writer.take_result())
             if len(sizes) < 5:
                 writer.write(file.fileno(), sum(sizes), b"%d\n" % len(sizes))
             else:
@@ -103,7 +103,7 @@ def test_event_loop_can_watch_the_writer(writer, file, run):
 def test_writer_becomes_readable_when_a_write_ends(writer, file):
     writer.write(file.fileno(), 0, BIG)
     select.select([writer], [], [])
-    assert writer.take() == len(BIG)
+    assert writer.take_result() == len(BIG)
 
 
 @pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: there is no compiled leaf")
@@ -113,7 +113,7 @@ def test_the_compiled_thread_needs_no_gil(file):
     watched = (ctypes.c_int * 2)(writer.fileno(), select.POLLIN)
     writer.write(file.fileno(), 0, BIG)
     assert ctypes.PyDLL(None).poll(watched, 1, 60_000) == 1
-    assert writer.take() == len(BIG)
+    assert writer.take_result() == len(BIG)
     writer.close()
 
 
@@ -165,15 +165,15 @@ def test_write_refuses_invalid_arguments_immediately(writer, file, case):
 
 
 def test_calls_in_the_wrong_order_raise_invariant_violation(writer, file):
-    assert writer.take() is None
+    assert writer.take_result() is None
     with pytest.raises(InvariantViolation, match="the thread was not lent"):
         writer.take_back()
     writer.write(file.fileno(), 0, b"x")
     with pytest.raises(InvariantViolation, match="the previous write is not finished"):
         writer.write(file.fileno(), 0, b"y")
     select.select([writer], [], [])
-    assert writer.take() == 1
-    assert writer.take() is None
+    assert writer.take_result() == 1
+    assert writer.take_result() is None
     with pytest.raises(TypeError, match="can't be pickled or copied"):
         writer.__reduce__()
 
@@ -182,9 +182,9 @@ def test_take_returns_none_while_the_write_runs(writer, file):
     writer.write(file.fileno(), 0, b"x")
     select.select([writer], [], [])
     signal = os.read(writer.fileno(), 8)  # as if the write were still running
-    assert writer.take() is None
+    assert writer.take_result() is None
     os.write(writer.descriptors()[-1], signal)
-    assert writer.take() == 1
+    assert writer.take_result() == 1
 
 
 # The end.
@@ -202,7 +202,7 @@ def test_close_waits_for_the_write(disk, file):
         os.fstat(fd)
     writer.close()
     assert writer.fileno() == -1
-    for call in (writer.take, lambda: writer.write(file.fileno(), 0, b"x")):
+    for call in (writer.take_result, lambda: writer.write(file.fileno(), 0, b"x")):
         with pytest.raises(InvariantViolation, match="the writer is closed"):
             call()
 
@@ -229,7 +229,7 @@ def test_forked_child_cannot_use_the_writer_or_take_its_result(writer, file):
     if child == 0:
         refused = 0
         try:
-            for call in (writer.take, lambda: writer.write(file.fileno(), 0, b"y")):
+            for call in (writer.take_result, lambda: writer.write(file.fileno(), 0, b"y")):
                 try:
                     call()
                 except InvariantViolation:
@@ -238,7 +238,7 @@ def test_forked_child_cannot_use_the_writer_or_take_its_result(writer, file):
         finally:
             os._exit(refused)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 2
-    assert writer.take() == 1
+    assert writer.take_result() == 1
     assert result_of(writer, file.fileno(), 1, b"z") == 1
 
 

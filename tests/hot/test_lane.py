@@ -37,18 +37,18 @@ def lane(impl):
 def test_commands_become_log_lines_and_are_acknowledged(lane):
     message = commands(b"3 APP one", b"3 BATCH two\0\r")
     assert lane.feed(wire.encode(message)) == nodesconf.log_lines(11, message.lines)
-    assert lane.take() is None
+    assert lane.take_message() is None
     assert wire.decode(lane.stored()[8:]) == AppendEntriesAck(TERM, True, 12, -5, 7)
-    assert lane.take() == message
+    assert lane.take_message() == message
     assert lane.taken_text == nodesconf.log_lines(11, message.lines)
-    assert lane.take() is None
+    assert lane.take_message() is None
     assert lane.end() == (None, b"")
 
 
 def test_heartbeat_is_acknowledged_without_storing_anything(lane):
     assert lane.feed(wire.encode(commands())) == b""
     assert wire.decode(lane.stored()[8:]) == AppendEntriesAck(TERM, True, 10, -5, 7)
-    assert lane.take() == commands()
+    assert lane.take_message() == commands()
 
 
 def test_take_joins_all_stored_messages_into_one(lane):
@@ -56,7 +56,7 @@ def test_take_joins_all_stored_messages_into_one(lane):
     lane.stored()
     lane.feed(wire.encode(commands(b"3 APP 3", index=12, commit=12, number=8)))
     lane.stored()
-    assert lane.take() == commands(b"3 APP 1", b"3 APP 2", b"3 APP 3", commit=12, number=8)
+    assert lane.take_message() == commands(b"3 APP 1", b"3 APP 2", b"3 APP 3", commit=12, number=8)
 
 
 def test_end_returns_entries_not_yet_stored_and_unread_bytes(lane):
@@ -65,7 +65,7 @@ def test_end_returns_entries_not_yet_stored_and_unread_bytes(lane):
     second = commands(b"3 APP 2", index=11)
     third = wire.encode(commands(b"3 APP 3", index=12))
     lane.feed(wire.encode(second) + third[:20])
-    assert lane.take() == commands(b"3 APP 1")
+    assert lane.take_message() == commands(b"3 APP 1")
     assert lane.end() == (second, third[:20])
 
 
@@ -86,7 +86,7 @@ def test_other_messages_end_the_lane_and_are_left_for_the_node(lane, message):
     frame = wire.encode(message)
     assert lane.feed(frame + b"more") is None
     assert lane.has_ended
-    assert lane.take() is None
+    assert lane.take_message() is None
     assert lane.end() == (None, frame + b"more")
 
 
@@ -125,8 +125,8 @@ def test_twins_agree_on_random_streams(seed):
         if texts[0] is not None:
             assert lanes[0].stored() == lanes[1].stored()
         if rng.random() < 0.3:
-            assert lanes[0].take() == lanes[1].take()
-    ends = [(lane.take(), lane.end(), lane.has_ended, lane.counts()[:4]) for lane in lanes]
+            assert lanes[0].take_message() == lanes[1].take_message()
+    ends = [(lane.take_message(), lane.end(), lane.has_ended, lane.counts()[:4]) for lane in lanes]
     assert ends[0] == ends[1]
 
 
@@ -176,7 +176,7 @@ def test_thread_stores_commands_before_it_acknowledges_them(lent, tmp_path):
     assert lent.acks() == [11]
     assert (tmp_path / "log").read_bytes() == nodesconf.log_lines(11, message.lines)
     assert select.select([lent.writer], [], [], 5)[0]
-    assert lent.lane.take() == message
+    assert lent.lane.take_message() == message
     assert not select.select([lent.writer], [], [], 0)[0]
     messages_in, bytes_in, messages_out, bytes_out, times = lent.lane.counts()
     assert (messages_in, messages_out, len(times)) == (1, 1, 1)
@@ -194,11 +194,11 @@ def test_taking_the_link_back_loses_no_command_and_repeats_no_acknowledgement(tm
     taken: list[bytes] = []
     for message in sent:
         lent.leader.sendall(wire.encode(message))
-        if rng.random() < 0.3 and (news := lent.lane.take()):
+        if rng.random() < 0.3 and (news := lent.lane.take_message()):
             taken += news.lines
     time.sleep(rng.random() * 0.002)
     lent.writer.take_back()
-    if news := lent.lane.take():
+    if news := lent.lane.take_message():
         taken += news.lines
     begun, unread = lent.lane.end()
     acknowledged = lent.acks(0) or [10]
@@ -208,7 +208,7 @@ def test_taking_the_link_back_loses_no_command_and_repeats_no_acknowledgement(tm
         text = nodesconf.log_lines(11 + len(taken), begun.lines)
         lent.writer.write(lent.file, len(stored), text)
         select.select([lent.writer], [], [], 5)
-        assert lent.writer.take() == len(text)
+        assert lent.writer.take_result() == len(text)
         stored += text
         taken += begun.lines
     assert (tmp_path / "log").read_bytes() == stored
@@ -231,7 +231,7 @@ def test_thread_seals_each_write_to_a_filled_file(tmp_path):
         assert lent.acks() == [index]
         wanted.append(nodesconf.log_line(index, line))
         assert (tmp_path / "log").read_bytes() == wanted.data
-    assert lent.lane.take() == commands(*lines)
+    assert lent.lane.take_message() == commands(*lines)
     assert lent.lane.taken_text == wanted.data.rstrip(b"\n") + b"\n"
     lent.close()
 
@@ -260,12 +260,12 @@ def test_failed_write_is_not_acknowledged_and_its_error_is_reported(tmp_path):
     assert select.select([lent.writer], [], [], 5)[0]
     assert lent.lane.has_ended
     lent.writer.take_back()
-    assert lent.lane.take() is None
+    assert lent.lane.take_message() is None
     assert lent.lane.end() == (message, b"")
     with open(tmp_path / "healthy", "wb") as healthy:
         lent.writer.write(healthy.fileno(), 0, nodesconf.log_lines(11, message.lines))
         assert select.select([lent.writer], [], [], 5)[0]
-        assert lent.writer.take() == -errno.ENOSPC
+        assert lent.writer.take_result() == -errno.ENOSPC
     assert lent.acks(0) == []
     lent.close()
 
@@ -293,7 +293,7 @@ def test_thread_stops_reading_if_too_much_waits_for_the_node(lent):
         if lent.lane.has_ended:
             break
     assert lent.lane.has_ended
-    assert sum(map(len, lent.lane.take().lines)) < 5 << 20
+    assert sum(map(len, lent.lane.take_message().lines)) < 5 << 20
 
 
 @needs_thread

@@ -74,7 +74,7 @@ class Lent:
     def wait_for_its_end(self) -> None:
         while not self.lane.has_ended:
             assert select.select([self.writer], [], [], 5)[0]
-            self.lane.take()
+            self.lane.take_message()
 
     def close(self) -> None:
         self.writer.close()
@@ -108,7 +108,7 @@ def test_thread_decrypts_commands_in_any_pieces_and_encrypts_its_answers():
             time.sleep(0.001)
         assert lent.acks() == [11]
         assert os.pread(lent.file, 50_000, 0).endswith(message.lines[0] + b"\n")
-        assert lent.lane.take() == message
+        assert lent.lane.take_message() == message
 
 
 @pytest.mark.parametrize("seed", range(40))
@@ -121,7 +121,7 @@ def test_both_directions_go_on_without_a_gap_after_the_link_is_taken_back(seed):
             lent.send(message)
             time.sleep(rng.choice((0, 0, 0.0001)))
         lent.writer.take_back()
-        taken = lent.lane.take()
+        taken = lent.lane.take_message()
         begun, unread = lent.lane.end()
         lent.link.sendall(lent.cipher.encrypt(wire.encode(AppendEntriesAck(TERM, True, 99))))
         stored = len(taken.lines) if taken else 0
@@ -153,7 +153,7 @@ def test_nothing_is_encrypted_for_a_write_that_ends_after_the_link_was_taken_bac
             lent.send(commands(b"3 APP " + b"x" * 100_000))
             assert Watched.decrypted.wait(5)
             lent.writer.take_back()
-            lent.lane.take()
+            lent.lane.take_message()
             begun, _ = lent.lane.end()
     assert Watched.encrypted == 0
 
@@ -212,7 +212,7 @@ class Slow(Cipher):
 
 def wait_for_the_lock_in_each_way() -> None:
     with lending(Slow) as lent:
-        for call in (lent.lane.take, lent.lane.counts, lent.writer.take_back):
+        for call in (lent.lane.take_message, lent.lane.counts, lent.writer.take_back):
             Slow.has_begun.clear()
             lent.send(commands())
             assert Slow.has_begun.wait(5)

@@ -181,21 +181,21 @@ def test_steady_leader_commits_entries_that_a_majority_has(impl: str) -> None:
     message = AppendEntries(ME, 7, 3, 5, 3, (7, 7), (b"7 APP - x", b"7 APP - y"), 0)
     assert path.append([b"APP - x", b"APP - y"], 2.0) == ((1, 4, message.lines), [(0, message), (1, message)])
     assert waits == [{"log": 2.0}, {"snapshot": 0.5, "log": 2.0}]
-    assert path.message_came(1, AppendEntriesAck(7, True, 4, 0, 0), 3.0) is leaf(impl, "lead").QUIET
+    assert path.on_message(1, AppendEntriesAck(7, True, 4, 0, 0), 3.0) is leaf(impl, "lead").NO_ORDERS
     assert waits == [{"log": 2.0}, {}]
     assert path.stored(1, 4.0) == (None, [])
     assert (raft.now, raft.commit_index, writes.index, len(writes)) == (4.0, 4, 5, 0)
     made.newest_awaited = 5
-    assert path.message_came(0, AppendEntriesAck(7, True, 5, 0, 0), 5.0) == "notices"
+    assert path.on_message(0, AppendEntriesAck(7, True, 5, 0, 0), 5.0) == "notices"
 
 
 def test_a_steady_leader_sends_its_own_commands_while_all_members_have_room(impl: str) -> None:
     given = iter([b"APP - x", None])
     path, _, _, made, _ = steady(impl, lambda term, now: (term, now) == (7, 2.0) and next(given))
-    assert path.commands_came(2.0)[0] == (1, 4, (b"7 APP - x",))
-    assert path.commands_came(2.0) == (2.0,)
+    assert path.on_commands(2.0)[0] == (1, 4, (b"7 APP - x",))
+    assert path.on_commands(2.0) == (2.0,)
     made.peers[PEERS[0]].inflight_bytes = 1 << 20
-    assert path.commands_came(2.0) is None
+    assert path.on_commands(2.0) is None
 
 
 def test_steady_leader_ignores_refusals_other_terms_and_unknown_links(impl: str) -> None:
@@ -207,10 +207,10 @@ def test_steady_leader_ignores_refusals_other_terms_and_unknown_links(impl: str)
         (0, AppendEntriesAck(8, True, 4, 0, 0)),
         (2, AppendEntriesAck(7, True, 4, 0, 0)),
     ):
-        assert path.message_came(link, ack, 3.0) is None
+        assert path.on_message(link, ack, 3.0) is None
     assert raft.now == 2.0
     assert made.peers[PEERS[0]].heard_at is None
-    assert path.message_came(5, TimeoutNow(7), 3.0) == (5, TimeoutNow(7), 3.0)
+    assert path.on_message(5, TimeoutNow(7), 3.0) == (5, TimeoutNow(7), 3.0)
 
 
 def test_finished_write_does_not_count_entries_that_were_dropped(impl: str) -> None:

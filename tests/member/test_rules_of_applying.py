@@ -57,7 +57,7 @@ def test_entries_get_more_commands_if_each_entry_is_applied_quickly(
     world = Wiring("a")
     host = world["a"]
     member = host.member
-    member.proposals.intake.most_entry_commands = 8
+    member.proposals.intake.max_entry_commands = 8
 
     def run(now: float, is_over: object) -> bool:
         member.raft.last_applied += entries
@@ -67,4 +67,4 @@ def test_entries_get_more_commands_if_each_entry_is_applied_quickly(
 
     member.applier.run = run  # type: ignore[method-assign]
     assert host.driver._apply(world.now)
-    assert member.proposals.intake.most_entry_commands == most
+    assert member.proposals.intake.max_entry_commands == most

@@ -310,7 +310,7 @@ def test_leader_finds_a_moved_member_that_does_not_know_the_leader() -> None:
     world.done(done)
     world.run(3.0)
     assert all(host.member.state.nodes[c.id].address.ip == "10.0.9.9" for host in world.hosts.values())
-    assert not any(host.member.peers._told_elsewhere for host in world.hosts.values())
+    assert not any(host.member.peers._other_addresses for host in world.hosts.values())
 
 
 def test_a_member_that_comes_back_at_another_address_is_dialled_there() -> None:

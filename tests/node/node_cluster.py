@@ -231,11 +231,11 @@ async def meet(node: Node, other: Node) -> None:
 async def propose_apart(node: Node, commands: Iterable[bytes], **options: Any) -> list[bytes | None]:
     """As `propose_many`, but each command is an entry of its own: for tests that need a long log."""
     intake = node._engine.member.proposals.intake
-    most, intake.most_entry_commands = intake.most_entry_commands, 1
+    most, intake.max_entry_commands = intake.max_entry_commands, 1
     try:
         return await node.propose_many(commands, **options)
     finally:
-        intake.most_entry_commands = most
+        intake.max_entry_commands = most
 
 
 async def until_added(node: Node, node_id: str) -> None:

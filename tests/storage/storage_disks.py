@@ -62,7 +62,7 @@ def write(storage: Storage, first_index: int, lines: Sequence[bytes]) -> None:
     writer = storage.writer
     writer.write(*storage.begin_append(first_index, lines))
     select.select([writer], [], [])
-    storage.finish_append(writer.take())
+    storage.finish_append(writer.take_result())
 
 
 CALLS = (

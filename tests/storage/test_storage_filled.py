@@ -345,7 +345,7 @@ def test_writers_of_both_twins_write_the_same_bytes(tmp_path):
             for size in (100, 3916, 0, 1, 32768, 32769, 50_000, 300_000, 5):
                 writer.write(file.fileno(), offset, b"x" * size, (1 << 64) - 1)
                 select.select([writer], [], [])
-                assert writer.take() == size + SEAL_BYTES
+                assert writer.take_result() == size + SEAL_BYTES
                 offset += size + SEAL_BYTES
                 states.append((tmp_path / impl).read_bytes())
         writer.close()

@@ -273,7 +273,7 @@ def test_write_counts_only_after_it_is_durable(tmp_path):
     storage.writer.write(*writing)
     select.select([storage.writer], [], [])
     assert (storage.last_index, storage.log_bytes, storage.bytes_up_to(3)) == before
-    storage.finish_append(storage.writer.take())
+    storage.finish_append(storage.writer.take_result())
     assert (storage.last_index, storage.log_bytes) == (4, before[1] + len(writing[2]))
     storage.check()
     storage.close()
@@ -330,7 +330,7 @@ def test_only_one_append_or_rewrite_can_run_at_a_time(tmp_path):
     storage.discard_app(storage.write_app(3, [b"meanwhile"]))
     storage.writer.write(*writing)
     select.select([storage.writer], [], [])
-    storage.finish_append(storage.writer.take())
+    storage.finish_append(storage.writer.take_result())
     storage.check()
     disk.fdatasync = called_meanwhile  # type: ignore[method-assign]
     storage.append(None, None, 5, entries("e"))

@@ -4,14 +4,14 @@ from asyncio import Future
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, final
 
-from .batch_py import BOUNDS, LONG_ANSWER_BYTES, MAX_ANSWER_BYTES, MAX_COMMAND_BYTES, MOST_COMMANDS, unpack_results
+from .batch_py import BOUNDS, LONG_ANSWER_BYTES, MAX_ANSWER_BYTES, MAX_COMMAND_BYTES, MAX_ENTRY_COMMANDS, unpack_results
 
 __all__ = [
     "BOUNDS",
     "LONG_ANSWER_BYTES",
     "MAX_ANSWER_BYTES",
     "MAX_COMMAND_BYTES",
-    "MOST_COMMANDS",
+    "MAX_ENTRY_COMMANDS",
     "Batch",
     "ClientSession",
     "Histogram",
@@ -50,7 +50,7 @@ class Intake:
     max_count: int
     max_bytes: int
     max_entry_bytes: int
-    most_entry_commands: int
+    max_entry_commands: int
     def __init__(
         self, refuse: Callable[[int, int], object], max_count: int, max_bytes: int, max_entry_bytes: int
     ) -> None: ...

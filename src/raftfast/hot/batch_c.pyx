@@ -23,7 +23,7 @@ from .batch_py import (
     LONG_ANSWER_BYTES,
     MAX_ANSWER_BYTES,
     MAX_COMMAND_BYTES,
-    MOST_COMMANDS,
+    MAX_ENTRY_COMMANDS,
     unpack_results,
 )
 
@@ -31,7 +31,7 @@ __all__ = [
     "BOUNDS",
     "LONG_ANSWER_BYTES",
     "MAX_ANSWER_BYTES",
-    "MOST_COMMANDS",
+    "MAX_ENTRY_COMMANDS",
     "MAX_COMMAND_BYTES",
     "Batch",
     "ClientSession",
@@ -51,7 +51,7 @@ __all__ = [
 
 cdef Py_ssize_t _LONG_ANSWER_BYTES = LONG_ANSWER_BYTES
 cdef Py_ssize_t _MAX_ANSWER_BYTES = MAX_ANSWER_BYTES
-cdef Py_ssize_t _MAX_ENTRY_COMMANDS = MOST_COMMANDS
+cdef Py_ssize_t _MAX_ENTRY_COMMANDS = MAX_ENTRY_COMMANDS
 cdef Py_ssize_t _MAX_COMMAND_BYTES = MAX_COMMAND_BYTES
 cdef tuple _FATAL = (MemoryError, RecursionError, OSError, ImportError, InvariantViolation)
 
@@ -216,7 +216,7 @@ cdef class Intake:
     cdef public Py_ssize_t max_count
     cdef public Py_ssize_t max_bytes
     cdef public Py_ssize_t max_entry_bytes
-    cdef public Py_ssize_t most_entry_commands
+    cdef public Py_ssize_t max_entry_commands
     cdef list _batches
     cdef object _refuse
     cdef object _new_future
@@ -230,7 +230,7 @@ cdef class Intake:
         self.max_count = max_count
         self.max_bytes = max_bytes
         self.max_entry_bytes = max_entry_bytes
-        self.most_entry_commands = _MAX_ENTRY_COMMANDS
+        self.max_entry_commands = _MAX_ENTRY_COMMANDS
         self._batches = []
         self._refuse = refuse
         self._new_future = _nobody
@@ -271,7 +271,7 @@ cdef class Intake:
         """
         cdef list parts = [], part = []
         cdef Py_ssize_t size, nbytes = 0
-        cdef Py_ssize_t max_count = min(self.most_entry_commands, self.max_count)
+        cdef Py_ssize_t max_count = min(self.max_entry_commands, self.max_count)
         cdef Py_ssize_t max_bytes = min(self.max_entry_bytes, self.max_bytes)
         for command in commands:
             size = measured(command)
@@ -288,7 +288,7 @@ cdef class Intake:
     def enqueue(self, waiter, commands, Py_ssize_t size, bint as_list=False):
         """Queues commands for `waiter` without checking the limits. `size` is the sum of their `measure`.
 
-        The commands stay in one entry, so there must be at most `most_entry_commands`.
+        The commands stay in one entry, so there must be at most `max_entry_commands`.
         """
         cdef Py_ssize_t count = len(commands)
         if as_list:
@@ -306,7 +306,7 @@ cdef class Intake:
             batch = <Batch>self._batches[len(self._batches) - 1]
         if (
             batch is None
-            or batch.count + count > self.most_entry_commands
+            or batch.count + count > self.max_entry_commands
             or batch.nbytes + size > self.max_entry_bytes
         ):
             batch = Batch()

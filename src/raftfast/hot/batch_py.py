@@ -23,7 +23,7 @@ __all__ = [
     "LONG_ANSWER_BYTES",
     "MAX_ANSWER_BYTES",
     "MAX_COMMAND_BYTES",
-    "MOST_COMMANDS",
+    "MAX_ENTRY_COMMANDS",
     "Batch",
     "ClientSession",
     "Histogram",
@@ -48,7 +48,7 @@ otherwise exhaust the memory of all members at once.
 LONG_ANSWER_BYTES = 4096
 """Answers shorter than this are never dropped: together, those of one entry stay below 16 MiB."""
 
-MOST_COMMANDS = 4096
+MAX_ENTRY_COMMANDS = 4096
 """Maximum number of commands in one entry."""
 
 MAX_COMMAND_BYTES = MAX_ENTRY_BYTES - 21 - 66
@@ -171,7 +171,7 @@ class Intake:
         "max_bytes",
         "max_count",
         "max_entry_bytes",
-        "most_entry_commands",
+        "max_entry_commands",
         "nbytes",
     )
 
@@ -184,7 +184,7 @@ class Intake:
         self.max_count = max_count
         self.max_bytes = max_bytes
         self.max_entry_bytes = max_entry_bytes
-        self.most_entry_commands = MOST_COMMANDS
+        self.max_entry_commands = MAX_ENTRY_COMMANDS
         self._batches: list[Batch] = []
         self._refuse = refuse
         self._new_future: Callable[[], Any] = _nobody
@@ -218,7 +218,7 @@ class Intake:
         Raises TypeError or EntryError if `measure` refuses one of the commands.
         """
         parts: list[tuple[list[bytes], int]] = []
-        max_count = min(self.most_entry_commands, self.max_count)
+        max_count = min(self.max_entry_commands, self.max_count)
         max_bytes = min(self.max_entry_bytes, self.max_bytes)
         part: list[bytes] = []
         nbytes = 0
@@ -237,7 +237,7 @@ class Intake:
     def enqueue(self, waiter: Any, commands: Sequence[bytes], size: int, as_list: bool = False) -> None:
         """Queues commands for `waiter` without checking the limits. `size` is the sum of their `measure`.
 
-        The commands stay in one entry, so there must be at most `most_entry_commands`.
+        The commands stay in one entry, so there must be at most `max_entry_commands`.
         """
         count = len(commands)
         if as_list:
@@ -247,7 +247,7 @@ class Intake:
         batches = self._batches
         if (
             not batches
-            or batches[-1].count + count > self.most_entry_commands
+            or batches[-1].count + count > self.max_entry_commands
             or batches[-1].nbytes + size > self.max_entry_bytes
         ):
             batches.append(Batch())
@@ -618,9 +618,9 @@ def _number(digits: bytes) -> int | None:
 
 
 def _lengths(text: bytes) -> list[int]:
-    words = text.split(b",", MOST_COMMANDS)
+    words = text.split(b",", MAX_ENTRY_COMMANDS)
     lengths = [_number(word) if len(word) <= 7 else None for word in words]
-    if not 2 <= len(words) <= MOST_COMMANDS or None in lengths:
+    if not 2 <= len(words) <= MAX_ENTRY_COMMANDS or None in lengths:
         raise EntryError("a BATCH entry must list the lengths of 2 to 4096 commands")
     return lengths  # type: ignore[return-value]
 

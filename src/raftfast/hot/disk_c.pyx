@@ -71,7 +71,7 @@ cdef extern from "time.h" nogil:
 
 cdef enum:
     READ_BYTES = 1 << 18
-    MAX_STORED_BYTES = 4 << 20  # what may wait for the event loop
+    MAX_STORED_BYTES = 4 << 20  # the limit for stored commands that wait for the event loop
 
 include "log_line.pxi"
 include "durable_write.pxi"
@@ -218,9 +218,9 @@ cdef class Writer:
     """Writer()\n--\n\n\
 A thread that writes and syncs, one job at a time, so that the event loop never waits for the disk.
 
-    Pass the writer itself to the event loop (`loop.add_reader(writer, ...)`). It becomes readable when `take` has a
-    result. `close` ends the thread. Without `close`, the thread ends when the last reference to the writer is gone, or
-    with the process.
+    Pass the writer itself to the event loop (`loop.add_reader(writer, ...)`). It becomes readable when `take_result`
+    has a result. `close` ends the thread. Without `close`, the thread ends when the last reference to the writer is
+    gone, or with the process.
 
     A forked child process does not have the thread. There, `close` is harmless and all other calls are refused.
 
@@ -228,7 +228,7 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
     """
 
     cdef _Job _job
-    cdef Lane _lane  # what the thread does until `take_back`
+    cdef Lane _lane  # the lane that the thread serves until `take_back`
     cdef object _thread
     cdef int _done_fd
     cdef pid_t _process
@@ -257,7 +257,7 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
         raise TypeError("a Writer can't be pickled or copied")
 
     def fileno(self) -> int:
-        """Returns the descriptor that is readable when `take` has a result, or -1 after `close`."""
+        """Returns the descriptor that is readable when `take_result` has a result, or -1 after `close`."""
         return self._done_fd
 
     def descriptors(self) -> list[int]:
@@ -271,7 +271,7 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
 
         `salt` is that of a filled file, or 0. In a filled file, a seal and perhaps filler follow the data.
 
-        Keep `fd` open until `take` has returned the result, or until `close` has returned.
+        Keep `fd` open until `take_result` has returned the result, or until `close` has returned.
 
         Raises TypeError or OverflowError if an argument is not a descriptor, an offset, bytes or 64 bits.
         """
@@ -293,7 +293,7 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
         job.size = PyBytes_GET_SIZE(data)
         sem_post(&job.given)
 
-    def take(self) -> int | None:
+    def take_result(self) -> int | None:
         """Returns the result of the last `write`: the number of bytes written, or a negative errno. Never waits.
 
         If the number is the length of `data` and its seal, all of it is durable. If it is smaller, the disk is full or
@@ -312,9 +312,9 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
     def lend(self, lane: Lane, link: int, fd: int, offset: int, salt: int, patience: float, cipher: Any = None) -> bool:
         """Has the thread read `link`, a socket that does not block, and store at `offset` of `fd` what the lane takes.
 
-        The writer becomes readable when `lane.take` has something, a few milliseconds late. If nobody takes it within
-        `patience` seconds, the thread stops reading. Call `take_back` before `write`. If `lane.end` then returns a
-        message, the next `write` must be for its log lines: the thread has begun it.
+        The writer becomes readable when `lane.take_message` has something, a few milliseconds late. If nobody takes it
+        within `patience` seconds, the thread stops reading. Call `take_back` before `write`. If `lane.end` then returns
+        a message, the next `write` must be for its log lines: the thread has begun it.
 
         `cipher` is the `net.Cipher` of an encrypted link. Only the thread may use it until `take_back`. For that the
         thread takes the GIL. `lane.end` returns decrypted bytes.

@@ -65,7 +65,7 @@ class Lane:
         self._last = last_index, last_term
         """Index and term of the last entry, with those that are being stored."""
         self._taken = last_index, last_term
-        """Index and term of the last entry that `take` has returned."""
+        """Index and term of the last entry that `take_message` has returned."""
         self._lines: list[bytes] = []
         """The entries after that."""
         self._stored = 0
@@ -78,7 +78,7 @@ class Lane:
         self.has_ended = False
         """Whether the event loop must take the link back: something else has come, or the disk has failed."""
         self.taken_text = b""
-        """What the file got for the message that `take` has returned last: its log lines, and the seals of a thread."""
+        """The log lines that were written for the last result of `take_message`, with the thread's seals."""
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a Lane can't be pickled or copied")
@@ -136,7 +136,7 @@ class Lane:
         self._counts[3] += len(ack)
         return ack
 
-    def take(self) -> AppendEntries | None:
+    def take_message(self) -> AppendEntries | None:
         """Returns one message with everything that is stored since the last call, or None if no message has come."""
         if not self._has_news:
             return None
@@ -158,7 +158,7 @@ class Lane:
     def end(self) -> tuple[AppendEntries | None, bytes]:
         """Returns what is being written, as one message or None, and the bytes that were not taken.
 
-        Call `take` first.
+        Call `take_message` first.
         """
         return (self._message(self._lines) if self._lines else None), bytes(self._unread)
 
@@ -190,9 +190,9 @@ class _SystemCalls:
 class Writer:
     """A thread that writes and syncs, one job at a time, so that the event loop never waits for the disk.
 
-    Pass the writer itself to the event loop (`loop.add_reader(writer, ...)`). It becomes readable when `take` has a
-    result. `close` ends the thread. Without `close`, the thread ends when the last reference to the writer is gone, or
-    with the process.
+    Pass the writer itself to the event loop (`loop.add_reader(writer, ...)`). It becomes readable when `take_result`
+    has a result. `close` ends the thread. Without `close`, the thread ends when the last reference to the writer is
+    gone, or with the process.
 
     A forked child process does not have the thread. There, `close` is harmless and all other calls are refused.
 
@@ -227,7 +227,7 @@ class Writer:
         raise TypeError("a Writer can't be pickled or copied")
 
     def fileno(self) -> int:
-        """Returns the descriptor that is readable when `take` has a result, or -1 after `close`."""
+        """Returns the descriptor that is readable when `take_result` has a result, or -1 after `close`."""
         return self._done_fd
 
     def descriptors(self) -> list[int]:
@@ -239,7 +239,7 @@ class Writer:
 
         `salt` is that of a filled file, or 0. In a filled file, a seal and perhaps filler follow the data.
 
-        Keep `fd` open until `take` has returned the result, or until `close` has returned.
+        Keep `fd` open until `take_result` has returned the result, or until `close` has returned.
 
         Raises TypeError or OverflowError if an argument is not a descriptor, an offset, bytes or 64 bits.
         """
@@ -253,7 +253,7 @@ class Writer:
         self._is_busy = True
         self._jobs.put((fd, offset, data, salt))
 
-    def take(self) -> int | None:
+    def take_result(self) -> int | None:
         """Returns the result of the last `write`: the number of bytes written, or a negative errno. Never waits.
 
         If the number is the length of `data` and its seal, all of it is durable. If it is smaller, the disk is full or
@@ -272,9 +272,9 @@ class Writer:
     def lend(self, lane: Lane, link: int, fd: int, offset: int, salt: int, patience: float, cipher: Any = None) -> bool:
         """Has the thread read `link`, a socket that does not block, and store at `offset` of `fd` what the lane takes.
 
-        The writer becomes readable when `lane.take` has something, a few milliseconds late. If nobody takes it within
-        `patience` seconds, the thread stops reading. Call `take_back` before `write`. If `lane.end` then returns a
-        message, the next `write` must be for its log lines: the thread has begun it.
+        The writer becomes readable when `lane.take_message` has something, a few milliseconds late. If nobody takes it
+        within `patience` seconds, the thread stops reading. Call `take_back` before `write`. If `lane.end` then returns
+        a message, the next `write` must be for its log lines: the thread has begun it.
 
         `cipher` is the `net.Cipher` of an encrypted link. Only the thread may use it until `take_back`. For that the
         thread takes the GIL. `lane.end` returns decrypted bytes.

@@ -72,9 +72,9 @@ cdef struct _Lane:
     uint64_t round
     int64_t repl_offset
     uint64_t stored_index  # the end of what is durable and acknowledged
-    uint64_t taken_index   # the end of what `take` has returned
+    uint64_t taken_index   # the end of what `take_message` has returned
     uint64_t taken_term
-    bint has_news          # whether `take` has something
+    bint has_news          # whether `take_message` has something
     uint64_t bytes_in      # since the last `counts`, as the next three
     uint64_t messages_in
     uint64_t bytes_out
@@ -88,7 +88,7 @@ cdef struct _Lane:
     void *cipher           # the object that encrypts the link, or NULL
     Text encrypted         # the acknowledgement that is being sent
     int control            # readable when `is_back` was set
-    int done_fd            # readable when the event loop must call `take`
+    int done_fd            # readable when the event loop must call `take_message`
     Target target          # the end of the log
     double patience
     double due_at          # when the event loop must be woken
@@ -279,7 +279,7 @@ A follower's intake for the next commands of its leader, from the bytes of the l
     cdef _Lane *_lane
     cdef str _leader_id
     cdef readonly bytes taken_text
-    """What the file got for the message that `take` has returned last: its log lines, and the seals of a thread."""
+    """The log lines that were written for the last result of `take_message`, with the thread's seals."""
 
     def __cinit__(self, str leader_id not None, uint64_t term, uint64_t last_index, uint64_t last_term, int64_t repl_offset):
         cdef bytes head = b"AE %b %d " % (leader_id.encode("ascii"), term)
@@ -338,7 +338,7 @@ A follower's intake for the next commands of its leader, from the bytes of the l
             raise MemoryError()
         return ack[:put_ack(self._lane, ack)]
 
-    def take(self) -> AppendEntries | None:
+    def take_message(self) -> AppendEntries | None:
         """Returns one message with everything that is stored since the last call, or None if no message has come."""
         cdef _Lane *lane = self._lane
         lock_with_gil(lane)
@@ -371,7 +371,7 @@ A follower's intake for the next commands of its leader, from the bytes of the l
     def end(self) -> tuple[AppendEntries | None, bytes]:
         """Returns what is being written, as one message or None, and the bytes that were not taken.
 
-        Call `take` first.
+        Call `take_message` first.
         """
         cdef _Lane *lane = self._lane
         message = self._message(&lane.text, lane.last_index) if lane.text.size else None

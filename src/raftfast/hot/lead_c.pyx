@@ -15,9 +15,9 @@ from collections import deque
 
 from ..errors import InvariantViolation
 from ..messages import AppendEntries, AppendEntriesAck
-from .lead_py import QUIET, ProgressState
+from .lead_py import NO_ORDERS, ProgressState
 
-__all__ = ["QUIET", "LeadershipBase", "ProgressBase", "ProgressState", "SteadyLeader", "Writes", "extend"]
+__all__ = ["NO_ORDERS", "LeadershipBase", "ProgressBase", "ProgressState", "SteadyLeader", "Writes", "extend"]
 
 include "fields.pxi"
 
@@ -32,7 +32,7 @@ cdef Py_ssize_t _lines = field_place(AppendEntries, "lines")
 cdef Py_ssize_t _message_round = field_place(AppendEntries, "round")
 
 cdef type _Ack = AppendEntriesAck
-cdef object _NO_ORDERS = QUIET
+cdef object _NO_ORDERS = NO_ORDERS
 cdef double NEVER = float("inf")
 cdef object PROBE = ProgressState.PROBE
 cdef object REPLICATE = ProgressState.REPLICATE
@@ -391,8 +391,8 @@ cdef class SteadyLeader:
     """A leader that only replicates commands: it sends them, counts their copies, and commits them.
 
     `member.steady` decides when this class can be used. Each method handles one event. It returns what the caller must
-    do, as (storage job, messages by link), or `QUIET` if there is nothing to do. If the event is unusual, it changes
-    nothing and returns None.
+    do, as (storage job, messages by link), or `NO_ORDERS` if there is nothing to do. If the event is unusual, it
+    changes nothing and returns None.
     """
 
     cdef object _raft
@@ -433,7 +433,7 @@ cdef class SteadyLeader:
         """When members must be told the current commit index."""
         return self._leading.notice_at
 
-    def commands_came(self, now):
+    def on_commands(self, now):
         """Sends this node's own commands to all members."""
         if not self._leading.has_window():
             return None
@@ -453,7 +453,7 @@ cdef class SteadyLeader:
             sends.append((link, message))
         return self._new_job(ticket, first, message.lines), sends
 
-    def message_came(self, link, message, now):
+    def on_message(self, link, message, now):
         """Counts an acknowledgement of a member. Passes any other message to `on_request`."""
         cdef dict waits
         cdef ProgressBase peer

@@ -17,9 +17,9 @@ from ..messages import AppendEntries, AppendEntriesAck
 if TYPE_CHECKING:
     from ..messages import Message
 
-__all__ = ["QUIET", "LeadershipBase", "ProgressBase", "ProgressState", "SteadyLeader", "Writes", "extend"]
+__all__ = ["NO_ORDERS", "LeadershipBase", "ProgressBase", "ProgressState", "SteadyLeader", "Writes", "extend"]
 
-QUIET: tuple[None, list[tuple[int, Message]]] = (None, [])
+NO_ORDERS: tuple[None, list[tuple[int, Message]]] = (None, [])
 """The result of an event that needs no further action: there is nothing to store, send or apply."""
 
 
@@ -363,8 +363,8 @@ class SteadyLeader:
     """A leader that only replicates commands: it sends them, counts their copies, and commits them.
 
     `member.steady` decides when this class can be used. Each method handles one event. It returns what the caller must
-    do, as (storage job, messages by link), or `QUIET` if there is nothing to do. If the event is unusual, it changes
-    nothing and returns None.
+    do, as (storage job, messages by link), or `NO_ORDERS` if there is nothing to do. If the event is unusual, it
+    changes nothing and returns None.
     """
 
     __slots__ = ("_answering", "_leading", "_new_job", "_next_entry", "_raft", "_term", "_voters", "_writes")
@@ -398,7 +398,7 @@ class SteadyLeader:
         """When members must be told the current commit index."""
         return self._leading.notice_at
 
-    def commands_came(self, now: float) -> Any:
+    def on_commands(self, now: float) -> Any:
         """Sends this node's own commands to all members."""
         if not self._leading.has_window():
             return None
@@ -418,7 +418,7 @@ class SteadyLeader:
             sends.append((link, message))
         return self._new_job(ticket, first, message.lines), sends
 
-    def message_came(self, link: int, message: Message, now: float) -> Any:
+    def on_message(self, link: int, message: Message, now: float) -> Any:
         """Counts an acknowledgement of a member. Passes any other message to `on_request`."""
         if type(message) is not AppendEntriesAck:
             return self.on_request(link, message, now)
@@ -443,7 +443,7 @@ class SteadyLeader:
         before = raft.commit_index
         index = self._leading.maybe_commit(self._voters, self._writes.index, before, now)
         if index == before:
-            return QUIET
+            return NO_ORDERS
         raft.commit_to(index)
         return (None, []) if self._leading.newest_awaited <= before else self.notices()
 

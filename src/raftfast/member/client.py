@@ -151,13 +151,13 @@ class Client(Member):
         source = self._sources.pop(link, None)
         if source is None:
             return
-        self.unanswered(source.info.target or "", reason)
+        self.on_dial_failed(source.info.target or "", reason)
         if source is self._source:
             self._source = None
             self.links.outbound = {}
             self.raft.leader_id = None
 
-    def unanswered(self, key: str, reason: str) -> None:
+    def on_dial_failed(self, key: str, reason: str) -> None:
         """Notes why a dial or a link has failed."""
         self._unserved_reasons[key] = self._refusals.get(key, reason)
 
@@ -279,7 +279,7 @@ class Client(Member):
         else:
             self._needs_state = False
 
-    def restored(self, index: int, state: ClusterState, sessions: Sessions) -> None:
+    def on_restored(self, index: int, state: ClusterState, sessions: Sessions) -> None:
         """Completes the install that was ordered, after the state machine was restored."""
         self._installs -= 1
         self.state = state

@@ -126,14 +126,14 @@ class FollowerPath:
         self.wake_at = member.raft.wake_at()
         """When the next timed event is due."""
 
-    def commands_came(self, now: float) -> PathOrders | None:
+    def on_commands(self, now: float) -> PathOrders | None:
         """Forwards this node's own commands to the leader."""
         raft = self._member.raft
         raft.now = now
         entries = self._member.proposals.take_unsent(raft.current_term, now)
         return None, [(self._to_leader, Propose(entry)) for entry in entries]
 
-    def message_came(self, link: int, message: Message, now: float) -> PathOrders | None:
+    def on_message(self, link: int, message: Message, now: float) -> PathOrders | None:
         """Takes the leader's next commands or commit index."""
         if link != self.from_leader or type(message) is not AppendEntries:
             return _deliver_publish(self._member, link, message)

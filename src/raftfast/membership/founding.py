@@ -66,7 +66,7 @@ class Founding:
             self._greet_anew("this node knows its name now")
             self._peers.members_changed = True
 
-    def unanswered(self, key: str, reason: str) -> None:
+    def on_dial_failed(self, key: str, reason: str) -> None:
         """Records why dialling `key` failed, or why its link ended."""
         if key in self._context.names.listed:
             self._unanswered[key] = reason

@@ -39,7 +39,7 @@ class Peers:
         """Whether members or addresses have changed since the last `publish_members`."""
         self._by_name: frozenset[str] = frozenset()
         """Members that are dialled by their own names now."""
-        self._told_elsewhere: dict[str, float] = {}
+        self._other_addresses: dict[str, float] = {}
         """Members that announce another address than the state has, and when to propose that for them."""
         self.reread()
 
@@ -167,11 +167,11 @@ class Peers:
             if entry is not None:
                 node_id = info.node_id or ""
                 next_time = now + self._context.config.node_timeout
-                other_addresses[node_id] = self._told_elsewhere.get(node_id, next_time)
+                other_addresses[node_id] = self._other_addresses.get(node_id, next_time)
                 if now >= other_addresses[node_id]:
                     other_addresses[node_id] = next_time
                     self._changes.add_address(entry, now)
-        self._told_elsewhere = other_addresses
+        self._other_addresses = other_addresses
 
     def _redial_by_name(self, now: float) -> None:
         """Has members dialled by their own names, every other time, if they can't be reached at their addresses.

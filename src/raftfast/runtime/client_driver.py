@@ -56,7 +56,7 @@ class ClientDriver(Driver):
         self.disk.check_at = float("inf")
 
     def dial_failed(self, key: str, reason: str) -> None:
-        self.member.unanswered(key, reason)
+        self.member.on_dial_failed(key, reason)
 
     def _tick_member(self, now: float) -> None:
         self.member.on_partial_frames(self._partial_frames(), now)
@@ -67,7 +67,7 @@ class ClientDriver(Driver):
         if self.member.to_restore is not None:
             index, pieces = self.member.to_restore
             self.member.to_restore = None
-            self.run_state(lambda: self._restore(pieces), lambda found: self.member.restored(index, *found))
+            self.run_state(lambda: self._restore(pieces), lambda found: self.member.on_restored(index, *found))
 
     def _restore(self, pieces: deque[bytes]) -> tuple[ClusterState, Sessions]:
         """Restores the state machine. Raises SnapshotError, which ends the client: no other snapshot would fit."""

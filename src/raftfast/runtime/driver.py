@@ -127,7 +127,7 @@ class Driver:
         path = self._path
         now = world.clock()
         try:
-            if path is not None and now <= path.valid_until and self._run_step(path, path.commands_came(now), now):
+            if path is not None and now <= path.valid_until and self._run_step(path, path.on_commands(now), now):
                 if member.proposals.unsent:  # entries of clients, which the path has left
                     self.schedule()
                 return
@@ -209,7 +209,7 @@ class Driver:
         try:
             if path is not None and now <= path.valid_until and disk.unchecked_bytes <= disk.max_unchecked_bytes:
                 step = path.stored(job.ticket, now)
-                if (step is lead.QUIET and not self._jobs) or self._run_step(path, step, now):
+                if (step is lead.NO_ORDERS and not self._jobs) or self._run_step(path, step, now):
                     if self.jobs_done == self.jobs_queued and isinstance(self._path, FollowerPath):
                         self._lend(self._path)
                     return
@@ -234,10 +234,8 @@ class Driver:
         for at, message in enumerate(messages):
             path = self._path
             try:
-                step = (
-                    path.message_came(link.id, message, now) if path is not None and now <= path.valid_until else None
-                )
-                if step is lead.QUIET or self._run_step(path, step, now):
+                step = path.on_message(link.id, message, now) if path is not None and now <= path.valid_until else None
+                if step is lead.NO_ORDERS or self._run_step(path, step, now):
                     continue
             except BaseException as error:
                 self.fail(error)
@@ -320,7 +318,7 @@ class Driver:
         if member.raft.last_applied > first:
             seconds = world.clock() - now
             self.apply_times.add(seconds)
-            if seconds > _LONG_STEP or member.proposals.intake.most_entry_commands < batch.MOST_COMMANDS:
+            if seconds > _LONG_STEP or member.proposals.intake.max_entry_commands < batch.MAX_ENTRY_COMMANDS:
                 self._resize_entries(member.raft.last_applied - first, seconds, world.processor_clock() - began, now)
         return more
 
@@ -343,9 +341,9 @@ class Driver:
             self._wakes_at = max(self._wakes_at, began + seconds)  # keeps `tick` from logging this delay again
         load = max(busy_seconds / _LONG_STEP, seconds / heartbeat)
         if load > 1:
-            intake.most_entry_commands = max(intake.most_entry_commands // 2, 1)
+            intake.max_entry_commands = max(intake.max_entry_commands // 2, 1)
         elif load < count / 4:  # for each entry: under constant load a turn uses up its time, however short they are
-            intake.most_entry_commands = min(intake.most_entry_commands * 2, batch.MOST_COMMANDS)
+            intake.max_entry_commands = min(intake.max_entry_commands * 2, batch.MAX_ENTRY_COMMANDS)
 
     def _wake(self, at: float) -> None:
         at = min(at, self.disk.check_at)
@@ -370,11 +368,11 @@ class Driver:
         self.guard(self.member.on_link_closed, link.id, reason, self.world.clock())
         if link.key is not None and not self.member.closed:
             is_refusal = info is not None and info.node_id is None
-            self.member.founding.unanswered(link.key, reason if is_refusal else "no answer")
+            self.member.founding.on_dial_failed(link.key, reason if is_refusal else "no answer")
             self._node_log.link_ended(link.key, reason, self.world.clock())
 
     def dial_failed(self, key: str, reason: str) -> None:
-        self.member.founding.unanswered(key, reason)
+        self.member.founding.on_dial_failed(key, reason)
         self.guard(self.member.meetings.on_dial_failed, key, reason)
 
     def tick(self) -> None:

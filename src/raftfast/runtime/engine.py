@@ -174,7 +174,7 @@ class Engine:
         return False
 
     def take_lane_entries(self, lane: Lane) -> AppendEntries | None:
-        message = lane.take()
+        message = lane.take_message()
         nbytes = 0
         if message is not None and message.lines:
             self.driver.storage.record_appended(message.prev_log_index + 1, lane.taken_text)
@@ -198,7 +198,7 @@ class Engine:
         if self._lent is not None:
             self.driver.on_lane_progress()
             return
-        result = self._writer.take()
+        result = self._writer.take_result()
         if result is None:  # the event was about what `end_offload` has returned meanwhile
             return
         try:

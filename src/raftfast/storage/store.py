@@ -335,7 +335,8 @@ class Storage(Folder):
         return text
 
     def finish_append(self, result: int) -> None:
-        """Ends what `begin_append` started. `result` is from `writer.take`. Raises StorageError if the disk failed."""
+        """Ends what `begin_append` started. `result` is from `writer.take_result`. Raises StorageError if the disk
+        failed."""
         text = self._prepared
         conf = self._conf
         if text is None or conf is None:

@@ -61,12 +61,12 @@ class DiskThread:
         return True
 
     def take_lane_entries(self, lane: Lane) -> AppendEntries | None:
-        return lane.take()
+        return lane.take_message()
 
     def end_offload(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None, list[Message]]:
         """Returns what `World.end_offload` does, and the messages that the node must take itself."""
         self.lane = None
-        taken = lane.take()
+        taken = lane.take_message()
         begun, unread = lane.end()
         rest = wire.FrameDecoder().feed(unread) + self._waiting
         self._waiting = []
