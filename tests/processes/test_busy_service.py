@@ -95,6 +95,7 @@ class Load:
         self.ready_answers = Counter[str]()
         """How often each member has said that it is ready."""
         self.failures = Counter[str]()
+        """Only shown: a killed worker loses its requests, and a reload of uvicorn resets some, with any application."""
         self.memberships: set[frozenset[tuple[str, bool]]] = set()
         self.is_over = threading.Event()
         self._peers = peers
@@ -107,7 +108,8 @@ class Load:
             try:
                 place = server.ask("POST", f"/{number}")
             except (OSError, HTTPException, ValueError) as error:
-                self.failures[f"HTTP {error.code}" if isinstance(error, HTTPError) else "connection"] += 1
+                kind = f"HTTP {error.code}" if isinstance(error, HTTPError) else "connection"
+                self.failures[f"{server.process.args[2]}: {kind}"] += 1
             else:
                 self.places[number] = place
 
