@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 
 from ...commands import NO_LIST, ReplyError, Row, Value
 from ...errors import ClusterReset
+from ...node.internals import read_index
 from ...store import KeyValueStore
 from ..command import Client
 from ..resp import Reply
@@ -161,7 +162,7 @@ async def _read(client: Client, row: Row, line: list[bytes], wait: int | None) -
     deadline = _deadline(wait / 1000)
     reader = _Reader(client, line)
     with _queued(client, b"stream", row.keys_of(line), reader):
-        index = await client.node._read_index()
+        index = await read_index(client.node)
         now = reader.confirm(0 if line == client.last_xread else index)
         client.last_xread = line if b"$" in line else []
         if reader.answer is NO_LIST and (reply := await read_now(client, now)) not in _NOTHING:
