@@ -20,7 +20,7 @@ WRAPPED = sorted(kind.__name__ for kind in blocking._Wrapper.__subclasses__() if
 
 INTERNAL = {
     "Job": {"finish", "renew"},
-    "Lease": {"renew", "take"},
+    "Lease": {"renew"},
     "Node": {"in_child"},
     "SharedQueue": {"claim"},
 }

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from raftfast.node.inbox import Call, Inbox
+from raftfast.node.inbox import Inbox, ThreadCall
 
 
 def test_calls_start_in_order_after_one_wake_up_even_if_a_thread_never_resumes(monkeypatch) -> None:
@@ -18,7 +18,9 @@ def test_calls_start_in_order_after_one_wake_up_even_if_a_thread_never_resumes(m
         inbox = Inbox(loop)
         ended = asyncio.Queue[int]()
         for rounds in (1, 2):
-            calls = [Call(asyncio.sleep(0, n), lambda n=n: ended.put_nowait(n), is_awaited=True) for n in range(8)]
+            calls = [
+                ThreadCall(asyncio.sleep(0, n), lambda n=n: ended.put_nowait(n), is_awaited=True) for n in range(8)
+            ]
             for call in calls:
                 inbox.put(call)
             assert [await ended.get() for _ in calls] == [call.result() for call in calls] == list(range(8))
@@ -32,7 +34,7 @@ def test_cancelled_call_ends_once_and_its_task_is_cancelled(steps: int) -> None:
     async def main() -> None:
         inbox = Inbox(asyncio.get_running_loop())
         ends = []
-        call = Call(asyncio.sleep(60), lambda: ends.append(1), is_awaited=False)
+        call = ThreadCall(asyncio.sleep(60), lambda: ends.append(1), is_awaited=False)
         inbox.put(call)
         for _ in range(steps):
             await asyncio.sleep(0)

@@ -17,7 +17,7 @@ from raftfast.cli import govern, run
 from raftfast.cli.node_process import HOST, NodeProcess, unused_ports
 from raftfast.cli.stored import Stored
 from raftfast.member import Origin
-from raftfast.node.desk import Desk
+from raftfast.node.desk import AdminRequests
 from raftfast.records import Address
 
 NASTY = "\x1b]0;title\x07\x9b2J\u202e\n\x7f\udcff\U000e0001é"
@@ -170,12 +170,12 @@ def test_value_that_the_service_could_not_read_is_refused(node, cli):
 
 
 def test_write_without_an_answer_says_that_it_may_take_effect(node, cli, monkeypatch):
-    async def hang_up(desk, *details):
-        for link in list(desk._engine.links.values()):
+    async def hang_up(requests, *details):
+        for link in list(requests._engine.links.values()):
             link.close("as if the member had crashed")
 
     node.dict("limits", int).set("low", 1)
-    monkeypatch.setattr(Desk, "_write", hang_up)
+    monkeypatch.setattr(AdminRequests, "_write", hang_up)
     assert "may or may not take effect" in cli("set", "limits", "low", "2", code=1)
 
 

@@ -83,7 +83,7 @@ def test_title_that_counts_as_a_secret_gets_a_warning(caplog) -> None:
 
 
 def test_watched_file_never_makes_a_comment_the_secret(file: Path, monkeypatch, caplog) -> None:
-    monkeypatch.setattr(watched, "LOOK_INTERVAL", 0.001)
+    monkeypatch.setattr(watched, "CHECK_INTERVAL", 0.001)
     file.write_bytes(SECRET)
 
     def replace(content: bytes) -> None:

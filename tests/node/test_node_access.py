@@ -42,7 +42,7 @@ class Guarded(Cluster):
 
 @pytest.fixture(autouse=True)
 def looks_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watched, "LOOK_INTERVAL", 0.02)
+    monkeypatch.setattr(watched, "CHECK_INTERVAL", 0.02)
     monkeypatch.setattr(access, "RELINK_INTERVAL", 0.02)
 
 

@@ -74,7 +74,7 @@ def test_node_can_close_while_name_look_ups_hang(run, tmp_path: Path, monkeypatc
 def test_full_thread_pool_of_the_service_delays_no_start_and_no_new_secret(
     run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(watched, "LOOK_INTERVAL", 0.02)
+    monkeypatch.setattr(watched, "CHECK_INTERVAL", 0.02)
     caplog.set_level("INFO")
     secret = tmp_path / "secret"
     secret.write_text("the secret of before\n")
@@ -101,7 +101,7 @@ def test_full_thread_pool_of_the_service_delays_no_start_and_no_new_secret(
 def test_a_secret_is_read_again_once_a_thread_is_available(
     run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(watched, "LOOK_INTERVAL", 0.02)
+    monkeypatch.setattr(watched, "CHECK_INTERVAL", 0.02)
     file = tmp_path / "file"
     file.write_text("old")
 

@@ -186,7 +186,7 @@ def test_client_port_loads_new_certificates_without_a_restart(tmp_path, monkeypa
     serve_alone = serve._serve
     monkeypatch.setattr(serve, "_serve", with_clients)
     monkeypatch.setattr(serve.logs, "configure", lambda *given: None)  # it would take the log away from the test
-    monkeypatch.setattr(watched, "LOOK_INTERVAL", 0.01)
+    monkeypatch.setattr(watched, "CHECK_INTERVAL", 0.01)
     flags = [f"--tls-{name}={file}" for name, file in used.files.items()]
     assert cli.run(["serve", f"--dir={tmp_path / 'node'}", f"--port={port}", f"--bus-port={bus_port}", *flags]) == 0
     assert caplog.text.count("the previous content stays in use") == 1

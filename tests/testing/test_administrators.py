@@ -67,7 +67,7 @@ def pause_only_once(call: Any, *args: Any, wait: Callable[..., Any] = changes._w
 
 
 BROKEN = {
-    "no barrier": (changes._Call, "_catch_up", do_not_wait, SLOTS, "never held then"),
+    "no barrier": (changes._Call, "_wait_for_commits", do_not_wait, SLOTS, "never held then"),
     "no second pause": (changes, "_wait_for_writes", pause_only_once, SHARDS, r"lost \d+ writes"),
 }
 

@@ -21,7 +21,7 @@ from ..runtime.engine import Engine
 from .arguments import check_length, checked_labels, checked_text, labelled, labels_of, slot_bits
 from .observe import members_of
 
-__all__ = ["Changes", "ValkeyCluster"]
+__all__ = ["MembershipCalls", "ValkeyCluster"]
 
 _CONFLICT_RETRIES = 10
 
@@ -210,17 +210,17 @@ _P = ParamSpec("_P")
 
 def _as_before(
     method: Callable[Concatenate[ValkeyCluster, _P], Coroutine[Any, Any, None]],
-) -> Callable[Concatenate[Changes, _P], Coroutine[Any, Any, None]]:
+) -> Callable[Concatenate[MembershipCalls, _P], Coroutine[Any, Any, None]]:
     """Returns a method of the node that calls the one of `node.valkey`."""
 
     @wraps(method)
-    async def call(node: Changes, /, *args: _P.args, **kwargs: _P.kwargs) -> None:
+    async def call(node: MembershipCalls, /, *args: _P.args, **kwargs: _P.kwargs) -> None:
         await method(node.valkey, *args, **kwargs)
 
     return call
 
 
-class Changes:
+class MembershipCalls:
     """The methods of a node that change who is a member and who votes.
 
     They see every change that was confirmed before, on any member, and take effect at most once. They return once this
@@ -321,7 +321,7 @@ class _Call:
         """Catches up and runs `attempt`. Repeats both after a conflict, up to ten times (PROTOCOL 6.5)."""
         try:
             for retries_left in range(_CONFLICT_RETRIES, -1, -1):
-                await self._catch_up()
+                await self._wait_for_commits()
                 applied = self.member.raft.last_applied
                 try:
                     return await attempt()
@@ -349,7 +349,7 @@ class _Call:
         if self.member.node_id != self._node_id:
             raise ClusterReset("cluster reset")
 
-    async def _catch_up(self) -> None:
+    async def _wait_for_commits(self) -> None:
         """Waits until this node has applied everything that is committed now. **(stricter)**"""
         future = self.loop.create_future()
         self.member.barriers.intake.submit(b"", future)

@@ -20,7 +20,7 @@ from ..version import VERSION
 from .backup import Backup
 from .observe import status_of
 
-__all__ = ["ANSWER", "PIECE", "QUESTION", "REFUSAL", "Desk"]
+__all__ = ["ANSWER", "PIECE", "QUESTION", "REFUSAL", "AdminRequests"]
 
 QUESTION = 0
 ANSWER = 1
@@ -34,7 +34,7 @@ _IDLE_SECONDS = 60.0
 """Seconds after which a backup ends if no piece of it was asked for."""
 
 
-class DeskOwner(Protocol):
+class AdminCalls(Protocol):
     """The calls of a node that tools may make."""
 
     _machine: Machine
@@ -46,15 +46,15 @@ class DeskOwner(Protocol):
     async def backup(self) -> Backup: ...
 
 
-class Desk:
+class AdminRequests:
     """Answers the questions of tools. Each link has at most one backup."""
 
-    def __init__(self, node: DeskOwner, engine: Engine) -> None:
+    def __init__(self, node: AdminCalls, engine: Engine) -> None:
         self._node = node
         self._engine = engine
         self._tasks: set[asyncio.Task[None]] = set()
         self._backups: dict[int, tuple[Backup, asyncio.TimerHandle]] = {}
-        engine.member.links.asked = self._asked
+        engine.member.links.asked = self._on_question
 
     def close(self) -> None:
         """Cancels what is being done for tools. Idempotent."""
@@ -63,14 +63,14 @@ class Desk:
         for task in self._tasks:
             task.cancel()
 
-    def _asked(self, link: int, message: Module) -> None:
+    def _on_question(self, link: int, message: Module) -> None:
         task = self._engine.loop.create_task(self._answer(link, message.data))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def _answer(self, link: int, data: bytes) -> None:
         try:
-            kind, answer = await self._do(link, json.loads(data))
+            kind, answer = await self._dispatch(link, json.loads(data))
         except RaftError as error:
             kind, answer = REFUSAL, str(error).encode()
         except (KeyError, TypeError, ValueError):
@@ -78,7 +78,7 @@ class Desk:
         if link in self._engine.links:
             self._engine.links[link].send_module(Module(TOOLS, kind, answer))
 
-    async def _do(self, link: int, question: dict[str, Any]) -> tuple[int, bytes]:
+    async def _dispatch(self, link: int, question: dict[str, Any]) -> tuple[int, bytes]:
         """Returns the answer and its type. Raises KeyError, TypeError or ValueError for an unknown question."""
         found: object = None
         match question["ask"]:

@@ -15,13 +15,13 @@ from collections.abc import Callable, Coroutine
 from contextvars import copy_context
 from typing import Any
 
-__all__ = ["Call", "Inbox"]
+__all__ = ["Inbox", "ThreadCall"]
 
 _MAX_RESUME_WAIT = 0.001
 """Seconds for which the loop waits for the threads that it has answered."""
 
 
-class Call:
+class ThreadCall:
     """A coroutine of another thread. It runs as a task, in a copy of that thread's context."""
 
     __slots__ = ("context", "is_awaited", "is_cancelled", "on_end", "task", "work")
@@ -50,16 +50,16 @@ class Inbox:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._waiting: deque[Call] = deque()
-        self._open: dict[Call, bool] = {}
+        self._waiting: deque[ThreadCall] = deque()
+        self._open: dict[ThreadCall, bool] = {}
         """The calls that have not ended. The thread that removes a call is the one that ends it."""
         self._is_scheduled = False
-        self._resuming: set[Call] = set()
+        self._resuming: set[ThreadCall] = set()
         """The calls that have been answered, and whose threads have not run since."""
         self._all_resumed: list[threading.Lock] = []
         """The lock on which the loop waits for these threads, if it does."""
 
-    def put(self, call: Call) -> None:
+    def put(self, call: ThreadCall) -> None:
         """Has the loop start a call. Only one thread at a time may do this."""
         self._open[call] = True
         self._waiting.append(call)
@@ -71,7 +71,7 @@ class Inbox:
                 self._is_scheduled = False
                 raise
 
-    def on_resumed(self, call: Call) -> None:
+    def on_resumed(self, call: ThreadCall) -> None:
         """Notes that the thread of a call runs again."""
         self._resuming.discard(call)
         if not self._resuming and self._all_resumed:
@@ -99,7 +99,7 @@ class Inbox:
             if call.is_cancelled:
                 task.cancel()
 
-    def _end(self, call: Call) -> None:
+    def _end(self, call: ThreadCall) -> None:
         if self._open.pop(call, False):
             if call.is_awaited and not call.is_cancelled:
                 self._resuming.add(call)
@@ -107,7 +107,7 @@ class Inbox:
         elif call.task is not None and call.task.done() and not call.task.cancelled():
             call.task.exception()  # nobody waits for it any more, so asyncio must not warn
 
-    def cancel(self, call: Call) -> None:
+    def cancel(self, call: ThreadCall) -> None:
         """Ends a call at once, and cancels its task. Has no effect if it has ended. Any thread may do this."""
         if call in self._open:
             call.is_cancelled = True

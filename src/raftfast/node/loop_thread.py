@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from ..errors import NodeClosed, TimedOut
 from . import forked, signals
-from .inbox import Call, Inbox
+from .inbox import Inbox, ThreadCall
 
 __all__ = ["LoopThread", "timeout"]
 
@@ -177,12 +177,12 @@ class LoopThread:
             if future.cancelled():
                 future.set_running_or_notify_cancel()  # wakes `concurrent.futures.wait`
 
-        call = Call(work, on_end, is_awaited=False)
+        call = ThreadCall(work, on_end, is_awaited=False)
         inbox = self._put(call)
         future.add_done_callback(lambda _: inbox.cancel(call))
         return future
 
-    def _put(self, call: Call) -> Inbox:
+    def _put(self, call: ThreadCall) -> Inbox:
         try:
             self._check_thread()
             self.restart_in_child()
@@ -209,7 +209,7 @@ class LoopThread:
         """
         running = threading.Lock()
         running.acquire()
-        call = Call(work, running.release, is_awaited=True)
+        call = ThreadCall(work, running.release, is_awaited=True)
         inbox = self._put(call)
         try:
             if late is None or _deadline.get() == math.inf:

@@ -55,9 +55,9 @@ from .arguments import (
     is_hidden,
 )
 from .backup import Backup
-from .changes import Changes
+from .changes import MembershipCalls
 from .context_task import ContextTask
-from .desk import Desk
+from .desk import AdminRequests
 from .environment import with_environment
 from .lifespan import lifespan
 from .observe import digest_steps, leader_of, members_of, status_of, unjoined_at
@@ -86,7 +86,7 @@ def _warn_if_pure() -> None:
         )
 
 
-class Node(Changes, Shared[S]):
+class Node(MembershipCalls, Shared[S]):
     """A node of a cluster, running in this process on the current event loop. Use it as a context manager::
 
         peers = ["app-1:7000", "app-2:7000", "app-3:7000"]
@@ -221,7 +221,7 @@ class Node(Changes, Shared[S]):
         self._clocks: ClockWatch | None = None
         self._engine: Engine | None = None
         self._listener: Listener | None = None
-        self._desk: Desk | None = None
+        self._admin_requests: AdminRequests | None = None
         self._subscribers = Subscribers()
         self._meets: dict[tuple[str, int], asyncio.Future[None]] = {}
         self._starting: asyncio.Task[None] | None = None
@@ -454,7 +454,7 @@ class Node(Changes, Shared[S]):
         modules = Modules(engine)
         self._clocks = ClockWatch(engine, modules)
         Comparison(engine, modules)
-        self._desk = Desk(self, engine)
+        self._admin_requests = AdminRequests(self, engine)
         self._listener = await listen(
             self.host, self.bus_port, engine.driver, self.config, auth=auth, stats=engine.dialer.stats
         )
@@ -578,8 +578,8 @@ class Node(Changes, Shared[S]):
             if engine is not None:
                 engine.driver.stop(lambda sent: NodeClosed(reason).once_sent(sent))
                 await self._end_tasks()
-                if self._desk is not None:
-                    self._desk.close()
+                if self._admin_requests is not None:
+                    self._admin_requests.close()
                 if self._listener is not None:
                     await self._listener.close()
         finally:

@@ -48,7 +48,7 @@ class Session:
         self._opened = self._client
         """Names them. It is replaced if the cluster closes the session."""
         self._pid = os.getpid()
-        self._room = asyncio.Event()
+        self._sequence_freed = asyncio.Event()
 
     async def __aenter__(self) -> Self:
         await self._decide(0, b"", True, set())
@@ -79,7 +79,7 @@ class Session:
                 try:
                     return await self._decide(sequence, command, wait, sent)
                 finally:
-                    self._take_back(sequence)
+                    self._free_sequence(sequence)
         except TimeoutError:
             raise gave_up(timeout, bool(sent)) from None
 
@@ -99,7 +99,7 @@ class Session:
                 for command in commands:
                     sequence = await self._take_sequence(wait=True)
                     call = asyncio.ensure_future(self._decide(sequence, command, True, sent))
-                    call.add_done_callback(functools.partial(self._ended, sequence))
+                    call.add_done_callback(functools.partial(self._on_call_ended, sequence))
                     calls.append(call)
                 await asyncio.gather(*calls, return_exceptions=True)
         except TimeoutError:
@@ -113,22 +113,22 @@ class Session:
         while not self._client.has_window(self._window):
             if not wait:
                 raise Busy(f"{self._window} commands of this session are pending: wait for an answer first")
-            await self._room.wait()
+            await self._sequence_freed.wait()
         return self._client.take_sequence()
 
-    def _take_back(self, sequence: int) -> None:
+    def _free_sequence(self, sequence: int) -> None:
         self._client.done(sequence)
-        self._room.set()
-        self._room.clear()
+        self._sequence_freed.set()
+        self._sequence_freed.clear()
 
-    def _ended(self, sequence: int, call: asyncio.Task[bytes | None]) -> None:
+    def _on_call_ended(self, sequence: int, call: asyncio.Task[bytes | None]) -> None:
         """Frees the command's number.
 
         A done callback, because a task that is cancelled before its first step runs no `finally`.
 
         Also retrieves the task's exception, so that asyncio does not warn about it if the caller has given up.
         """
-        self._take_back(sequence)
+        self._free_sequence(sequence)
         _ = call.cancelled() or call.exception()
 
     def _open_again(self, engine: Engine) -> None:

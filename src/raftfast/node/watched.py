@@ -13,7 +13,7 @@ from ..net.threads import in_own_thread
 
 __all__ = ["Watched"]
 
-LOOK_INTERVAL = 10.0
+CHECK_INTERVAL = 10.0
 """Seconds between two checks of the files."""
 
 _T = TypeVar("_T")
@@ -42,7 +42,7 @@ class Watched(Generic[_T]):
         """
         last_fault = ""
         while self._files:
-            await asyncio.sleep(LOOK_INTERVAL)
+            await asyncio.sleep(CHECK_INTERVAL)
             try:
                 if await asyncio.wrap_future(in_own_thread("raftfast-secret", self._reload)):
                     return self.now

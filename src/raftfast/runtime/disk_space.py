@@ -35,7 +35,7 @@ class DiskSpace:
         self.reserve_bytes = reserve_bytes
         self._free: int | None = None
         self.shortage = ""
-        """What is wrong, as text for people. Empty if there is enough space."""
+        """Describes the shortage for people. Empty if there is enough space."""
         self.is_lost = False
         """Whether files of the node were removed while it was running."""
 

@@ -18,7 +18,7 @@ from ..cluster.members import ClusterMember
 from ..errors import RaftError
 from ..member import Member
 from ..membership.roles import DataPlane
-from ..node.changes import Changes
+from ..node.changes import MembershipCalls
 from ..runtime.engine import Engine
 from .change_history import ChangeCall, Goal, check_history
 from .faults import draw_config, draw_faults
@@ -41,7 +41,7 @@ _Plan = tuple[str, tuple[Goal, ...], Callable[[], Awaitable[None]]]
 """The name of a call, what it asks for, and how to make it."""
 
 
-class _SimulatedServer(Changes, DataPlane):
+class _SimulatedServer(MembershipCalls, DataPlane):
     """A server during one life of its node: its calls, and its stream of writes. It stands in for an `Engine`."""
 
     def __init__(self, node: SimulatedNode, run: Administrators) -> None:

@@ -80,11 +80,11 @@ class Ages:
                 new_term = member.raft.current_term
                 if await self._mark(now):  # all entries of earlier leaders are applied now
                     term = new_term
-                    await self._catch_up(member, term)
+                    await self._shorten_lifetimes(member, term)
             elif self._is_due(now):
                 await self._mark(now)
 
-    async def _catch_up(self, member: Member, term: int) -> None:
+    async def _shorten_lifetimes(self, member: Member, term: int) -> None:
         steps = self._tables.shorten_lifetimes(self.reader())
         # A follower may replace its tables in another thread.
         while leads(member) and member.raft.current_term == term and next(steps, False):

@@ -58,7 +58,7 @@ _MAX_WRITE_LENGTH = 64_000
 
 
 class TableAccess(NamedTuple):
-    """What the ready-made types need from a node."""
+    """The tables of a node, and the calls that the ready-made types make on it."""
 
     tables: JobTables
     running: Callable[[], Engine]
@@ -226,7 +226,7 @@ class SharedDict(Typed[T]):
                 await asyncio.sleep(0)
         return values
 
-    def watch(self, prefix: str = "") -> Changes[T]:
+    def watch(self, prefix: str = "") -> ChangeStream[T]:
         """Yields a `Change` for each existing key, then one for each change, until the node stops::
 
             async for change in users.watch():
@@ -235,7 +235,7 @@ class SharedDict(Typed[T]):
         Only reports keys that begin with `prefix`. A slow consumer gets the latest value of each key and may miss the
         values in between.
         """
-        return Changes(self, prefix)
+        return ChangeStream(self, prefix)
 
     def _change(self, key: str, now: Item | None, before: Item | None) -> Change[T]:
         value, old = (None if item is None else self._read(item.text) for item in (now, before))
@@ -266,7 +266,7 @@ class SharedDict(Typed[T]):
         return len(self._table)
 
 
-class Changes(Generic[T]):
+class ChangeStream(Generic[T]):
     """The changes of a dict, as an async iterator. Returned by `SharedDict.watch`.
 
     Watching starts with the first iteration. If you cancel the wait for the next change, for example by a timeout, you
@@ -300,7 +300,7 @@ class Changes(Generic[T]):
             self._compared += 1
             if key is None:
                 await self._watcher.event.wait()
-                self._keys = self._watcher.take(values._table, self._told)
+                self._keys = self._watcher.take_changed_keys(values._table, self._told)
             elif key.startswith(self._prefix):
                 now = values._table.get(key)
                 before = self._told.get(key)
@@ -527,7 +527,7 @@ class SharedSet(Typed[T]):
         if not self._values.has_records:
             return []
         await self._access.barrier()
-        for _ in self._index.catch_up(self._table):
+        for _ in self._index.read_new_values(self._table):
             await asyncio.sleep(0)
         return self._index.others(key, self._table)
 

@@ -81,7 +81,7 @@ _PYDANTIC_TYPES = {
 
 
 class Unwritten(Enum):
-    """What is left out of a text for members with another program."""
+    """The fields that are left out of a text for members with another program."""
 
     UNKNOWN = "unknown"
     """The fields that they lack."""
@@ -147,7 +147,7 @@ def _name(hint: Any) -> str:
 
 
 class _Scope(NamedTuple):
-    """Where a hint stands."""
+    """The position of a hint within the hint that contains it."""
 
     path: str = ""
     outer: tuple[tuple[Any, RecordShape], ...] = ()

@@ -224,7 +224,7 @@ class Lease(Held):
 
     # ------------------------------------------------------------------ the queue
 
-    async def take(self, *, wait: bool) -> bool:
+    async def _take_lock(self, *, wait: bool) -> bool:
         """Takes the lock. With `wait`, waits for its turn. Otherwise returns False if another task holds the lock.
 
         Leaves the queue if it returns False or raises.
@@ -293,13 +293,13 @@ class Lock:
         The caller must release the lease, best with `async with`.
         """
         lease = Lease(self._access, self._name, self._ttl)
-        await lease.take(wait=True)
+        await lease._take_lock(wait=True)
         return lease
 
     async def try_acquire(self) -> Lease | None:
         """Returns the lock's lease, or None if another task holds the lock."""
         lease = Lease(self._access, self._name, self._ttl)
-        return lease if await lease.take(wait=False) else None
+        return lease if await lease._take_lock(wait=False) else None
 
     async def __aenter__(self) -> Lease:
         lease = await (await self.acquire()).__aenter__()

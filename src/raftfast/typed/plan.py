@@ -234,13 +234,13 @@ class Forms:
 
     def is_small(self, values: dict[str, Any]) -> bool:
         """Returns whether the fields can be written at once on the event loop. Takes no longer than that."""
-        room = _SMALL_BYTES
+        bytes_left = _SMALL_BYTES
         for name, form in self._fields.items():
             try:
-                room -= len(form.codec.encode(values[name], MAX_STORED_DEPTH, room))
+                bytes_left -= len(form.codec.encode(values[name], MAX_STORED_DEPTH, bytes_left))
             except (TooLarge, Refused):
                 return False
-            if room <= 0:
+            if bytes_left <= 0:
                 return False
         return True
 

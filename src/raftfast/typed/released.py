@@ -1,4 +1,4 @@
-"""What members with raftfast 0.1 can read, for rolling updates from that version.
+"""Finds out which commands members with raftfast 0.1 can read, for rolling updates from that version.
 
 Such a member publishes no `Program`, only a checksum of the argument types of each command.
 """

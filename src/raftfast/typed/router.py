@@ -50,7 +50,7 @@ class Router(typed.Dispatcher, LeveledMachine):
             own._inner.forms.join(vars(own))
             self.tables.listen(PROGRAM, self._agree)
         self._conversion: Conversion | None = None
-        """What the last agreement has left to do."""
+        """The conversion of the state that the last agreement has left unfinished."""
         self._own_size = SizeWatch("the State", MAX_STATE_BYTES)
         self._tables_size = SizeWatch("the shared dicts, sets and queues", MAX_TABLES_BYTES)
         self.skips_own = False

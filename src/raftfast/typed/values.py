@@ -19,7 +19,7 @@ __all__ = ["SetIndex", "Values", "values_of"]
 _MARKED = " "
 
 _INDEX_STEP = 500
-"""Number of values that `SetIndex.catch_up` reads in one step."""
+"""Number of values that `SetIndex.read_new_values` reads in one step."""
 
 
 class Values:
@@ -78,7 +78,7 @@ class SetIndex:
         self._rev = 0
         """The revision up to which the table has been read. A set has its items in the order of their revisions."""
 
-    def catch_up(self, table: dict[str, Item]) -> Iterator[None]:
+    def read_new_values(self, table: dict[str, Item]) -> Iterator[None]:
         """Reads the values that are new in the table, and yields now and then."""
         if id(table) != self._table_id:  # it has been restored, or was empty
             self._others = {}
@@ -104,6 +104,6 @@ class SetIndex:
 
     def others(self, key: str, table: dict[str, Item]) -> list[str]:
         """Returns the other keys under which the table has the value with this key."""
-        for _ in self.catch_up(table):
+        for _ in self.read_new_values(table):
             pass
         return sorted(other for other in self._others.get(key, ()) if other in table)

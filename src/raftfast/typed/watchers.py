@@ -15,7 +15,7 @@ __all__ = ["Listener", "Watcher", "Watchers"]
 class Watcher:
     """Collects the keys of a table that changed. A key appears once, however often it changed.
 
-    Create it on the event loop that waits for it. `event` is set while there may be something to look at.
+    Create it on the event loop that waits for it. `event` is set while there may be a key to report.
     """
 
     def __init__(self) -> None:
@@ -26,7 +26,7 @@ class Watcher:
         self._is_new = True
         """Whether to compare the whole table: at first, and after it was replaced."""
 
-    def take(self, table: dict[str, Any], told: dict[str, Any]) -> Iterator[str]:
+    def take_changed_keys(self, table: dict[str, Any], told: dict[str, Any]) -> Iterator[str]:
         """Returns and forgets the keys that may differ between the table and `told`, its last reported content.
 
         A key may appear twice.
