@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from wiring import Wiring
 
-from raftfast.cluster.entries import DelVoter, NodeForget
+from raftfast.cluster.entries import DelVoter, NodeForget, SlotChange
 from raftfast.errors import Rejected
-from raftfast.messages import AppendEntriesAck
+from raftfast.messages import AppendEntries, AppendEntriesAck
 from raftfast.runtime.ready import waits_for
 
 
@@ -84,3 +84,18 @@ def test_new_leader_promotes_one_learner_in_a_heartbeat_interval() -> None:
     since = world.now
     world.until(lambda: len(a.member.raft.voters) == 3)
     assert world.now - since > world.config.heartbeat_interval - 0.001
+
+
+def test_forget_is_not_refused_while_its_removal_of_the_vote_is_uncommitted() -> None:
+    world = Wiring("abc")
+    world.form("abc")
+    a, c = world["a"], world["c"]
+    world.held = lambda sender, to, message: isinstance(message, AppendEntries) and bool(message.lines)
+    forgotten = a.entry(NodeForget(c.id, 0))
+    world.until(lambda: c.id not in a.member.raft.voters)
+    a.entry(SlotChange(None, 0, c.id, 0, ((1, 1),)))
+    world.run(0.04)
+    assert not forgotten.answered
+    world.release()
+    world.until(lambda: forgotten.answered)
+    assert "has slots" in str(forgotten.error)

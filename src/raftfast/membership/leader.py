@@ -200,13 +200,15 @@ class LeaderWork:
         if not isinstance(entry, NodeForget) or entry.node_id not in raft.voters | context.state.voters():
             self._check(self._whole_log_state(), entry)
             return self._append(request, now)
+        if entry.node_id not in raft.voters:
+            return False  # its DEL_VOTER is not applied yet, and must not take effect after a refusal
         # A voter needs DEL_VOTER first. Check the NODE_FORGET before that: if it is refused later, the voter would be
         # lost for nothing.
         change = DelVoter(entry.node_id)
         state = self._whole_log_state().copy()
         state.apply(0, change)
         self._check(state, entry)
-        is_done = entry.node_id in raft.voters and self._change_voters(change, request, now)
+        is_done = self._change_voters(change, request, now)
         # a leader that forgets itself hands over, and the next leader does the rest
         return is_done and entry.node_id == context.node_id
 
