@@ -27,6 +27,6 @@ def count_steady_events(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
         monkeypatch.setattr(path, name, counted)
 
     for path in (LeaderPath, FollowerPath):
-        for name in ("on_commands", "on_message", "stored"):
+        for name in ("on_commands", "on_message", "on_stored"):
             count(path, name)
     return done

@@ -405,7 +405,7 @@ class World:
             job = node.disk.jobs.popleft()
             node.disk.carry_out(job)
             with _Guard(self, node):
-                node.raft.stored(job.ticket, self.now)
+                node.raft.on_stored(job.ticket, self.now)
             done += 1
         if turn:
             self.turn(node)

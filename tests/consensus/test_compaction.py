@@ -262,7 +262,7 @@ def test_snapshot_after_a_truncation_in_the_same_turn_replaces_the_whole_file(lo
     assert update.snapshot == InstalledSnapshot(4, 2, None)
     assert update.truncate_from is None
     assert (update.store_from, update.store_to) == (5, 7)
-    raft.stored(update.ticket, 0.2)
+    raft.on_stored(update.ticket, 0.2)
     assert raft.durable_index == 6
     assert acks(raft.take_update()) == [AppendEntriesAck(2, True, 6, 0, 1)]
 
@@ -274,7 +274,7 @@ def test_stale_snapshot_is_answered_with_the_committed_and_durable_index(log_cla
     raft = follower(log_class, log=log)
     raft.receive("2", AppendEntries("2", 1, 5, 1, 5, (), (), 1), 0.1, 7)
     raft.receive("3", AppendEntries("3", 2, 0, 0, 0, (), (), 1), 0.2, 8)
-    raft.stored(raft.take_update().ticket, 0.2)
+    raft.on_stored(raft.take_update().ticket, 0.2)
     raft.take_update()
     assert raft.verified_index == 0
     assert raft.accept_leader("3", "3", 2, 0.3, 8)
@@ -288,7 +288,7 @@ def test_snapshot_installed_after_the_election_timeout_is_acknowledged(log_class
     raft = pre_candidate(log_class)
     raft.install(9, 1, "123", 2.0, "2", 7)
     update = raft.take_update()
-    raft.stored(update.ticket, 2.0)
+    raft.on_stored(update.ticket, 2.0)
     assert acks(raft.take_update()) == [AppendEntriesAck(1, True, 9, 0, 1)]
 
 
@@ -311,13 +311,13 @@ def test_snapshot_of_an_earlier_terms_leader_is_not_acknowledged(log_class: type
     raft = follower_with(log_class, 1)
     raft.receive("2", AppendEntries("2", 1, 1, 1, 1, (), (), 1), 0.1, 7)
     raft.receive("3", AppendEntries("3", 2, 0, 0, 0, (), (), 1), 0.2, 8)
-    raft.stored(raft.take_update().ticket, 0.2)
+    raft.on_stored(raft.take_update().ticket, 0.2)
     assert acks(raft.take_update()) == [AppendEntriesAck(2, True, 0, 0, 1)]
     if stale:
         raft.answer_snapshot("2", 1, 0.3, 7)
     else:
         raft.install(9, 1, "123", 0.3, "2", 7)
     update = raft.take_update()
-    raft.stored(update.ticket, 0.3)
+    raft.on_stored(update.ticket, 0.3)
     assert acks(update) + acks(raft.take_update()) == []
     assert raft.verified_index == 0

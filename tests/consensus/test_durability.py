@@ -100,9 +100,9 @@ def test_acknowledgement_of_an_earlier_term_is_not_sent_in_a_new_term(log_class:
     raft.receive("2", AppendEntries("2", 2, 1, 1, 0, (), (), 2), 0.2, 7)
     second = raft.take_update()
     assert second.hard_state == HardState(2, None)
-    raft.stored(first.ticket, 0.3)
+    raft.on_stored(first.ticket, 0.3)
     assert acks(raft.take_update()) == []  # term 2 is not durable, so no message may have it
-    raft.stored(second.ticket, 0.4)
+    raft.on_stored(second.ticket, 0.4)
     assert acks(raft.take_update()) == [AppendEntriesAck(2, True, 1, 0, 2)]
 
 
@@ -110,7 +110,7 @@ def test_follower_with_a_slow_write_acknowledges_what_is_already_durable(log_cla
     """PROTOCOL 5.2: it does so after T/4, so that the leader sees a slow disk and not a dead link."""
     raft = follower(log_class)
     raft.receive("2", AppendEntries("2", 1, 0, 0, 0, (1,), (b"1 NOOP",), 1), 0.1, 7)
-    raft.stored(raft.take_update().ticket, 0.1)
+    raft.on_stored(raft.take_update().ticket, 0.1)
     assert [ack.index for ack in acks(raft.take_update())] == [1]
     raft.receive("2", AppendEntries("2", 1, 1, 1, 0, (1,), (b"1 APP - a",), 1), 0.2, 7)
     first = raft.take_update()
@@ -120,7 +120,7 @@ def test_follower_with_a_slow_write_acknowledges_what_is_already_durable(log_cla
     raft.receive("2", AppendEntries("2", 1, 3, 1, 0, (1,), (b"1 APP - c",), 2), 0.5, 7)
     third = raft.take_update()
     assert acks(third) == [AppendEntriesAck(1, True, 1, 0, 2)]
-    raft.stored(third.ticket, 0.6)
+    raft.on_stored(third.ticket, 0.6)
     assert acks(raft.take_update()) == [AppendEntriesAck(1, True, 4, 0, 2)]
 
 
@@ -149,7 +149,7 @@ def test_founder_sends_nothing_before_its_term_is_durable(log_class: type) -> No
     raft.on_link_up("2", 0.1)
     update = raft.take_update()
     assert (update.hard_state, update.send) == (HardState(1, "1"), [])
-    raft.stored(update.ticket, 0.2)
+    raft.on_stored(update.ticket, 0.2)
     assert [type(send.message) for send in raft.take_update().send] == [AppendEntries]
 
 
@@ -192,7 +192,7 @@ def test_node_sends_no_acknowledgement_from_before_its_reset(log_class: type) ->
     raft.reset(Standing.JOINER, 0.2, "1")
     second = raft.take_update()
     for update in (first, second):
-        raft.stored(update.ticket, 0.3)
+        raft.on_stored(update.ticket, 0.3)
         assert raft.take_update().send == []
 
 

@@ -205,7 +205,7 @@ def test_pre_candidate_still_acknowledges_entries_of_its_terms_leader(log_class:
         raft.tick(tenth / 10)
     assert raft.role is Role.PRE_CANDIDATE
     raft.take_update()
-    raft.stored(ticket, 2.0)
+    raft.on_stored(ticket, 2.0)
     assert acks(raft.take_update()) == [AppendEntriesAck(1, True, 1, 0, 1)]
 
 
@@ -229,7 +229,7 @@ def test_candidate_has_a_whole_election_timeout_of_its_own(log_class: type) -> N
         raft.tick(now)
     raft.receive("2", PreVote(2, True), 3.0, 7)
     assert raft.role is Role.CANDIDATE
-    raft.stored(raft.take_update().ticket, 3.0)
+    raft.on_stored(raft.take_update().ticket, 3.0)
     raft.tick(3.4)
     assert raft.role is Role.CANDIDATE
 
@@ -242,7 +242,7 @@ def candidate_of_five(log_class: type) -> Raft:
     for voter in "23":
         raft.receive(voter, PreVote(2, True), 1.65, 7)
     assert raft.role is Role.CANDIDATE
-    raft.stored(raft.take_update().ticket, 1.65)
+    raft.on_stored(raft.take_update().ticket, 1.65)
     raft.receive("2", Vote(2, True), 1.65, 7)
     raft.take_update()
     return raft
@@ -347,7 +347,7 @@ def test_node_with_one_other_member_or_voter_grants_its_vote(log_class: type, vo
     raft.receive("2", VoteRequest("2", 5, 9, 9), 0.1, 7)
     update = raft.take_update()
     assert update.close == []
-    raft.stored(update.ticket, 0.1)
+    raft.on_stored(update.ticket, 0.1)
     assert [send.message for send in raft.take_update().send] == [Vote(5, True)]
 
 

@@ -175,7 +175,7 @@ def test_durable_index_never_exceeds_what_the_disk_has(steps: list[tuple[str, in
             done = disk.jobs[: min(number, len(disk.jobs))]
             del disk.jobs[: len(done)]
             disk.file = done[-1][1]
-            durability.stored(done[-1][0], 1)
+            durability.on_stored(done[-1][0], 1)
         assert durability.index <= disk.durable()
         assert durability.is_slow(1.0, 0.5) == bool(disk.jobs)
         if not disk.jobs:
@@ -187,15 +187,15 @@ def test_hard_state_is_that_of_the_newest_finished_job() -> None:
     first = durability.issue(0, HardState(2, "a"))
     second = durability.issue(3, None)
     third = durability.issue(3, HardState(3, None))
-    durability.stored(first, 3)
+    durability.on_stored(first, 3)
     assert (durability.hard_state, durability.index) == (HardState(2, "a"), 0)
-    durability.stored(second, 3)
+    durability.on_stored(second, 3)
     assert (durability.hard_state, durability.index) == (HardState(2, "a"), 3)
-    durability.stored(third, 3)
+    durability.on_stored(third, 3)
     assert (durability.hard_state, durability.index) == (HardState(3, None), 3)
-    durability.stored(first, 3)  # a repeated report changes nothing
+    durability.on_stored(first, 3)  # a repeated report changes nothing
     with pytest.raises(InvariantViolation):
-        durability.stored(third + 1, 3)
+        durability.on_stored(third + 1, 3)
 
 
 def test_disk_is_stalled_if_jobs_wait_and_none_finishes_in_time() -> None:
@@ -203,9 +203,9 @@ def test_disk_is_stalled_if_jobs_wait_and_none_finishes_in_time() -> None:
     assert not durability.is_stalled(100.0, 1.0)
     tickets = [durability.issue(index, None, 100.0 + index) for index in (1, 2)]
     assert [durability.is_stalled(now, 1.0) for now in (102.0, 102.1)] == [False, True]
-    durability.stored(tickets[0], 1, 103.0)
+    durability.on_stored(tickets[0], 1, 103.0)
     assert [durability.is_stalled(now, 1.0) for now in (104.0, 104.1)] == [False, True]
-    durability.stored(tickets[1], 1, 105.0)
+    durability.on_stored(tickets[1], 1, 105.0)
     assert not durability.is_stalled(200.0, 1.0)
 
 
@@ -221,9 +221,9 @@ def test_votes_are_sent_only_after_their_hard_state_is_durable() -> None:
     assert durability.end_turn(2) == ([], {})
     durability.hold(2, Send("c", Vote(2, False), 8))  # made while that one is in flight
     assert durability.end_turn(2) == ([], {})
-    assert durability.stored(earlier, 2) == ([], {})
-    assert [(send.to, send.link) for send in durability.stored(ticket, 2)[0]] == [("b", 7), ("c", 8)]
-    assert durability.stored(ticket, 2) == ([], {})
+    assert durability.on_stored(earlier, 2) == ([], {})
+    assert [(send.to, send.link) for send in durability.on_stored(ticket, 2)[0]] == [("b", 7), ("c", 8)]
+    assert durability.on_stored(ticket, 2) == ([], {})
 
 
 def test_votes_of_an_earlier_term_are_dropped() -> None:
@@ -231,7 +231,7 @@ def test_votes_of_an_earlier_term_are_dropped() -> None:
     durability.hold(1, Send("b", Vote(1, True), 7))
     ticket = durability.issue(0, HardState(1, "b"))
     assert durability.end_turn(1) == ([], {})
-    assert durability.stored(ticket, 2) == ([], {})
+    assert durability.on_stored(ticket, 2) == ([], {})
 
 
 def test_each_link_gets_one_acknowledgement_after_the_write_of_the_turn() -> None:
@@ -242,11 +242,11 @@ def test_each_link_gets_one_acknowledgement_after_the_write_of_the_turn() -> Non
     durability.schedule_ack("a", 8, False)
     durability.issue(3, None)
     assert durability.end_turn(1) == ([], {8: "a"})  # nothing new came on link 8, so there is nothing to wait for
-    assert durability.stored(earlier, 1) == ([], {})
+    assert durability.on_stored(earlier, 1) == ([], {})
     durability.schedule_ack("a", 7, True)
     last = durability.issue(4, None)
     durability.end_turn(1)
-    assert durability.stored(last, 1) == ([], {7: "a"})
+    assert durability.on_stored(last, 1) == ([], {7: "a"})
 
 
 # ---------------------------------------------------------------------- progress

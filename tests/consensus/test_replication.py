@@ -59,7 +59,7 @@ def test_two_truncations_in_one_turn_cut_the_file_at_the_lower_index(log_class: 
     raft.receive("3", AppendEntries("3", 3, 2, 1, 0, (3,), (b"3 NOOP",), 1), 0.1, 8)
     update = raft.take_update()
     assert (update.truncate_from, update.store_from, update.store_to) == (3, 3, 4)
-    raft.stored(update.ticket, 0.2)
+    raft.on_stored(update.ticket, 0.2)
     assert raft.durable_index == 3
 
 

@@ -276,7 +276,7 @@ def no_member(log_class: type, standing: Standing) -> Raft:
     raft.reset(Standing.JOINER if standing is Standing.REMOVED else standing, 0.1, "1")
     if standing is Standing.REMOVED:
         raft.remove(0.1)
-    raft.stored(raft.take_update().ticket, 0.1)
+    raft.on_stored(raft.take_update().ticket, 0.1)
     return raft
 
 

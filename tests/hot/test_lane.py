@@ -187,7 +187,7 @@ def test_thread_stores_commands_before_it_acknowledges_them(lent, tmp_path):
 @needs_thread
 @pytest.mark.parametrize("seed", range(60))
 def test_taking_the_link_back_loses_no_command_and_repeats_no_acknowledgement(tmp_path, seed):
-    """`take` returns all acknowledged commands. `end` returns the rest, which the node acknowledges."""
+    """`take_message` returns all acknowledged commands. `end` returns the rest, which the node acknowledges."""
     rng = random.Random(seed)
     lent = Lent(tmp_path / "log")
     sent = [commands(b"3 APP " + bytes(rng.choices(b"abc", k=5000)), index=10 + each) for each in range(20)]

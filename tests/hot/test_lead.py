@@ -183,7 +183,7 @@ def test_steady_leader_commits_entries_that_a_majority_has(impl: str) -> None:
     assert waits == [{"log": 2.0}, {"snapshot": 0.5, "log": 2.0}]
     assert path.on_message(1, AppendEntriesAck(7, True, 4, 0, 0), 3.0) is leaf(impl, "lead").NO_ORDERS
     assert waits == [{"log": 2.0}, {}]
-    assert path.stored(1, 4.0) == (None, [])
+    assert path.on_stored(1, 4.0) == (None, [])
     assert (raft.now, raft.commit_index, writes.index, len(writes)) == (4.0, 4, 5, 0)
     made.newest_awaited = 5
     assert path.on_message(0, AppendEntriesAck(7, True, 5, 0, 0), 5.0) == "notices"

@@ -10,7 +10,7 @@ from wiring import End, Host, Wiring
 
 from raftfast.cluster.entries import NodeForget
 from raftfast.errors import SnapshotError
-from raftfast.member import Client, PeerNames
+from raftfast.member import FeedClient, PeerNames
 from raftfast.messages import Message, Module, Propose
 from raftfast.runtime.client_driver import ClientDriver
 
@@ -27,7 +27,7 @@ class ClientHost(Host):
         self.wakes_at = 0.0
         self.has_news = False
         self.given_back = []
-        self.member = Client(
+        self.member = FeedClient(
             self.config, wiring.chance(self), lambda: next(self.ids), self.machine, self.names, now=wiring.now
         )
         self.driver = ClientDriver(self.member, self)

@@ -94,7 +94,7 @@ def test_a_joiner_grants_votes_once_it_has_a_log(entries: tuple[Any, ...], grant
     member.raft.receive(FOUNDER, VoteRequest(FOUNDER, 2, last, 1), 3 * T, 5)
     update = member.raft.take_update()
     if update.ticket:
-        member.raft.stored(update.ticket, 3 * T)
+        member.raft.on_stored(update.ticket, 3 * T)
         update = member.raft.take_update()
     answers = [send.message for send in update.send if isinstance(send.message, Vote)]
     assert [answer.granted for answer in answers] == [granted]

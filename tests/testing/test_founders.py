@@ -96,12 +96,12 @@ def test_founder_sends_nothing_after_a_reset_until_its_new_id_is_stored() -> Non
 
     found(A)
     assert not sent()
-    raft.stored(raft.next_ticket - 1, 0.0)
+    raft.on_stored(raft.next_ticket - 1, 0.0)
     assert sent()
     raft.reset(Standing.JOINER, 0.0, B)
     found(B)
     assert not sent()
-    raft.stored(raft.next_ticket - 1, 0.0)
+    raft.on_stored(raft.next_ticket - 1, 0.0)
     assert sent()
 
 

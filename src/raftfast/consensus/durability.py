@@ -62,7 +62,7 @@ class Durability(lead.Writes):
             self.awaited[ticket] = _Promised(hard_state, owed=owed or {})
         return ticket
 
-    def stored(self, ticket: int, term: int, now: float = 0.0) -> tuple[list[Send], dict[int, str]]:
+    def on_stored(self, ticket: int, term: int, now: float = 0.0) -> tuple[list[Send], dict[int, str]]:
         """Marks the job of `ticket` and all earlier ones as durable.
 
         Returns the messages of `term` that may leave now, and the acknowledgements owed, as a map from link to peer.
@@ -95,7 +95,7 @@ class Durability(lead.Writes):
         self.promised = True
 
     def end_turn(self, term: int, disk_is_slow: bool = False) -> tuple[list[Send], dict[int, str]]:
-        """Attaches this turn's promises to storage jobs, and returns those that need not wait, as `stored` does.
+        """Attaches this turn's promises to storage jobs, and returns those that need not wait, as `on_stored` does.
 
         Call it after this turn's storage job has got its ticket. While the disk is slow, new entries are acknowledged
         twice: at once with what is durable so far, and again when they are durable. The leader then sees a lagging disk

@@ -71,11 +71,11 @@ class Raft(FollowerRules):
             return False
         return not self.log.cluster_lines(self.last_applied + 1, self.log.last_index + 1)
 
-    def stored(self, ticket: int, now: float) -> None:
+    def on_stored(self, ticket: int, now: float) -> None:
         """Records that the storage job of `ticket` and all earlier ones are durable."""
         if now > self.now:
             self.set_time(now)
-        sends, owed = self._durability.stored(ticket, self.current_term, self.now)
+        sends, owed = self._durability.on_stored(ticket, self.current_term, self.now)
         self.disk_stalled = False
         self._update.send += sends
         if owed:

@@ -41,7 +41,7 @@ class RaftUpdate:
 
     1. If `ticket` is not 0, hand one job to storage. It holds the snapshot if there is one, then `hard_state` if it
        changed, then the cut at `truncate_from` if it is set, then the log entries `store_from <= index < store_to`.
-       Jobs are stored in the order of their tickets. When a job is durable, pass its ticket to `Raft.stored`.
+       Jobs are stored in the order of their tickets. When a job is durable, pass its ticket to `Raft.on_stored`.
     2. Send the messages in `send`. They may leave at once: the core holds back every message that promises something
        that is not durable yet.
     3. Close the links in `close`, which broke the protocol, for the given reason. Log the texts in `critical` for the

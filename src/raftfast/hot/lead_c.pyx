@@ -468,7 +468,7 @@ cdef class SteadyLeader:
         self._leading.record_ack(peer, message, now)
         return self._commit(now)
 
-    def stored(self, ticket, now):
+    def on_stored(self, ticket, now):
         """Counts this node's own copy, which is durable now."""
         self._writes._end(ticket, now)
         return self._commit(now)

@@ -431,7 +431,7 @@ class SteadyLeader:
         self._leading.record_ack(peer, message, now)
         return self._commit(now)
 
-    def stored(self, ticket: int, now: float) -> Any:
+    def on_stored(self, ticket: int, now: float) -> Any:
         """Counts this node's own copy, which is durable now."""
         self._writes.end(ticket, now)
         return self._commit(now)

@@ -8,15 +8,15 @@ from ..membership.roles import DataPlane
 from ..replica.orders import Capture, Event, Orders, PieceRead, PieceWrite, StoreJob
 from ..replica.origin import Identity, Origin, PeerNames
 from ..replica.phase import Phase
-from .client import Client
+from .client import FeedClient
 from .member import Member
 from .steady import FollowerPath, LeaderPath, PathOrders, steady_path
 
 __all__ = [
     "Capture",
-    "Client",
     "DataPlane",
     "Event",
+    "FeedClient",
     "FollowerPath",
     "Identity",
     "LeaderPath",

@@ -26,7 +26,7 @@ from ..replica.phase import Phase
 from ..statemachine import StateMachine
 from .member import Member
 
-__all__ = ["HOME", "Client"]
+__all__ = ["HOME", "FeedClient"]
 
 HOME = "the member in this folder"
 """The key of the link to the process that has the client's folder."""
@@ -54,7 +54,7 @@ class _Upstream:
         return self.offer is not None and not self.offer.waits_for
 
 
-class Client(Member):
+class FeedClient(Member):
     """Follows the committed entries of a cluster without belonging to it.
 
     Invariant: its copy of the state never goes back, whichever member feeds it.

@@ -416,10 +416,10 @@ class Member(Context):
                 self.links.after_pause(now)
             self.raft.set_time(now)
 
-    def stored(self, ticket: int, now: float) -> None:
+    def on_stored(self, ticket: int, now: float) -> None:
         """Records that the storage job of `ticket` is durable."""
         self.set_time(now)
-        self.raft.stored(ticket, now)
+        self.raft.on_stored(ticket, now)
         due = [call for needed, call, _ in self.store_waiters if needed <= ticket]
         self.store_waiters = [each for each in self.store_waiters if each[0] > ticket]
         for call in due:

@@ -144,11 +144,11 @@ class FollowerPath:
             return None, [(link, answer)]
         return StoreJob(answer, message.prev_log_index + 1, message.lines), []
 
-    def stored(self, ticket: int, now: float) -> PathOrders | None:
+    def on_stored(self, ticket: int, now: float) -> PathOrders | None:
         """Acknowledges to the leader what is durable now."""
         raft = self._member.raft
         raft.now = now
-        raft.stored(ticket, now)
+        raft.on_stored(ticket, now)
         self._writes += 1
         return None, raft.take_replies()
 
@@ -181,7 +181,7 @@ class FollowerPath:
             return None
         if not is_stored:
             return StoreJob(ticket, message.prev_log_index + 1, message.lines)
-        raft.stored(ticket, now)
+        raft.on_stored(ticket, now)
         raft.take_replies()
         return None
 

@@ -25,7 +25,7 @@ from ..cluster.view import ClusterView
 from ..config import BUS_PORT_OFFSET, Config
 from ..errors import ClusterReset, ConfigError, NodeClosed, NotLinearizable, StorageError
 from ..hot import COMPILED
-from ..member import Client, DataPlane, Event, Member
+from ..member import DataPlane, Event, FeedClient, Member
 from ..net import Listener, PeerAuth, check_free, listen
 from ..pubsub import Messages, PubSub, encoded, new_message
 from ..records import NodeRecord, OpenSlots
@@ -333,7 +333,7 @@ class Node(MembershipCalls, Shared[S]):
         seen = 0 if self._inherited is None else self._inherited.member.raft.last_applied
         config = self._member_config(auth)
         machine = self._machine.machine
-        client = Client(config, self._rng, new_id, machine, self._names, now=loop.time(), least_index=seen)
+        client = FeedClient(config, self._rng, new_id, machine, self._names, now=loop.time(), least_index=seen)
         client.program = self._machine.program
         engine = self._run(client, ThreadPoolExecutor(1, "raftfast-disk"), auth)
         if self.mode == "auto":
@@ -346,10 +346,10 @@ class Node(MembershipCalls, Shared[S]):
         client = engine.member
         if self._takeover is not None:
             await self._takeover.settled.wait()
-        elif isinstance(client, Client):
+        elif isinstance(client, FeedClient):
             client.gives_up = True
         await engine.until_ready(self._ready_timeout)
-        if isinstance(client, Client):
+        if isinstance(client, FeedClient):
             client.gives_up = False
         if engine.is_client:
             with suppress(NotLinearizable):  # so that a script sees what was written before it began
@@ -425,7 +425,7 @@ class Node(MembershipCalls, Shared[S]):
             self._closed = True
             self._subscribers.end()
 
-    def _run(self, opened: Opened | Client, disk_worker: ThreadPoolExecutor, auth: PeerAuth | None) -> Engine:
+    def _run(self, opened: Opened | FeedClient, disk_worker: ThreadPoolExecutor, auth: PeerAuth | None) -> Engine:
         """Starts what members and clients have in common."""
         engine = self._engine = Engine(opened, self._rng, disk_worker, self._on_event, auth)
         forked.watch(self)

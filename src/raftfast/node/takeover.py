@@ -16,7 +16,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
-from ..member import Client
+from ..member import FeedClient
 from ..records import Address
 from ..runtime.engine import Engine
 from ..runtime.opening import Loading, give_up, load_folder, restore_member
@@ -48,9 +48,11 @@ class _Note(NamedTuple):
 class Takeover:
     """Watches the folder of a client, and turns the client into the folder's member."""
 
-    def __init__(self, engine: Engine, client: Client, directory: str, address: Address, rng: random.Random) -> None:
+    def __init__(
+        self, engine: Engine, client: FeedClient, directory: str, address: Address, rng: random.Random
+    ) -> None:
         self._engine = engine
-        self._client: Client | None = client
+        self._client: FeedClient | None = client
         self._program = client.program
         self._directory = directory
         self._note_path = os.path.join(directory, _NOTE_NAME)
@@ -99,7 +101,7 @@ class Takeover:
         self._has_seen_own_program |= note.program == self._program
         return self._has_seen_own_program and note.program != self._program
 
-    async def _is_abandoned(self, client: Client) -> bool:
+    async def _is_abandoned(self, client: FeedClient) -> bool:
         """Returns whether the cluster still agrees on this program, and the folder has been free for a while.
 
         The other program was withdrawn then, and only this one can bring the member back.
@@ -118,7 +120,7 @@ class Takeover:
     def _submit(self, work: Callable[[], _T]) -> Future[_T]:
         return self._engine.workers["disk"].submit(work)
 
-    async def _try(self, client: Client) -> bool:
+    async def _try(self, client: FeedClient) -> bool:
         """Takes over the folder if it is free. The client goes on while the folder is read."""
         note = await asyncio.wrap_future(self._submit(self._read_note))
         if note is not None:
@@ -138,7 +140,7 @@ class Takeover:
             self._locked.clear()
         return True
 
-    async def _become_member(self, client: Client, loading: Loading) -> None:
+    async def _become_member(self, client: FeedClient, loading: Loading) -> None:
         engine = self._engine
         await engine.stop_client()
         now = engine.clock()

@@ -52,7 +52,7 @@ class Event:
 
 
 class StoreJob(NamedTuple):
-    """One job for storage. When it is durable, `ticket` goes back to `Member.stored`.
+    """One job for storage. When it is durable, `ticket` goes back to `Member.on_stored`.
 
     If `image` is set, the file is rewritten with it first, and keeps its log lines above `keep_above`, or none if that
     is None. With `reset`, the term and the vote start again. Then come the cut at `truncate_from`, the term and vote,

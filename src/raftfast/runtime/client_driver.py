@@ -11,7 +11,7 @@ from ..cluster.snapshot import state_of
 from ..cluster.state import ClusterState
 from ..errors import SnapshotError
 from ..hot import nodesconf
-from ..member import Client, Orders
+from ..member import FeedClient, Orders
 from ..storage import SnapshotHead, Storage
 from .compaction import Compaction
 from .disk_space import DiskSpace
@@ -45,12 +45,12 @@ class _NoCompaction(Compaction):
 
 
 class ClientDriver(Driver):
-    """Runs a `Client` in a `World`."""
+    """Runs a `FeedClient` in a `World`."""
 
-    member: Client
+    member: FeedClient
     _compaction_class = _NoCompaction
 
-    def __init__(self, client: Client, world: World) -> None:
+    def __init__(self, client: FeedClient, world: World) -> None:
         storage = cast(Storage, _NoStorage())
         super().__init__(client, storage, DiskSpace(storage, 0), world)
         self.disk.check_at = float("inf")

@@ -208,7 +208,7 @@ class Driver:
         disk = self.disk
         try:
             if path is not None and now <= path.valid_until and disk.unchecked_bytes <= disk.max_unchecked_bytes:
-                step = path.stored(job.ticket, now)
+                step = path.on_stored(job.ticket, now)
                 if (step is lead.NO_ORDERS and not self._jobs) or self._run_step(path, step, now):
                     if self.jobs_done == self.jobs_queued and isinstance(self._path, FollowerPath):
                         self._lend(self._path)
@@ -492,7 +492,7 @@ class Driver:
         self.disk.space.check()
 
     def _on_stored(self, job: StoreJob) -> None:
-        self.member.stored(job.ticket, self.world.clock())
+        self.member.on_stored(job.ticket, self.world.clock())
         self.disk.on_stored()
         self.queue()
         self.compaction.start_if_grown()

@@ -19,7 +19,7 @@ from typing import Any, TypeVar, cast
 from .. import portable
 from ..errors import NodeClosed, RaftError, StorageError, TimedOut
 from ..hot import Lane, batch, wire
-from ..member import Client, Event, Member
+from ..member import Event, FeedClient, Member
 from ..messages import AppendEntries, Publish
 from ..net import Dialer, Link, PeerAuth
 from ..pubsub import PubSub
@@ -51,7 +51,7 @@ class Engine:
 
     def __init__(
         self,
-        opened: Opened | Client,
+        opened: Opened | FeedClient,
         rng: random.Random,
         disk_worker: ThreadPoolExecutor,
         on_event: Callable[[Event], None],
@@ -86,8 +86,8 @@ class Engine:
         self.pubsub = PubSub(self._pubsub_links)
         self._drive(opened)
 
-    def _drive(self, opened: Opened | Client) -> None:
-        if isinstance(opened, Client):
+    def _drive(self, opened: Opened | FeedClient) -> None:
+        if isinstance(opened, FeedClient):
             self.driver: Driver = ClientDriver(opened, self)
         else:
             self.driver = Driver(opened.member, opened.storage, opened.space, self, opened.extra_vars)
@@ -110,17 +110,17 @@ class Engine:
     @property
     def is_client(self) -> bool:
         """Whether the node is a client now."""
-        return isinstance(self.member, Client)
+        return isinstance(self.member, FeedClient)
 
     async def say_goodbye(self) -> None:
         """Tells the client's member that it ends. The caller then stops the driver."""
-        cast(Client, self.member).say_goodbye()
+        cast(FeedClient, self.member).say_goodbye()
         self.schedule()
         await self.turn()
 
     async def stop_client(self) -> None:
         """Makes the client stop following, and waits until nothing uses its state machine."""
-        cast(Client, self.member).stop_following()
+        cast(FeedClient, self.member).stop_following()
         self.schedule()
         await self.turn()
         while self.driver.states_running and not self.member.closed:

@@ -16,7 +16,7 @@ from ..cluster.sessions import Sessions
 from ..cluster.snapshot import split_sessions
 from ..config import Config
 from ..errors import SnapshotError, StorageError
-from ..member import Client, Identity, Member, Origin, PeerNames
+from ..member import FeedClient, Identity, Member, Origin, PeerNames
 from ..net import is_ours
 from ..records import Address, AppFile, NodesConf
 from ..statemachine import StateMachine
@@ -104,7 +104,7 @@ def restore_member(
     rng: random.Random,
     names: PeerNames,
     now: float,
-    client: Client | None = None,
+    client: FeedClient | None = None,
 ) -> Opened:
     """Does the second half of `open_member`. `client` has used the state machine so far, and has stopped. Blocking."""
     storage, loaded, origin = loading

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from ..member import Client, Member, Phase
+from ..member import FeedClient, Member, Phase
 from ..membership.lifecycle import FORGOTTEN
 
 __all__ = ["CATCHING_UP", "is_ready", "leads", "waits_for"]
@@ -17,7 +17,7 @@ CATCHING_UP = "catching up: "
 def is_ready(member: Member) -> bool:
     """Returns whether the node serves calls: it is a member that reaches its leader, keeps up with it, and votes if it
     may. A client is ready while a ready member feeds it."""
-    if isinstance(member, Client):
+    if isinstance(member, FeedClient):
         return not member.waits_for
     is_current = member.keeps_up and _reaches_leader(member)
     votes = member.is_voter(member.node_id) or len(member.state.voters()) >= member.config.max_voters
@@ -39,7 +39,7 @@ def waits_for(member: Member) -> str:
 
     On a ready leader, names the members that are being replaced.
     """
-    if isinstance(member, Client):
+    if isinstance(member, FeedClient):
         return member.waits_for
     raft = member.raft
     founding = member.founding

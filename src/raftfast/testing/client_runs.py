@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from ..member import Client, Origin, PeerNames
+from ..member import FeedClient, Origin, PeerNames
 from ..runtime.client_driver import ClientDriver
 from .invariants import BrokenInvariant, MachineWatch
 from .machine import WatchedMachine
@@ -35,7 +35,9 @@ class SimulatedClient(SimulatedNode):
         self._applied = 0
         machine = WatchedMachine(simulation.new_machine, MachineWatch(self._checks, self), simulation.state_of)
         names = PeerNames(tuple(sorted({node.name for node in simulation.nodes})))
-        client = self.member = Client(self.config, simulation.rng, simulation.new_id, machine, names, now=self.clock())
+        client = self.member = FeedClient(
+            self.config, simulation.rng, simulation.new_id, machine, names, now=self.clock()
+        )
         client.cluster_id = simulation.cluster_id  # a node that was wiped may be a cluster of its own for a while
         if self.home is not None:
             client.set_home(self.home.node_id, (self.home.ip, 17000))
@@ -46,7 +48,7 @@ class SimulatedClient(SimulatedNode):
 
     def say_goodbye(self) -> None:
         """Ends the process as a script does."""
-        self.now(cast(Client, self.member).say_goodbye)
+        self.now(cast(FeedClient, self.member).say_goodbye)
         self.later(0.001, self.stop)
 
     def turn_is_over(self) -> bool:
@@ -122,7 +124,7 @@ class ClientSimulation(Simulation):
         for process in self.clients:
             client = process.member
             is_idle = process.paused_until <= self.timeline.now and not process.driver.states_running
-            if process.home is node and isinstance(client, Client) and is_idle and self.rng.random() < 0.8:
+            if process.home is node and isinstance(client, FeedClient) and is_idle and self.rng.random() < 0.8:
                 if origin.cluster_id != client.cluster_id and not (origin.cluster_id is None and self.names.listed):
                     return None
                 self.takeovers += 1

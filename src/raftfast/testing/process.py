@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ..errors import NodeClosed, RaftError, Replaced
 from ..hot import Lane
-from ..member import Client, Event, Identity, Member, Orders, Origin, Phase, StoreJob
+from ..member import Event, FeedClient, Identity, Member, Orders, Origin, Phase, StoreJob
 from ..messages import AppendEntries, Message
 from ..net.dialer import backoff_delay
 from ..records import Address
@@ -262,7 +262,7 @@ class SimulatedNode:
         self._loading_cluster = origin.cluster_id
         app = None if conf is None else app_of(conf)
         successor = simulation.successor_of(self, origin)
-        client = None if successor is None else cast(Client, successor.member)
+        client = None if successor is None else cast(FeedClient, successor.member)
         keeps_state = client is not None and client.is_ahead_of(origin)
         if successor is not None and (machine := successor.machine) is not None:
             machine._watch = MachineWatch(self._checks, self)
