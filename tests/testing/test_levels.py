@@ -52,7 +52,6 @@ def test_members_that_change_between_two_releases_have_equal_data(raft_sim) -> N
     simulation = raft_sim(3, state_machine=Sum, command=number, digest=lambda machine: b"%d" % machine.sum)
     rng, timeout, now = simulation.rng, simulation.config.node_timeout, simulation.config
     later = NextConfig(**{field.name: getattr(now, field.name) for field in fields(now)})
-    is_rolling = True
 
     def has_begun() -> bool:
         """Returns whether some log has the next level, so that members can't go back any more."""
@@ -65,7 +64,7 @@ def test_members_that_change_between_two_releases_have_equal_data(raft_sim) -> N
         return later.known_level in levels or any(line.endswith(wanted) for lines in rest for line in lines)
 
     def restart_one() -> None:
-        if is_rolling:
+        if not simulation.is_healed:  # the checks at the end of a run allow no further faults
             node = rng.choice(simulation.nodes)
             node.config = later if has_begun() else rng.choice((now, later))
             node.stop_gracefully(timeout * rng.random())
@@ -73,7 +72,6 @@ def test_members_that_change_between_two_releases_have_equal_data(raft_sim) -> N
 
     restart_one()
     simulation.run()
-    is_rolling = False
     for node in simulation.nodes:
         node.config = later
         life = node.life
