@@ -317,7 +317,7 @@ def simulate(
         return world
 
     clock = mock.patch("raftfast.governor.governor.time", SimpleNamespace(monotonic=loop.time))
-    comparison = mock.patch("raftfast.governor.governor.find_difference", find_difference)
+    comparison = mock.patch("raftfast.governor.comparison.find_difference", find_difference)
     with clock, comparison, asyncio.Runner(loop_factory=lambda: loop) as runner:
         world = runner.run(run())
     assert not world.overwritten, f"confirmed writes were overwritten: {world.overwritten}"

@@ -87,7 +87,7 @@ class Run:
         """The time and the server of each write beside a server."""
         self._numbers = itertools.count()
         self._requests = 0
-        """How often the logs have asked for an operator."""
+        """How often the logs had asked for an operator when the group was last settled."""
         group.wait_settled()
         self.last = time.monotonic()
         threading.Thread(target=self._write, daemon=True).start()
@@ -260,14 +260,16 @@ class Run:
             except AssertionError:
                 if time.monotonic() > end:
                     raise
-            requests = sum(each.log.read_text().count("an operator must choose") for each in self.group.members)
-            if requests > self._requests:
-                self._requests = requests
+            if not has_needed_operator and self._count_requests() > self._requests:
                 has_needed_operator = True
                 self._promote_the_fullest_server()
+        self._requests = self._count_requests()
         settled = time.monotonic()
         until(lambda: self.last > settled, "the client writes again", self.patience)
         return has_needed_operator
+
+    def _count_requests(self) -> int:
+        return sum(each.log.read_text().count("an operator must choose") for each in self.group.members)
 
     def _promote_the_fullest_server(self) -> None:
         self.counts["an operator chose the data"] += 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import threading
 import time
 from collections.abc import Iterator
@@ -247,9 +248,12 @@ def test_servers_with_a_password_are_added_and_removed(tmp_path: Path) -> None:
         assert len(group.sentinel().sentinels[1].sentinel_slaves("mymaster")) == 2
 
 
-def test_clients_continue_after_a_failover_of_servers_with_tls(tmp_path: Path) -> None:
-    if b"libssl" not in Path(server_binary()).read_bytes():
-        pytest.skip("the server has no TLS")
+def test_clients_continue_after_a_failover_of_servers_with_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    programs = (server_binary(), shutil.which("valkey-server"), shutil.which("redis-server"))
+    with_tls = [program for program in programs if program and b"libssl" in Path(program).read_bytes()]
+    if not with_tls:
+        pytest.skip("no server has TLS")
+    monkeypatch.setenv("GOVERNED_SERVER", with_tls[0])
     with RealGroup(tmp_path, tls=True) as group:
         group.wait_settled()
         client = group.sentinel().master_for("mymaster", **group.access())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from contextlib import nullcontext
+from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -79,8 +79,9 @@ def test_unexpected_reply_of_a_server_raises_a_known_error(answer: bytes, error:
 
     async def ask() -> None:
         async with await asyncio.start_server(serve, HOST, 0) as listener:
-            with pytest.raises(error):
-                await ServerConnection(f"{HOST}:{listener.sockets[0].getsockname()[1]}").ask()
+            connection = ServerConnection(f"{HOST}:{listener.sockets[0].getsockname()[1]}")
+            with closing(connection), pytest.raises(error):
+                await connection.ask()
 
     asyncio.run(ask())
 
@@ -135,21 +136,25 @@ def test_connection_to_a_server_uses_a_password_and_tls(tmp_path: Path) -> None:
     async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Takes the place of the server's own TLS, which not every build has."""
         inner_reader, inner_writer = await asyncio.open_connection(HOST, port)
-        while data := await reader.read(1 << 16):
-            inner_writer.write(data)
-            writer.write(await inner_reader.read(1 << 16))
-        inner_writer.close()
+        with closing(writer), closing(inner_writer), suppress(OSError):
+            while data := await reader.read(1 << 16):
+                inner_writer.write(data)
+                writer.write(await inner_reader.read(1 << 16))
 
     async def ask() -> None:
         async with await asyncio.start_server(forward, HOST, 0, ssl=front) as listener:
             address = f"{HOST}:{listener.sockets[0].getsockname()[1]}"
-            with pytest.raises(ReplyError, match="NOAUTH"):
-                await ServerConnection(address, tls=trusted).ask()
+            with (
+                closing(ServerConnection(address, tls=trusted)) as anonymous,
+                pytest.raises(ReplyError, match="NOAUTH"),
+            ):
+                await anonymous.ask()
             with pytest.raises(ssl.SSLError, match="certificate"):
                 await ServerConnection(address, tls=ssl.create_default_context()).ask()
             connection = ServerConnection(address, "secret", trusted)
             assert await connection.call([("PING",)]) == [b"PONG"]
             connection.close()
+            await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 
     try:
         until(lambda: b"Ready to accept" in (tmp_path / "log").read_bytes(), "the server listens")

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 from search import SIZES, Strike, run_return, run_storm, run_strike
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("servers", SIZES)
 @pytest.mark.parametrize(("files", "seed"), [("snapshot", 3), ("everysec", 5)])

@@ -11,6 +11,7 @@
 | `advice` | what the operator should know |
 | `connection` | questions and orders for the server |
 | `contents` | compares the data of two servers by reading it |
+| `comparison` | lets the leader compare the rivals in an election |
 | `keeper` | keeps one server in its role |
 | `trouble` | logs lasting trouble once |
 | `governor` | the member: exchanges reports with the others, and decides if it leads |

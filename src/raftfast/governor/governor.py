@@ -6,21 +6,20 @@ import asyncio
 import logging
 import time
 from collections.abc import Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import replace
 
-from ..commands import ReplyError
 from ..errors import RaftError, Rejected
 from ..node import Node
 from .advice import concerns
+from .comparison import Comparison
 from .connection import ServerConnection
-from .contents import find_difference
 from .decisions import DOWN_AFTER, Decision, PendingDecision, next_decision, promotion, unattended
-from .election import choose, choose_first, has_ended, objection
+from .election import has_ended, objection
 from .group import Group
 from .keeper import Keeper
 from .lineage import Lineage
-from .reports import REPORT_SECONDS, DataId, Report, ServerInfo, decode_report, encode_report
+from .reports import REPORT_SECONDS, Report, ServerInfo, decode_report, encode_report
 from .trouble import LastingTroubles, Trouble
 
 __all__ = ["Governor"]
@@ -33,9 +32,6 @@ _TICK_SECONDS = _ASK_SECONDS / 4
 
 _LASTING_SECONDS = 3.0
 """Seconds after which a concern is logged."""
-
-_COMPARE_AGAIN_SECONDS = 2.0
-"""Seconds after which a comparison that has failed is begun again."""
 
 _LINEAGE_LEVEL = 3
 _REJECTED_SECONDS = 2.0
@@ -60,10 +56,8 @@ class Governor:
         self.down_after = down_after
         self._rejected_until = 0.0
         self._undecided = Trouble()
-        self._uncompared = Trouble()
         self._ended_run_id: str | None = None
-        self._equal: set[DataId] = set()
-        """The servers whose contents the last comparison found to be equal."""
+        self._comparison = Comparison(node, connection)
 
     @property
     def group(self) -> Group:
@@ -108,7 +102,7 @@ class Governor:
             tasks.create_task(self._lead())
             tasks.create_task(self._follow())
             tasks.create_task(self._stand_in())
-            tasks.create_task(self._compare())
+            tasks.create_task(self._comparison.run(lambda: self.reports))
             tasks.create_task(self._advise())
 
     # -- this member's server ----------------------------------------------------------------------------------------
@@ -166,49 +160,6 @@ class Governor:
         finally:
             connection.close()
 
-    # -- servers whose histories can't be put in order -----------------------------------------------------------------
-
-    async def _compare(self) -> None:
-        """Compares the contents of the rivals in an election once, while this member leads."""
-        compared: set[DataId] = set()
-        while True:
-            await asyncio.sleep(_ASK_SECONDS)
-            rivals = self._rivals()
-            if not rivals or set(rivals.values()) == compared:
-                continue
-            epoch = self.group.epoch
-            comparison = asyncio.create_task(self._are_equal(*rivals))
-            try:
-                while not comparison.done() and self.group.epoch == epoch:
-                    await asyncio.wait([comparison], timeout=_ASK_SECONDS)
-                if comparison.done():
-                    self._equal = set(rivals.values()) if comparison.result() else set()
-                    compared = set(rivals.values())
-                    self._uncompared.end()
-            except (OSError, ReplyError) as error:
-                self._uncompared.note(f"can't compare the contents of the servers: {str(error) or 'no answer'}")
-                await asyncio.sleep(_COMPARE_AGAIN_SECONDS)
-            finally:
-                comparison.cancel()
-
-    def _rivals(self) -> dict[str, DataId]:
-        group = self.group
-        if not self.node.is_leader or group.heir or (group.primary and not group.is_vacant):
-            return {}
-        reports = self.reports
-        selection = choose(group, reports) if group.primary else choose_first(group, reports, self.node.cluster.nodes)
-        return {each: server.data_id for each in selection.rivals if (server := reports[each].server) is not None}
-
-    async def _are_equal(self, first: str, *others: str) -> bool:
-        for other in others:
-            with closing(self._connection.to(first)) as one, closing(self._connection.to(other)) as another:
-                difference = await find_difference(one, another)
-            if difference:
-                _log.warning("an operator must choose: %s and %s differ in %s", first, other, difference)
-                return False
-            _log.info("the contents of %s and %s are equal", first, other)
-        return True
-
     # -- the group -----------------------------------------------------------------------------------------------------
 
     def _publish(self, report: Report) -> None:
@@ -247,7 +198,7 @@ class Governor:
             self.node.cluster.nodes,
             down_after=self.down_after,
             keeps_lineage=self._keeps_lineage(),
-            equal=self._equal,
+            equal=self._comparison.equal,
         )
 
     def _keeps_lineage(self) -> bool:
