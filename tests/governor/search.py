@@ -227,16 +227,17 @@ def run_return(servers: int, files: str, seed: int, level: int = 3) -> Counter[s
         returning = chance.sample(world.replicas, servers // 2)
         for server in returning:
             faults.cause(chance.choice(ABSENCES), server, 8)
-        await asyncio.sleep(7.5)
+        await asyncio.sleep(6)
         for server in world.replicas:
-            server.lag = 0.0 if server in returning else 0.6
+            server.lag = 0.0 if server in returning else 1.0
+        await asyncio.sleep(2)
         before = world.written
-        await world.until(lambda: world.time() > faults.over_at, 1)
-        await world.until(lambda: all(before + 10 in each.writes for each in returning), 10)
-        await asyncio.sleep(chance.choice((0.0, 0.1, 0.3)) * chance.random())
+        await world.until(lambda: max(world.confirmed, default=0) > before, 10)
+        await asyncio.sleep(chance.choice((0.0, 0.0, 0.3)) * chance.random())
         outcomes["struck before a replica counted"] += len(world.log[-1].synced) < servers
-        for server in (world.primary, *returning):
-            faults.cause(chance.choice(("kill", *ABSENCES)), server)
+        faults.cause(chance.choice(("kill", "kill", *ABSENCES)), world.primary)
+        for server in returning:
+            faults.cause(chance.choice(ABSENCES), server, chance.choice((2, 8)))
         await faults.recover()
 
     simulate(story, seed, servers, files, level, has_replica_user=seed % 2 == 1)

@@ -91,10 +91,10 @@ def test_unexpected_reply_of_a_server_raises_a_known_error(answer: bytes, error:
 )
 def test_wrong_password_is_an_error_but_an_unneeded_one_is_not(refusal: bytes, error: str | None) -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        for answer in (refusal, b"-NOAUTH Authentication required.\r\n" if error else b"+PONG\r\n"):
-            await reader.read(1 << 16)
-            writer.write(answer)
-        writer.close()
+        with closing(writer):
+            for answer in (refusal, b"-NOAUTH Authentication required.\r\n" if error else b"+PONG\r\n"):
+                await reader.read(1 << 16)
+                writer.write(answer)
 
     async def ask() -> None:
         async with await asyncio.start_server(serve, HOST, 0) as listener:

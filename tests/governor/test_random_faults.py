@@ -20,11 +20,11 @@ def test_no_confirmed_write_is_lost_if_the_new_primary_crashes_at_any_step(cause
     assert run_strike(Strike(3, "snapshot", cause, step, fault, 1), step)["struck"]
 
 
-@pytest.mark.parametrize("servers", SIZES)
-def test_no_confirmed_write_is_lost_if_returning_replicas_fail_with_the_primary(servers: int) -> None:
-    run_return(servers, "snapshot", 8)
+@pytest.mark.parametrize(("servers", "seed"), [(2, 1), (3, 25), (5, 2)])
+def test_no_confirmed_write_is_lost_if_returning_replicas_fail_with_the_primary(servers: int, seed: int) -> None:
+    run_return(servers, "snapshot", seed)
 
 
-@pytest.mark.parametrize("servers", SIZES)
-def test_no_confirmed_write_is_lost_if_all_servers_crash(servers: int) -> None:
-    run_strike(Strike(servers, "everysec", "crash all", 2, "hang", 0), 2)
+@pytest.mark.parametrize(("servers", "seed"), [(2, 1), (3, 3), (5, 4)])
+def test_no_confirmed_write_is_lost_if_all_servers_crash(servers: int, seed: int) -> None:
+    assert run_strike(Strike(servers, "everysec", "crash all", 2, "hang", 0), seed)["an operator chose the data"]
