@@ -1,8 +1,8 @@
 # The ids in a file. Each has one str, which all records share, and the number of its own line.
 #
-# Included by nodesconf_c.pyx. The code here is plain C. It replaces the dict of `Reader` while all node lines are
+# Included by nodesconf_c.pyx. The code here is plain C. It replaces the dict of `ConfReader` while all node lines are
 # usual, which saves hashing a str and creating an int for each line. If it can't handle a line it says so, and the dict
-# of `Reader` takes over from there.
+# of `ConfReader` takes over from there.
 
 cdef enum:
     MIN_PLACES = 64

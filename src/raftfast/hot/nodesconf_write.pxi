@@ -223,7 +223,7 @@ cdef object node_text(object node):
 
 
 cdef bint write_nodes(Text *text, dict by_id) except -1:
-    """Writes the lines of a file by ascending id. Checks what `Reader` would: `myself`, slots and primaries."""
+    """Writes the lines of a file by ascending id. Checks what `ConfReader` would: `myself`, slots and primaries."""
     cdef char owned[2 * MAX_RANGES]  # one for each slot
     cdef Py_ssize_t myself_count = 0
     cdef uint64_t own_epoch
