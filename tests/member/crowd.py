@@ -178,4 +178,4 @@ def client_of(crowd: Crowd) -> Client:
     """Returns a client that may run every command."""
     users = server.users_of()
     port = PortState(Served(crowd), None, server.Limits(), {}, users)  # type: ignore[arg-type]
-    return Client(1, port, users.all["default"], end=print, tell=print)
+    return Client(1, port, users.all["default"], end=print, on_delivery=print)

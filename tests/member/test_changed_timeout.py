@@ -36,6 +36,6 @@ def test_strangers_get_the_new_timeout() -> None:
         config = Config(node_timeout=0.3)
         strangers = Strangers(PeerAuth.by_secrets((b"k" * 32,)), config, LinkStats())
         config.change_node_timeout(2.0)
-        assert strangers.limit == 2.0
+        assert strangers.timeout == 2.0
 
     asyncio.run(main())
