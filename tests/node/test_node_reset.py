@@ -43,7 +43,8 @@ IN_THREADS = """
     node.start()
     node.propose(b"kept")
     print("ready", flush=True)
-    time.sleep(60)
+    for _ in range(600):  # Python sees a signal that comes just before a sleep only after it
+        time.sleep(0.1)
 """
 
 WAITING = """

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
 from node_cluster import Cluster, cluster_of, error_of, meet
 
 from raftfast import ClusterMember, DataPlane, Dropped, Node, Rejected
@@ -149,6 +150,7 @@ def test_node_that_lags_can_open_a_slot_that_has_moved_to_it(run, tmp_path: Path
     run(main())
 
 
+@pytest.mark.slow
 def test_open_slot_is_stored_until_the_slot_has_moved(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with shard(tmp_path) as (cluster, (first, second, _), _):
