@@ -13,7 +13,7 @@ from pathlib import Path
 from setuptools import Extension, setup
 from setuptools.errors import CompileError
 
-LEAVES = (
+MODULES = (
     "batch_c",
     "codec_c",
     "disk_c",
@@ -26,7 +26,7 @@ LEAVES = (
 HOT = "src/raftfast/hot"
 TRANSLATED = "build/cython"
 
-FAILED = "raftfast: a compiled leaf could not be built ({}); RAFTFAST_NO_EXTENSIONS=1 builds the pure package instead"
+FAILED = "raftfast: a compiled module could not be built ({}); RAFTFAST_NO_EXTENSIONS=1 builds the pure package instead"
 PURE = (
     "raftfast: there is no C compiler, or the headers of Python are missing, so the slower pure package is built; on "
     "Debian and Ubuntu, install gcc and python3-dev"
@@ -55,7 +55,7 @@ def is_translated(folder):
 
     Cython would translate them again, because pip installs a new copy of Cython's own files for each build.
     """
-    built = [Path(TRANSLATED, folder, f"{leaf}.c") for leaf in LEAVES]
+    built = [Path(TRANSLATED, folder, f"{module}.c") for module in MODULES]
     sources = [*folder.glob("*.pyx"), *folder.glob("*.pxi")]
     changed = max(source.stat().st_mtime for source in sources)
     return all(file.exists() and file.stat().st_mtime > changed for file in built)
@@ -75,7 +75,9 @@ def extensions():
     flags = os.environ.get("RAFTFAST_CFLAGS", "-O3 -g0").split()
     has_c = is_translated(Path(HOT))
     place = f"{TRANSLATED}/{HOT}/{{}}.c" if has_c else f"{HOT}/{{}}.pyx"
-    modules = [Extension(f"raftfast.hot.{leaf}", [place.format(leaf)], extra_compile_args=flags) for leaf in LEAVES]
+    modules = [
+        Extension(f"raftfast.hot.{module}", [place.format(module)], extra_compile_args=flags) for module in MODULES
+    ]
     try:
         return modules if has_c else cythonize(modules, build_dir=TRANSLATED, language_level=3)
     except Exception as error:

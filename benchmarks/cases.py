@@ -1,4 +1,4 @@
-"""Benchmark tasks for the leaves: functions without arguments, created for either twin of a leaf.
+"""Benchmark tasks for the modules: functions without arguments, created for either twin of a module.
 
 A task leaves everything as it was, so it can be repeated. Only the benchmarks use this module.
 """
@@ -219,11 +219,11 @@ def _follow(disk: ModuleType) -> Call:
     ]
 
     def follow() -> None:
-        lane = disk.Lane(ID, 7, 100_000, 7, 0)
+        offload = disk.Offload(ID, 7, 100_000, 7, 0)
         for frame in frames:
-            lane.feed(frame)
-            lane.stored()
-        lane.take_message()
+            offload.feed(frame)
+            offload.stored()
+        offload.take_message()
 
     return follow
 
@@ -242,11 +242,14 @@ VERBS: dict[str, tuple[str, Callable[[ModuleType], Call]]] = {
     "lines of 64 entries": ("log", _lines),
     "add and trim 64, log of 200": ("log", _trim(200)),
     "add and trim 64, log of 1,000,000": ("log", _trim(1_000_000)),
-    "parse a nodes.conf of 1,000 nodes": ("nodesconf", lambda leaf: partial(leaf.parse, THOUSAND_NODES)),
-    "parse 1,000 nodes without aux fields": ("nodesconf", lambda leaf: partial(leaf.parse, plain_nodes())),
-    "write a nodes.conf of 1,000 nodes": ("nodesconf", lambda leaf: partial(leaf.dump, leaf.parse(THOUSAND_NODES))),
+    "parse a nodes.conf of 1,000 nodes": ("nodesconf", lambda module: partial(module.parse, THOUSAND_NODES)),
+    "parse 1,000 nodes without aux fields": ("nodesconf", lambda module: partial(module.parse, plain_nodes())),
+    "write a nodes.conf of 1,000 nodes": (
+        "nodesconf",
+        lambda module: partial(module.dump, module.parse(THOUSAND_NODES)),
+    ),
     "parse 10,000 log lines": ("nodesconf", _parse_log),
-    "write 64 log lines": ("nodesconf", lambda leaf: partial(leaf.log_lines, 43, [LINE] * BATCH)),
-    "crc64 of 64 KiB": ("nodesconf", lambda leaf: partial(leaf.crc64, bytes(64 << 10))),
+    "write 64 log lines": ("nodesconf", lambda module: partial(module.log_lines, 43, [LINE] * BATCH)),
+    "crc64 of 64 KiB": ("nodesconf", lambda module: partial(module.crc64, bytes(64 << 10))),
 }
-"""The tasks by name. Each has a leaf, and a function that creates the task for one of its twins."""
+"""The tasks by name. Each has a module, and a function that creates the task for one of its twins."""

@@ -1,4 +1,4 @@
-"""Fuzzes one leaf with atheris: `python fuzz/fuzz.py LEAF [libFuzzer arguments]`. run.sh calls it.
+"""Fuzzes one module with atheris: `python fuzz/fuzz.py MODULE [libFuzzer arguments]`. run.sh calls it.
 
 The fuzzer is guided by the coverage of the pure twin's Python code. If clang has built the compiled twin with
 instrumentation, its C code guides the fuzzer too.
@@ -14,6 +14,6 @@ with atheris.instrument_imports(include=["raftfast.hot"]):
     import targets
 
 if __name__ == "__main__":
-    leaf = sys.argv.pop(1)
-    atheris.Setup(sys.argv, targets.TARGETS[leaf])
+    module = sys.argv.pop(1)
+    atheris.Setup(sys.argv, targets.TARGETS[module])
     atheris.Fuzz()

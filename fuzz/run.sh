@@ -1,22 +1,22 @@
 #!/usr/bin/env bash
-# Fuzzes the leaves one after the other, each for SECONDS. Both twins get the same bytes, guided by coverage.
+# Fuzzes the modules one after the other, each for SECONDS. Both twins get the same bytes, guided by coverage.
 #
 #   fuzz/run.sh SECONDS [batch|codec|log|wire|nodesconf ...]     PYTHON: an interpreter that atheris supports (python3)
 #
-# Needs PyPI for atheris, cython and hypothesis. If clang is installed, it builds the leaves with AddressSanitizer and
+# Needs PyPI for atheris, cython and hypothesis. If clang is installed, it builds the modules with AddressSanitizer and
 # the fuzzer's instrumentation. The C code then guides the fuzzer too, and a read out of bounds is found. Without clang,
-# the leaves are built as usual, and only the Python code of the pure twins guides the fuzzer.
+# the modules are built as usual, and only the Python code of the pure twins guides the fuzzer.
 #
 # The script works in build/fuzz of the checkout. The corpus begins with the test vectors and is kept there from run to
-# run. Findings are kept there too; `python fuzz/targets.py LEAF FILE` repeats one. The exit code is 0 only if nothing
+# run. Findings are kept there too; `python fuzz/targets.py MODULE FILE` repeats one. The exit code is 0 only if nothing
 # was found.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-seconds=${1:?usage: fuzz/run.sh SECONDS [LEAF ...]}
+seconds=${1:?usage: fuzz/run.sh SECONDS [MODULE ...]}
 shift
-leaves=("$@")
-[ $# -gt 0 ] || leaves=(batch codec log wire nodesconf)
+modules=("$@")
+[ $# -gt 0 ] || modules=(batch codec log wire nodesconf)
 work=$PWD/build/fuzz
 python=$work/venv/bin/python
 tree=$work/tree
@@ -42,15 +42,15 @@ if command -v clang >/dev/null; then
   preload=$("$python" -c 'import atheris, os; print(os.path.join(atheris.path(), "asan_with_fuzzer.so"))')
   export PYTHONMALLOC=malloc ASAN_OPTIONS=detect_leaks=0:allocator_may_return_null=1:handle_segv=1
 else
-  echo 'no clang: the compiled leaves give no coverage and are watched by nothing' >&2
+  echo 'no clang: the compiled modules give no coverage and are watched by nothing' >&2
   RAFTFAST_CFLAGS='-O1 -g' "$python" setup.py -q build_ext --inplace
 fi
 
 export PYTHONPATH=$tree/src:$tree/fuzz
 failed=0
-for leaf in "${leaves[@]}"; do
-  mkdir -p "$work/corpus/$leaf" "$work/finds/$leaf"
-  LD_PRELOAD=$preload "$python" - "$leaf" "$work/corpus/$leaf" <<'PY'
+for module in "${modules[@]}"; do
+  mkdir -p "$work/corpus/$module" "$work/finds/$module"
+  LD_PRELOAD=$preload "$python" - "$module" "$work/corpus/$module" <<'PY'
 import hashlib, pathlib, sys
 
 import targets
@@ -58,8 +58,8 @@ import targets
 for data in targets.seeds(sys.argv[1]):
     (pathlib.Path(sys.argv[2]) / ("seed-" + hashlib.sha256(data).hexdigest()[:20])).write_bytes(data)
 PY
-  printf '==> %s, %s seconds\n' "$leaf" "$seconds"
-  LD_PRELOAD=$preload "$python" fuzz/fuzz.py "$leaf" -max_total_time="$seconds" -max_len=6000 -timeout=20 \
-    -rss_limit_mb=4096 -print_final_stats=1 -artifact_prefix="$work/finds/$leaf/" "$work/corpus/$leaf" || failed=1
+  printf '==> %s, %s seconds\n' "$module" "$seconds"
+  LD_PRELOAD=$preload "$python" fuzz/fuzz.py "$module" -max_total_time="$seconds" -max_len=6000 -timeout=20 \
+    -rss_limit_mb=4096 -print_final_stats=1 -artifact_prefix="$work/finds/$module/" "$work/corpus/$module" || failed=1
 done
 exit "$failed"

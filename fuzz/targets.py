@@ -1,7 +1,7 @@
-"""Functions that give any bytes to both twins of a leaf, and raise an error if the results differ.
+"""Functions that give any bytes to both twins of a module, and raise an error if the results differ.
 
 These are the targets of the fuzzer (run.sh). tests/hot/test_fuzz_targets.py also runs them on the corpus. This module
-does not import a fuzzer, so `python fuzz/targets.py LEAF FILE` can repeat a finding.
+does not import a fuzzer, so `python fuzz/targets.py MODULE FILE` can repeat a finding.
 """
 
 from __future__ import annotations
@@ -300,27 +300,27 @@ TARGETS: dict[str, Callable[[bytes], None]] = {
 }
 
 
-def seeds(leaf: str) -> Iterator[bytes]:
-    """Yields the first inputs of a corpus: the test vectors, in the form that the leaf's target expects."""
-    if leaf == "wire":
+def seeds(module: str) -> Iterator[bytes]:
+    """Yields the first inputs of a corpus: the test vectors, in the form that the module's target expects."""
+    if module == "wire":
         vectors = json.loads((VECTORS / "wire.json").read_text(encoding="utf-8"))
         frames = [bytes.fromhex(vector["frame"]) for vector in vectors["valid"] + vectors["invalid"]]
         yield from (b"d" + frame[8:] for frame in frames)
         yield from (b"\0" + frame for frame in frames)
         yield b"f" + b"\xff\xfe".join(frame[8:] for frame in frames[:12])
         yield b"\x03" + b"".join(frames[:12])
-    elif leaf == "batch":
+    elif module == "batch":
         key = b"a1" * 20 + b":7"
         yield from (b"APP " + rest for rest in (b"-", b"- x", key, key + b" a\\nb", key + b" \\\\", key[:41] + b"0"))
         yield from (
             b"BATCH %b " % key + rest for rest in (b"1,1 xy", b"0,0 ", b"2,0,1 a\\nb", b"10,1 0123456789x", b"1,1 x")
         )
         yield b"NOOP"
-    elif leaf == "codec":
+    elif module == "codec":
         for at, (_, value) in enumerate(CASES):
             yield bytes([at, 5]) + packed(FORMS[at][1].write(value))
             yield from (bytes([at, 40]) + text for text in ODD_TEXTS[at % 4 :: 4])
-    elif leaf == "log":
+    elif module == "log":
         for first in range(4):
             yield bytes([first, *(1, 9, 2, 2), *(4, 3, 5, 3), *(6, 4, 0, 0), *(2, 200, 7, 4), *(9, 0, 9, 1)])
             yield bytes([first, *(1, 130, 8, 1), *(5, 140, 0, 0), *(6, 100, 0, 0), *(3, 5, 3, 3), *(8, 3, 9, 200)])
@@ -336,9 +336,9 @@ def seeds(leaf: str) -> Iterator[bytes]:
 
 
 def main() -> None:
-    leaf, *files = sys.argv[1:]
+    module, *files = sys.argv[1:]
     for name in files:
-        TARGETS[leaf](Path(name).read_bytes())
+        TARGETS[module](Path(name).read_bytes())
         print(f"{name}: no difference")
 
 

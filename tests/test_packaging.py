@@ -25,7 +25,7 @@ import raftfast
 
 pytestmark = pytest.mark.xdist_group("packaging")  # one process builds for all of them
 ROOT = Path(__file__).resolve().parents[1]
-LEAVES = raftfast.hot._LEAVES
+MODULES = raftfast.hot._MODULES
 HOT = Path("src") / "raftfast" / "hot"
 TRANSLATED = Path("build") / "cython"
 BINARY = importlib.machinery.EXTENSION_SUFFIXES[0]
@@ -49,7 +49,7 @@ raftfast.hot.Writer().close()
 kinds = sorted({module.__name__[-2:] for module in (raftfast.hot.log, wire, nodesconf, raftfast.hot.disk)})
 print(json.dumps([raftfast.COMPILED, kinds, raftfast.__file__]))
 """
-"""Uses each leaf once (a compiled module or its twin), and prints which ones these are and where the package is."""
+"""Uses each module once (a compiled module or its twin), and prints which ones these are and where the package is."""
 BUILD = "import setuptools.build_meta as b, sys; print(getattr(b, 'build_' + sys.argv[1])(sys.argv[2]))"
 
 
@@ -76,7 +76,7 @@ def copy_tree(target: Path) -> Path:
             shutil.copytree(ROOT / name, target / name, ignore=junk)
     for name in STALE:
         (target / HOT / name).write_bytes(b"stale")
-    if (ROOT / TRANSLATED).is_dir():  # otherwise Cython translates the leaves again
+    if (ROOT / TRANSLATED).is_dir():  # otherwise Cython translates the modules again
         shutil.copytree(ROOT / TRANSLATED, target / TRANSLATED)
     for name in ("pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "CHANGELOG.md", "LICENSE"):
         shutil.copy(ROOT / name, target / name)
@@ -123,7 +123,7 @@ def pure_site(pure_wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Pat
 
 @pytest.fixture(scope="module")
 def editable_site(source: Path, wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Returns a site folder that makes another tree importable. `wheel` has translated the leaves by then."""
+    """Returns a site folder that makes another tree importable. `wheel` has translated the modules by then."""
     folder = tmp_path_factory.mktemp("editable")
     tree = shutil.copytree(source, folder / "tree", ignore=shutil.ignore_patterns("*.egg-info"))
     return unpack(build("editable", tree, folder / "dist"), folder / "site")
@@ -177,16 +177,16 @@ def test_no_build_product_is_tracked():
 def test_every_compiled_module_has_a_twin_and_a_stub():
     folder = ROOT / "src" / "raftfast" / "hot"
     present = {path.name for path in folder.iterdir()}
-    for leaf in LEAVES:
-        assert {f"{leaf}.pyx", f"{leaf}.pyi", leaf.replace("_c", "_py") + ".py"} <= present
+    for module in MODULES:
+        assert {f"{module}.pyx", f"{module}.pyi", module.replace("_c", "_py") + ".py"} <= present
 
 
 @pytest.mark.slow
 def test_sdist_has_sources_and_no_build_products(sdist):
     with tarfile.open(sdist) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
-    for leaf in LEAVES:
-        assert {f"src/raftfast/hot/{leaf}.pyx", f"src/raftfast/hot/{leaf}.pyi"} <= names
+    for module in MODULES:
+        assert {f"src/raftfast/hot/{module}.pyx", f"src/raftfast/hot/{module}.pyi"} <= names
     assert {str(path.relative_to(ROOT)) for path in (ROOT / HOT).glob("*.pxi")} <= names
     assert {"README.md", "CHANGELOG.md", "LICENSE", "setup.py", "tests/test_packaging.py", "fuzz/run.sh"} <= names
     assert [name for name in names if name.endswith(BUILT)] == []
@@ -195,12 +195,12 @@ def test_sdist_has_sources_and_no_build_products(sdist):
 @pytest.mark.slow
 def test_compiled_wheel_has_binaries_and_stubs_but_no_cython_sources(wheel, source):
     names = names_in(wheel)
-    for leaf in LEAVES:
-        assert any(name.startswith(f"raftfast/hot/{leaf}.") and name.endswith(".so") for name in names)
-        assert f"raftfast/hot/{leaf}.pyi" in names
+    for module in MODULES:
+        assert any(name.startswith(f"raftfast/hot/{module}.") and name.endswith(".so") for name in names)
+        assert f"raftfast/hot/{module}.pyi" in names
     assert {"raftfast/py.typed", "raftfast/net/not-a-secret.pem", "raftfast/server/kv/sandbox.lua"} <= set(names)
     assert [name for name in names if name.endswith((".pyx", ".pxi", *BUILT)) and not name.endswith(BINARY)] == []
-    assert len([name for name in names if name.endswith(BINARY)]) == len(LEAVES)
+    assert len([name for name in names if name.endswith(BINARY)]) == len(MODULES)
     assert [path for path in (source / "src").rglob("*") if path.name.endswith(BUILT)] == []
     assert {name for name in names if name.endswith(".py")} == {
         str(path.relative_to(source / "src")) for path in (source / "src").rglob("*.py")
@@ -264,23 +264,23 @@ def test_installed_package_has_its_pytest_plugin(site, tmp_path):
     assert "raftfast: base seed " in done.stdout
 
 
-FAULTS = ["no library", "empty", "its header's beginning", "its half", "its second half", "another leaf's"]
-"""What the broken binary of each leaf has in it."""
+FAULTS = ["no library", "empty", "its header's beginning", "its half", "its second half", "another module's"]
+"""What the broken binary of each module has in it."""
 
 
-def binary_of(site: Path, leaf: str) -> Path:
-    return site / "raftfast" / "hot" / (leaf + BINARY)
+def binary_of(site: Path, module: str) -> Path:
+    return site / "raftfast" / "hot" / (module + BINARY)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("leaf", "fault"),
-    list(zip(LEAVES, cycle(FAULTS))),
+    ("module", "fault"),
+    list(zip(MODULES, cycle(FAULTS))),
 )
-def test_broken_binary_is_an_import_error_and_no_silent_fallback(site, tmp_path, leaf, fault):
+def test_broken_binary_is_an_import_error_and_no_silent_fallback(site, tmp_path, module, fault):
     """The system's loader maps more than half a binary has, so the process may be killed instead."""
     site = shutil.copytree(site, tmp_path / "site")
-    binary = binary_of(site, leaf)
+    binary = binary_of(site, module)
     whole = binary.read_bytes()
     broken = {
         "no library": b"not a library",
@@ -288,7 +288,7 @@ def test_broken_binary_is_an_import_error_and_no_silent_fallback(site, tmp_path,
         "its header's beginning": whole[:40],
         "its half": whole[: len(whole) // 2],
         "its second half": whole[len(whole) // 2 :],
-        "another leaf's": binary_of(site, LEAVES[LEAVES.index(leaf) - 1]).read_bytes(),
+        "another module's": binary_of(site, MODULES[MODULES.index(module) - 1]).read_bytes(),
     }
     binary.write_bytes(broken[fault])
     done = run("-P", "-c", "import raftfast", cwd=tmp_path, PYTHONPATH=str(site))
@@ -302,22 +302,22 @@ def test_broken_binary_is_an_import_error_and_no_silent_fallback(site, tmp_path,
 @pytest.mark.slow
 def test_partly_built_package_fails_and_unbuilt_package_uses_plain_python(site, tmp_path):
     site = shutil.copytree(site, tmp_path / "site")
-    for gone in range(1, len(LEAVES)):
-        binary_of(site, LEAVES[gone - 1]).unlink()
+    for gone in range(1, len(MODULES)):
+        binary_of(site, MODULES[gone - 1]).unlink()
         done = run("-P", "-c", "import raftfast", cwd=tmp_path, PYTHONPATH=str(site))
         assert done.returncode == 1
-        missing = ", ".join(LEAVES[:gone])
+        missing = ", ".join(MODULES[:gone])
         assert f"ImportError: raftfast is only partly built: {missing} missing" in done.stderr
-    binary_of(site, LEAVES[-1]).unlink()
+    binary_of(site, MODULES[-1]).unlink()
     assert smoke(site, tmp_path)[:2] == (False, ["py"])
 
 
 @pytest.mark.slow
 def test_build_fails_if_a_module_does_not_compile_and_names_the_variable(source, wheel, tmp_path):
-    """Needs `wheel`, because its build translates all leaves but the one that is broken here."""
+    """Needs `wheel`, because its build translates all modules but the one that is broken here."""
     tree = shutil.copytree(source, tmp_path / "tree", ignore=shutil.ignore_patterns("*.egg-info"))
-    leaf = tree / "src" / "raftfast" / "hot" / "log_c.pyx"
-    leaf.write_text(leaf.read_text(encoding="utf-8") + "\ncdef int broken(:\n", encoding="utf-8")
+    module = tree / "src" / "raftfast" / "hot" / "log_c.pyx"
+    module.write_text(module.read_text(encoding="utf-8") + "\ncdef int broken(:\n", encoding="utf-8")
     done = run("-c", BUILD, "wheel", str(tmp_path), cwd=tree, RAFTFAST_CFLAGS="-O0 -g0")
     assert done.returncode != 0
     assert "RAFTFAST_NO_EXTENSIONS=1" in done.stderr

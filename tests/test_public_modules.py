@@ -17,14 +17,14 @@ from raftfast.nodesconf import crc64
 from raftfast.wire import FrameDecoder, Hello
 
 import raftfast
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 assert raftfast.COMPILED is (IMPL == "c")
-assert wire is raftfast.wire is leaf(IMPL, "wire")
-assert raftfast.nodesconf is leaf(IMPL, "nodesconf")
+assert wire is raftfast.wire is load_twin(IMPL, "wire")
+assert raftfast.nodesconf is load_twin(IMPL, "nodesconf")
 assert FrameDecoder is wire.FrameDecoder
 assert crc64 is raftfast.nodesconf.crc64
-assert all(leaf(impl, "wire").Hello is Hello for impl in IMPLEMENTATIONS)
+assert all(load_twin(impl, "wire").Hello is Hello for impl in IMPLEMENTATIONS)
 """
 
 

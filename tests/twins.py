@@ -1,4 +1,4 @@
-"""Selects the twins of the leaves for this test run: compiled (`c`) and pure (`py`).
+"""Selects the twins of the modules for this test run: compiled (`c`) and pure (`py`).
 
 RAFTFAST_PURE_TESTS=1 selects only `py`, for the CI job that has no compiler. The choice does not depend on what is
 built: if a selected compiled twin can't be imported, that is an error and not a skipped test.
@@ -10,11 +10,11 @@ import importlib
 import os
 from types import ModuleType
 
-__all__ = ["IMPLEMENTATIONS", "leaf"]
+__all__ = ["IMPLEMENTATIONS", "load_twin"]
 
 IMPLEMENTATIONS = ("py",) if os.environ.get("RAFTFAST_PURE_TESTS", "") not in ("", "0") else ("c", "py")
 
 
-def leaf(impl: str, name: str) -> ModuleType:
-    """Returns the twin `impl` (`c` or `py`) of a leaf: `batch`, `lead`, `log`, `wire`, `nodesconf` or `disk`."""
+def load_twin(impl: str, name: str) -> ModuleType:
+    """Returns the twin `impl` (`c` or `py`) of a module: `batch`, `lead`, `log`, `wire`, `nodesconf` or `disk`."""
     return importlib.import_module(f"raftfast.hot.{name}_{impl}")

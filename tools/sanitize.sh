@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the compiled leaves with AddressSanitizer and UndefinedBehaviorSanitizer in a copy of the tree, and runs
+# Builds the compiled modules with AddressSanitizer and UndefinedBehaviorSanitizer in a copy of the tree, and runs
 # tests/hot on them. A read or write out of bounds, a use after free, or undefined arithmetic ends the run.
 #
 #   tools/sanitize.sh [pytest arguments]     PYTHON: the interpreter (python3), with the packages of `.[test]`; CC: gcc
@@ -26,8 +26,8 @@ unset RAFTFAST_NO_EXTENSIONS RAFTFAST_PURE_TESTS
 export RAFTFAST_CFLAGS='-O1 -g -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=undefined'
 CC=$compiler LDFLAGS='-fsanitize=address,undefined' "$python" setup.py -q build_ext --inplace
 
-for leaf in batch_c codec_c log_c wire_c nodesconf_c; do
-  grep -q __asan_report "src/raftfast/hot/$leaf".*.so || { echo "$leaf was built without the sanitizer" >&2; exit 1; }
+for module in batch_c codec_c log_c wire_c nodesconf_c; do
+  grep -q __asan_report "src/raftfast/hot/$module".*.so || { echo "$module was built without the sanitizer" >&2; exit 1; }
 done
 
 # The interpreter itself is not sanitized, so the runtime must be loaded before everything else. Leaks of the

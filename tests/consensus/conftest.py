@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftfast.consensus import leading
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -21,6 +21,6 @@ def commits_are_reported_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture(params=IMPLEMENTATIONS)
 def log_class(request: pytest.FixtureRequest) -> type:
     """Returns `RaftLog`, compiled (id `c`) and pure (id `py`). If the compiled one is missing, the tests fail."""
-    found = leaf(request.param, "log").RaftLog
+    found = load_twin(request.param, "log").RaftLog
     assert isinstance(found, type)
     return found

@@ -1,4 +1,4 @@
-"""Fixtures for the leaves `batch`, `log`, `wire` and `nodesconf`. Each runs a test with both twins, compiled (`c`) and
+"""Fixtures for the modules `batch`, `log`, `wire` and `nodesconf`. Each runs a test with both twins, compiled (`c`) and
 pure (`py`), or with those that `twins` selects.
 """
 
@@ -8,7 +8,7 @@ from types import ModuleType
 
 import pytest
 
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 
 @pytest.fixture(params=IMPLEMENTATIONS)
@@ -18,19 +18,19 @@ def impl(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def batch(impl: str) -> ModuleType:
-    return leaf(impl, "batch")
+    return load_twin(impl, "batch")
 
 
 @pytest.fixture
 def log(impl: str) -> ModuleType:
-    return leaf(impl, "log")
+    return load_twin(impl, "log")
 
 
 @pytest.fixture
 def wire(impl: str) -> ModuleType:
-    return leaf(impl, "wire")
+    return load_twin(impl, "wire")
 
 
 @pytest.fixture
 def nodesconf(impl: str) -> ModuleType:
-    return leaf(impl, "nodesconf")
+    return load_twin(impl, "nodesconf")

@@ -1,7 +1,7 @@
-"""The child process of test_guard_pages. Places the input of a leaf directly before or after a page that can't be read.
+"""The child process of test_guard_pages. Places a module's input directly before or after an unreadable page.
 
-Run it as `python guard_pages.py LEAF SEED WHERE`. If a leaf reads one byte too many, this process dies, and the file
-WHERE has the current case. Otherwise it prints the number of cases. This file has no tests.
+Run it as `python guard_pages.py MODULE SEED WHERE`. If a module reads one byte too many, this process dies, and the
+file WHERE has the current case. Otherwise it prints the number of cases. This file has no tests.
 
 The leaves read `bytes` directly, without the buffer protocol. So `bytes` objects are forged here, by writing an object
 header in front of the data. Even the NUL that follows the data of every real `bytes` object is on the unreadable page.
@@ -153,7 +153,7 @@ def cuts(run: Run, data: bytes, most: int = 1 << 30) -> Iterator[bytes]:
         yield run.mutated(data)
 
 
-# The functions of each leaf.
+# The functions of each module.
 
 
 def wire(run: Run) -> None:

@@ -1,6 +1,6 @@
-"""The child process of test_leaks. Calls each function of a compiled leaf many times and measures what memory it keeps.
+"""The child process of test_leaks. Calls each compiled function many times, and measures the memory it keeps.
 
-Run it as `python leak_cases.py LEAF`. It prints one line of JSON for each case. This file has no tests.
+Run it as `python leak_cases.py MODULE`. It prints one line of JSON for each case. This file has no tests.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Tests of the `batch` leaf with both twins: entries, limits, and the answers to callers."""
+"""Tests of the `batch` module with both twins: entries, limits, and the answers to callers."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from hypothesis import strategies as st
 
 from raftfast.errors import Busy, CommandFailed, Dropped, EntryError, InvariantViolation
 from raftfast.messages import MAX_ENTRY_BYTES
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 ID = "a1" * 20
 KEY = ID.encode() + b":5"
 TOP = (1 << 64) - 1
 LENGTH = 8
 """Maximum number of bytes for a command's length in an entry, including the comma."""
-TWINS = [leaf(impl, "batch") for impl in IMPLEMENTATIONS]
+TWINS = [load_twin(impl, "batch") for impl in IMPLEMENTATIONS]
 
 
 class Waiter:
@@ -418,7 +418,7 @@ class Submitter:
 @pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: Python's own code has no such promise")
 def test_finalizer_can_submit_a_command_while_others_are_added() -> None:
     """Creating an object can start the collector. Each future must still get the answer of its own command."""
-    batch = leaf("c", "batch")
+    batch = load_twin("c", "batch")
     thresholds = gc.get_threshold()
     gc.collect()
     gc.disable()

@@ -17,9 +17,9 @@ from raftfast.typed.encoding import Dialect, Form, Unreadable, Unwritten, packed
 from raftfast.typed.program import with_recorded_defaults
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
 from raftfast.typed.tables import Tables
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
-TWINS: list[ModuleType] = [leaf(impl, "codec") for impl in IMPLEMENTATIONS]
+TWINS: list[ModuleType] = [load_twin(impl, "codec") for impl in IMPLEMENTATIONS]
 MARKED = Dialect(is_marked=True)
 
 pytestmark = pytest.mark.slow

@@ -18,7 +18,7 @@ import pytest
 import uvloop
 
 from raftfast.errors import InvariantViolation
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 BIG = bytes(range(256)) * (1 << 17)
 """32 MiB, so that the write still runs when `write` returns."""
@@ -26,7 +26,7 @@ BIG = bytes(range(256)) * (1 << 17)
 
 @pytest.fixture
 def disk(impl):
-    return leaf(impl, "disk")
+    return load_twin(impl, "disk")
 
 
 @pytest.fixture
@@ -56,9 +56,9 @@ def threads() -> list[threading.Thread]:
 
 
 @pytest.mark.skipif(IMPLEMENTATIONS != ("c", "py"), reason="RAFTFAST_PURE_TESTS: there is one twin")
-@pytest.mark.parametrize("name", ["Lane", "Writer"])
+@pytest.mark.parametrize("name", ["Offload", "Writer"])
 def test_twins_have_the_same_methods_signatures_and_docstrings(name):
-    c, py = getattr(leaf("c", "disk"), name), getattr(leaf("py", "disk"), name)
+    c, py = getattr(load_twin("c", "disk"), name), getattr(load_twin("py", "disk"), name)
     names = [name for name in dir(py) if not name.startswith("_")]
     assert names == [name for name in dir(c) if not name.startswith("_")]
     assert inspect.getdoc(c) == inspect.getdoc(py)
@@ -106,10 +106,10 @@ def test_writer_becomes_readable_when_a_write_ends(writer, file):
     assert writer.take_result() == len(BIG)
 
 
-@pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: there is no compiled leaf")
+@pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: there is no compiled module")
 def test_the_compiled_thread_needs_no_gil(file):
     """`poll` is called while this thread holds the GIL. A writer thread that needed the GIL would never finish."""
-    writer = leaf("c", "disk").Writer()
+    writer = load_twin("c", "disk").Writer()
     watched = (ctypes.c_int * 2)(writer.fileno(), select.POLLIN)
     writer.write(file.fileno(), 0, BIG)
     assert ctypes.PyDLL(None).poll(watched, 1, 60_000) == 1
@@ -166,7 +166,7 @@ def test_write_refuses_invalid_arguments_immediately(writer, file, case):
 
 def test_calls_in_the_wrong_order_raise_invariant_violation(writer, file):
     assert writer.take_result() is None
-    with pytest.raises(InvariantViolation, match="the thread was not lent"):
+    with pytest.raises(InvariantViolation, match="the thread has no link"):
         writer.take_back()
     writer.write(file.fileno(), 0, b"x")
     with pytest.raises(InvariantViolation, match="the previous write is not finished"):

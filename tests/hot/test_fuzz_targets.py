@@ -14,7 +14,7 @@ import pytest
 from twins import IMPLEMENTATIONS
 
 pytestmark = pytest.mark.skipif(IMPLEMENTATIONS != ("c", "py"), reason="RAFTFAST_PURE_TESTS: there is one twin")
-LEAVES = ("batch", "codec", "wire", "log", "nodesconf")
+MODULES = ("batch", "codec", "wire", "log", "nodesconf")
 SEED = 20_261_124
 
 
@@ -28,28 +28,28 @@ def targets() -> Any:
         sys.path.remove(folder)
 
 
-@pytest.mark.parametrize("leaf", LEAVES)
-def test_twins_agree_on_all_fuzz_seeds(targets: Any, leaf: str) -> None:
-    seeds = list(targets.seeds(leaf))
+@pytest.mark.parametrize("module", MODULES)
+def test_twins_agree_on_all_fuzz_seeds(targets: Any, module: str) -> None:
+    seeds = list(targets.seeds(module))
     assert len(seeds) >= 12
     for data in seeds:
-        targets.TARGETS[leaf](data)
+        targets.TARGETS[module](data)
 
 
-@pytest.mark.parametrize("leaf", LEAVES)
-def test_twins_agree_on_mutated_fuzz_seeds(targets: Any, leaf: str) -> None:
+@pytest.mark.parametrize("module", MODULES)
+def test_twins_agree_on_mutated_fuzz_seeds(targets: Any, module: str) -> None:
     print(f"seed {SEED}")
-    source, seeds = random.Random(SEED), list(targets.seeds(leaf))
+    source, seeds = random.Random(SEED), list(targets.seeds(module))
     for _ in range(300):
         data = bytearray(source.choice(seeds))
         for _ in range(source.randint(1, 5)):
             at = source.randrange(len(data) + 1)
             data[at : at + source.randint(0, 2)] = source.randbytes(source.randint(0, 2))
-        targets.TARGETS[leaf](bytes(data))
+        targets.TARGETS[module](bytes(data))
 
 
 @pytest.mark.parametrize(
-    ("leaf", "verb", "data"),
+    ("module", "verb", "data"),
     [
         ("wire", "decode", b"dWELCOME"),
         ("wire", "encode", b"dWELCOME"),
@@ -59,16 +59,16 @@ def test_twins_agree_on_mutated_fuzz_seeds(targets: Any, leaf: str) -> None:
     ],
 )
 def test_fuzz_target_reports_a_difference_between_twins(
-    targets: Any, monkeypatch: pytest.MonkeyPatch, leaf: str, verb: str, data: bytes
+    targets: Any, monkeypatch: pytest.MonkeyPatch, module: str, verb: str, data: bytes
 ) -> None:
-    name = "WIRE" if leaf == "wire" else "CONF"
+    name = "WIRE" if module == "wire" else "CONF"
     compiled, pure = getattr(targets, name)
     changed = SimpleNamespace(**vars(pure))
     setattr(changed, verb, lambda *_: "another")
-    targets.TARGETS[leaf](data)
+    targets.TARGETS[module](data)
     monkeypatch.setattr(targets, name, (compiled, changed))
     with pytest.raises(targets.Difference):
-        targets.TARGETS[leaf](data)
+        targets.TARGETS[module](data)
 
 
 def test_fuzz_target_reports_a_difference_between_logs(targets: Any, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""The compiled leaves never read past the end of their input, which is followed by a page of memory that can't be read.
+"""The compiled modules never read past the end of their input, which is followed by an unreadable page of memory.
 
 A read of one byte too many ends the process, so the cases (guard_pages.py) run in a child process. If the child dies,
 the test reports the case at which it died.
@@ -17,7 +17,7 @@ import pytest
 
 from twins import IMPLEMENTATIONS
 
-pytestmark = pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: there is no compiled leaf")
+pytestmark = pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: there is no compiled module")
 SEED = 20_261_124
 FAULTS = (-signal.SIGSEGV, -signal.SIGBUS)
 
@@ -39,10 +39,12 @@ def _case(where: Path) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("leaf", "least"), [("batch", 2_000), ("wire", 50_000), ("log", 2_000), ("nodesconf", 20_000)])
-def test_compiled_leaf_reads_no_byte_outside_its_input(leaf: str, least: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("module", "least"), [("batch", 2_000), ("wire", 50_000), ("log", 2_000), ("nodesconf", 20_000)]
+)
+def test_compiled_module_reads_no_byte_outside_its_input(module: str, least: int, tmp_path: Path) -> None:
     where = tmp_path / "case"
-    done = _run(leaf, where)
+    done = _run(module, where)
     assert done.returncode == 0, f"seed {SEED}: ended with {done.returncode} at {_case(where)}\n{done.stderr}"
     assert int(done.stdout) > least
 

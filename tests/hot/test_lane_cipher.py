@@ -24,7 +24,7 @@ from raftfast.hot import wire
 from raftfast.messages import AppendEntriesAck, Message
 from raftfast.net import PeerAuth, key_of
 from raftfast.net.cipher import Cipher
-from twins import leaf
+from twins import load_twin
 
 pytestmark = needs_thread
 
@@ -43,7 +43,7 @@ def connected_ciphers(kind: type[Cipher]) -> tuple[Cipher, Cipher]:
     return Cipher(*ends[0]), kind(*ends[1])
 
 
-class Lent:
+class OffloadedLink:
     """A compiled writer whose thread has one end of an encrypted socket pair. The test is the leader."""
 
     def __init__(self, kind: type[Cipher] = Cipher) -> None:
@@ -51,13 +51,13 @@ class Lent:
         self.link.setblocking(False)
         self.leader_cipher, self.cipher = connected_ciphers(kind)
         self.file = os.memfd_create("log")
-        disk = leaf("c", "disk")
+        disk = load_twin("c", "disk")
         self.writer = disk.Writer()
-        self.lane = disk.Lane(LEADER, TERM, 10, TERM, 0)
+        self.offload = disk.Offload(LEADER, TERM, 10, TERM, 0)
         self._decoder = wire.FrameDecoder()
 
-    def lend(self) -> bool:
-        return self.writer.lend(self.lane, self.link.fileno(), self.file, 0, 0, 60.0, self.cipher)
+    def begin_offload(self) -> bool:
+        return self.writer.begin_offload(self.offload, self.link.fileno(), self.file, 0, 0, 60.0, self.cipher)
 
     def send(self, *messages: Message) -> None:
         self.leader.sendall(self.leader_cipher.encrypt(b"".join(map(wire.encode, messages))))
@@ -72,9 +72,9 @@ class Lent:
         return [message.index for message in self._decoder.feed(plain)] if data else None
 
     def wait_for_its_end(self) -> None:
-        while not self.lane.has_ended:
+        while not self.offload.has_ended:
             assert select.select([self.writer], [], [], 5)[0]
-            self.lane.take_message()
+            self.offload.take_message()
 
     def close(self) -> None:
         self.writer.close()
@@ -84,10 +84,10 @@ class Lent:
 
 
 @contextlib.contextmanager
-def lending(kind: type[Cipher] = Cipher) -> Iterator[Lent]:
-    with contextlib.closing(Lent(kind)) as lent:
-        assert lent.lend()
-        yield lent
+def offloading(kind: type[Cipher] = Cipher) -> Iterator[OffloadedLink]:
+    with contextlib.closing(OffloadedLink(kind)) as offloaded:
+        assert offloaded.begin_offload()
+        yield offloaded
 
 
 def run_alone(function: str) -> str:
@@ -100,34 +100,34 @@ def run_alone(function: str) -> str:
 
 
 def test_thread_decrypts_commands_in_any_pieces_and_encrypts_its_answers():
-    with lending() as lent:
+    with offloading() as offloaded:
         message = commands(b"3 APP " + b"x" * 40_000)
-        data = lent.leader_cipher.encrypt(wire.encode(message))
+        data = offloaded.leader_cipher.encrypt(wire.encode(message))
         for start in range(0, len(data), 7001):
-            lent.leader.sendall(data[start : start + 7001])
+            offloaded.leader.sendall(data[start : start + 7001])
             time.sleep(0.001)
-        assert lent.acks() == [11]
-        assert os.pread(lent.file, 50_000, 0).endswith(message.lines[0] + b"\n")
-        assert lent.lane.take_message() == message
+        assert offloaded.acks() == [11]
+        assert os.pread(offloaded.file, 50_000, 0).endswith(message.lines[0] + b"\n")
+        assert offloaded.offload.take_message() == message
 
 
 @pytest.mark.parametrize("seed", range(40))
 def test_both_directions_go_on_without_a_gap_after_the_link_is_taken_back(seed):
     """If the thread encrypted an acknowledgement that it may not send, the leader could not decrypt the next one."""
     rng = random.Random(seed)
-    with lending() as lent:
+    with offloading() as offloaded:
         sent = [commands(b"3 APP " + b"x" * rng.choice((1, 9000)), index=10 + each) for each in range(12)]
         for message in sent:
-            lent.send(message)
+            offloaded.send(message)
             time.sleep(rng.choice((0, 0, 0.0001)))
-        lent.writer.take_back()
-        taken = lent.lane.take_message()
-        begun, unread = lent.lane.end()
-        lent.link.sendall(lent.cipher.encrypt(wire.encode(AppendEntriesAck(TERM, True, 99))))
+        offloaded.writer.take_back()
+        taken = offloaded.offload.take_message()
+        begun, unread = offloaded.offload.end()
+        offloaded.link.sendall(offloaded.cipher.encrypt(wire.encode(AppendEntriesAck(TERM, True, 99))))
         stored = len(taken.lines) if taken else 0
-        assert [10, *lent.acks()][-2:] == [10 + stored, 99]
+        assert [10, *offloaded.acks()][-2:] == [10 + stored, 99]
         with contextlib.suppress(BlockingIOError):
-            unread += lent.cipher.decrypt(lent.link.recv(1 << 20))
+            unread += offloaded.cipher.decrypt(offloaded.link.recv(1 << 20))
         assert wire.FrameDecoder().feed(unread) == sent[stored + (len(begun.lines) if begun else 0) :]
 
 
@@ -149,32 +149,32 @@ def test_nothing_is_encrypted_for_a_write_that_ends_after_the_link_was_taken_bac
     while begun is None:
         Watched.decrypted.clear()
         Watched.encrypted = 0
-        with lending(Watched) as lent:
-            lent.send(commands(b"3 APP " + b"x" * 100_000))
+        with offloading(Watched) as offloaded:
+            offloaded.send(commands(b"3 APP " + b"x" * 100_000))
             assert Watched.decrypted.wait(5)
-            lent.writer.take_back()
-            lent.lane.take_message()
-            begun, _ = lent.lane.end()
+            offloaded.writer.take_back()
+            offloaded.offload.take_message()
+            begun, _ = offloaded.offload.end()
     assert Watched.encrypted == 0
 
 
 def test_other_message_comes_back_decrypted():
-    with lending() as lent:
-        lent.send(commands(b"3 APP one"), OTHERS["a later term"])
-        assert lent.acks() == [11]
-        lent.wait_for_its_end()
-        lent.writer.take_back()
-        assert lent.lane.end() == (None, wire.encode(OTHERS["a later term"]))
+    with offloading() as offloaded:
+        offloaded.send(commands(b"3 APP one"), OTHERS["a later term"])
+        assert offloaded.acks() == [11]
+        offloaded.wait_for_its_end()
+        offloaded.writer.take_back()
+        assert offloaded.offload.end() == (None, wire.encode(OTHERS["a later term"]))
 
 
-def test_changed_record_ends_the_loan_with_a_reason_and_stores_nothing():
-    with lending() as lent:
-        record = bytearray(lent.leader_cipher.encrypt(wire.encode(commands(b"3 APP one"))))
+def test_changed_record_ends_the_offload_with_a_reason_and_stores_nothing():
+    with offloading() as offloaded:
+        record = bytearray(offloaded.leader_cipher.encrypt(wire.encode(commands(b"3 APP one"))))
         record[20] ^= 1
-        lent.leader.sendall(record)
-        lent.wait_for_its_end()
-        assert lent.cipher.end_reason.startswith("TLS: ")
-        assert (lent.acks(0), os.pread(lent.file, 100, 0)) == ([], b"")
+        offloaded.leader.sendall(record)
+        offloaded.wait_for_its_end()
+        assert offloaded.cipher.end_reason.startswith("TLS: ")
+        assert (offloaded.acks(0), os.pread(offloaded.file, 100, 0)) == ([], b"")
 
 
 @pytest.mark.parametrize("method", ["encrypt", "decrypt"])
@@ -182,21 +182,21 @@ def test_connection_ends_if_the_cipher_raises(method):
     def fail(cipher: Cipher, data: bytes) -> bytes:
         raise ssl.SSLError
 
-    with lending(type("Failing", (Cipher,), {method: fail})) as lent:
-        lent.send(commands(b"3 APP one"))
-        assert lent.acks() is None
-        lent.wait_for_its_end()
+    with offloading(type("Failing", (Cipher,), {method: fail})) as offloaded:
+        offloaded.send(commands(b"3 APP one"))
+        assert offloaded.acks() is None
+        offloaded.wait_for_its_end()
 
 
 def test_connection_ends_if_an_acknowledgement_finds_no_room():
     """A later record would be refused by the leader, so the link must not look healthy."""
-    with lending() as lent:
+    with offloading() as offloaded:
         with contextlib.suppress(BlockingIOError):
             while True:
-                lent.link.send(bytes(4096))
-        lent.send(commands())
-        lent.wait_for_its_end()
-        assert lent.link.recv(1) == b""
+                offloaded.link.send(bytes(4096))
+        offloaded.send(commands())
+        offloaded.wait_for_its_end()
+        assert offloaded.link.recv(1) == b""
 
 
 class Slow(Cipher):
@@ -211,25 +211,25 @@ class Slow(Cipher):
 
 
 def wait_for_the_lock_in_each_way() -> None:
-    with lending(Slow) as lent:
-        for call in (lent.lane.take_message, lent.lane.counts, lent.writer.take_back):
+    with offloading(Slow) as offloaded:
+        for call in (offloaded.offload.take_message, offloaded.offload.counts, offloaded.writer.take_back):
             Slow.has_begun.clear()
-            lent.send(commands())
+            offloaded.send(commands())
             assert Slow.has_begun.wait(5)
             call()
-            print(lent.acks())
+            print(offloaded.acks())
 
 
-def test_waiting_for_the_lane_lets_its_thread_have_the_gil():
+def test_waiting_for_the_offload_lets_its_thread_have_the_gil():
     assert run_alone("wait_for_the_lock_in_each_way") == "[10]\n" * 3
 
 
 class Late:
-    """Uses a lane while the interpreter deletes its modules, when no other thread can get the GIL any more."""
+    """Uses an offload while the interpreter deletes its modules, when no other thread can get the GIL any more."""
 
-    def __init__(self, lent: Lent) -> None:
-        self.record = lent.leader_cipher.encrypt(wire.encode(commands()))
-        self.calls = lent.leader.send, time.sleep, lent.writer.take_back, os.write
+    def __init__(self, offloaded: OffloadedLink) -> None:
+        self.record = offloaded.leader_cipher.encrypt(wire.encode(commands()))
+        self.calls = offloaded.leader.send, time.sleep, offloaded.writer.take_back, os.write
 
     def __del__(self) -> None:
         send, sleep, take_back, write = self.calls
@@ -239,39 +239,39 @@ class Late:
         write(1, b"taken back\n")
 
 
-def end_while_the_link_is_lent() -> None:
-    lent = Lent(Slow)
-    assert lent.lend()
-    lent.send(commands())
+def end_while_the_link_is_offloaded() -> None:
+    offloaded = OffloadedLink(Slow)
+    assert offloaded.begin_offload()
+    offloaded.send(commands())
     assert Slow.has_begun.wait(5)
-    sys.modules["__main__"].late = Late(lent)
+    sys.modules["__main__"].late = Late(offloaded)
 
 
 def test_interpreter_can_end_while_the_thread_uses_the_cipher():
-    assert run_alone("end_while_the_link_is_lent") == "taken back\n"
+    assert run_alone("end_while_the_link_is_offloaded") == "taken back\n"
 
 
-def lend_after_the_exit_handlers() -> None:
-    lent = Lent()
+def offload_after_the_exit_handlers() -> None:
+    offloaded = OffloadedLink()
     atexit._run_exitfuncs()
-    print(lent.lend())
-    lent.close()
+    print(offloaded.begin_offload())
+    offloaded.close()
 
 
-def test_no_encrypted_link_is_lent_once_the_interpreter_ends():
-    assert run_alone("lend_after_the_exit_handlers") == "False\n"
+def test_no_encrypted_link_is_offloaded_once_the_interpreter_ends():
+    assert run_alone("offload_after_the_exit_handlers") == "False\n"
 
 
 def test_forked_child_can_end_while_the_thread_uses_the_cipher():
-    assert run_alone("fork_while_the_lane_is_locked") == "0 [10]\n"
+    assert run_alone("fork_while_the_offload_is_locked") == "0 [10]\n"
 
 
-def fork_while_the_lane_is_locked() -> None:
+def fork_while_the_offload_is_locked() -> None:
     warnings.simplefilter("ignore", DeprecationWarning)  # for a fork beside threads
-    with lending(Slow) as lent:
-        lent.send(commands())
+    with offloading(Slow) as offloaded:
+        offloaded.send(commands())
         assert Slow.has_begun.wait(5)
         child = os.fork()
         if child == 0:
             sys.exit()
-        print(os.waitpid(child, 0)[1], lent.acks())
+        print(os.waitpid(child, 0)[1], offloaded.acks())

@@ -1,4 +1,4 @@
-"""Tests of the `lead` leaf: the rule of the commit index, and both twins side by side."""
+"""Tests of the `lead` module: the rule of the commit index, and both twins side by side."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from raftfast.errors import InvariantViolation
 from raftfast.messages import AppendEntries, AppendEntriesAck, TimeoutNow
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 ME = "e" * 40
 PEERS = ["a" * 40, "b" * 40, "c" * 40, "d" * 40]
@@ -44,11 +44,11 @@ COUNTED = (
 
 def leading(impl: str, held: int = 3, max_count: int = 4, max_bytes: int = 1000) -> Any:
     """Returns a leader of term 7, whose log has `held` entries of an earlier term."""
-    log = leaf(impl, "log").RaftLog()
+    log = load_twin(impl, "log").RaftLog()
     log.extend([5] * held, [b"5 APP - x"] * held)
-    made = leaf(impl, "lead").LeadershipBase(ME, 7, log, max_count, max_bytes, 0.5, 1.0)
+    made = load_twin(impl, "lead").LeadershipBase(ME, 7, log, max_count, max_bytes, 0.5, 1.0)
     for peer in PEERS:
-        made.peers[peer] = leaf(impl, "lead").ProgressBase(held + 1, 1.0)
+        made.peers[peer] = load_twin(impl, "lead").ProgressBase(held + 1, 1.0)
     return made
 
 
@@ -127,7 +127,7 @@ def test_twins_agree_after_the_same_random_calls(seed: int) -> None:
             elif kind == "sent":
                 result = of_peer.sent(last, 0, 0, last), of_peer.acknowledged(last // 2)
             elif kind == "state":
-                of_peer.state = list(leaf(impl, "lead").ProgressState)[number % 3]
+                of_peer.state = list(load_twin(impl, "lead").ProgressState)[number % 3]
                 twin.newest_change = last
                 of_peer.newest_end, of_peer.sent_round, of_peer.takes_pieces = last, twin.round, flag
             else:
@@ -153,13 +153,13 @@ class Raft:
 
 def steady(impl: str, next_entry: Any = None) -> Any:
     """Returns a leader of term 7 that follows the linked members `PEERS[:2]` on links 0 and 1."""
-    leaf_of = leaf(impl, "lead")
+    twin = load_twin(impl, "lead")
     made = leading(impl, 3, 40, 1 << 20)
     for peer in PEERS[:2]:
         made.peers[peer].is_streamed = True
-        made.peers[peer].state = leaf_of.ProgressState.REPLICATE
+        made.peers[peer].state = twin.ProgressState.REPLICATE
 
-    class Steady(leaf_of.SteadyLeader):  # type: ignore[misc, name-defined]
+    class Steady(twin.SteadyLeader):  # type: ignore[misc, name-defined]
         def on_batches(self, *args: object) -> object:
             return args
 
@@ -170,7 +170,7 @@ def steady(impl: str, next_entry: Any = None) -> Any:
             return "notices"
 
     waits: list[dict[str, float]] = [{}, {"snapshot": 0.5}]
-    raft, writes = Raft(), leaf_of.Writes(3)
+    raft, writes = Raft(), twin.Writes(3)
     answering = {link: (waits[link], made.peers[PEERS[link]]) for link in range(2)}
     path = Steady(raft, made, writes, frozenset([ME, *PEERS[:2]]), answering, next_entry, lambda *job: job)
     return path, raft, writes, made, waits
@@ -181,7 +181,7 @@ def test_steady_leader_commits_entries_that_a_majority_has(impl: str) -> None:
     message = AppendEntries(ME, 7, 3, 5, 3, (7, 7), (b"7 APP - x", b"7 APP - y"), 0)
     assert path.append([b"APP - x", b"APP - y"], 2.0) == ((1, 4, message.lines), [(0, message), (1, message)])
     assert waits == [{"log": 2.0}, {"snapshot": 0.5, "log": 2.0}]
-    assert path.on_message(1, AppendEntriesAck(7, True, 4, 0, 0), 3.0) is leaf(impl, "lead").NO_ORDERS
+    assert path.on_message(1, AppendEntriesAck(7, True, 4, 0, 0), 3.0) is load_twin(impl, "lead").NO_ORDERS
     assert waits == [{"log": 2.0}, {}]
     assert path.on_stored(1, 4.0) == (None, [])
     assert (raft.now, raft.commit_index, writes.index, len(writes)) == (4.0, 4, 5, 0)
@@ -214,7 +214,7 @@ def test_steady_leader_ignores_refusals_other_terms_and_unknown_links(impl: str)
 
 
 def test_finished_write_does_not_count_entries_that_were_dropped(impl: str) -> None:
-    writes = leaf(impl, "lead").Writes(3)
+    writes = load_twin(impl, "lead").Writes(3)
     assert [writes.begin(index, float(index)) for index in (5, 9, 10)] == [1, 2, 3]
     writes.truncate_to(7)
     assert (writes.index, writes.issued_index, writes.last_ticket) == (3, 10, 3)

@@ -1,7 +1,7 @@
-"""No function of a compiled leaf leaks memory. A child process calls each one about 10,000 times.
+"""No function of a compiled module leaks memory. A child process calls each one about 10,000 times.
 
 Nothing is timed. After a warm-up, three figures must stay the same. Blocks of Python's allocator show every small
-object. The resident memory also shows large objects, and memory that a leaf takes directly from malloc. The reference
+object. The resident memory also shows large objects, and memory that a module takes directly from malloc. The reference
 counts of shared objects (None, numbers, the arguments) are checked too, because a count that only rises takes no
 memory. Each case repeats its inputs at least 500 times, so a leak of any of them happens at least 500 times.
 """
@@ -19,16 +19,16 @@ import pytest
 
 from twins import IMPLEMENTATIONS
 
-pytestmark = pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: there is no compiled leaf")
+pytestmark = pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: there is no compiled module")
 
 MAX_BLOCKS = 200
 MAX_REFERENCES = 200
 MAX_KIB = 6 << 10
 
 
-def _measured(leaf: str) -> list[dict[str, Any]]:
+def _measured(module: str) -> list[dict[str, Any]]:
     done = subprocess.run(
-        [sys.executable, str(Path(__file__).with_name("leak_cases.py")), leaf],
+        [sys.executable, str(Path(__file__).with_name("leak_cases.py")), module],
         env={**os.environ, "PYTHONPATH": os.pathsep.join(["", *sys.path]), "MALLOC_ARENA_MAX": "1"},
         capture_output=True,
         text=True,
@@ -44,11 +44,11 @@ def _leaks(found: dict[str, Any]) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("leaf", "least"),
+    ("module", "least"),
     [("batch", 10), ("codec", 6), ("lead", 3), ("wire", 14), ("log", 20), ("nodesconf", 15), ("disk", 5)],
 )
-def test_compiled_leaf_leaks_no_memory(leaf: str, least: int) -> None:
-    measured = _measured(leaf)
+def test_compiled_module_leaks_no_memory(module: str, least: int) -> None:
+    measured = _measured(module)
     assert len(measured) >= least
     assert all(found["rounds"] >= 500 for found in measured)
     assert [found for found in measured if _leaks(found)] == []

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from raftfast.errors import Compacted, InvariantViolation, Unavailable
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 TOP = (1 << 64) - 1
 COMMANDS = ("APP", "BATCH")
@@ -167,7 +167,7 @@ class Twins(RuleBasedStateMachine):
         index=st.sampled_from([0, 0, 5, 126, 1 << 32, TOP - 300, TOP]), term=st.sampled_from([0, 3, 1 << 40, TOP - 1])
     )
     def begin(self, index, term):
-        self.twins = [leaf(impl, "log").RaftLog(index, term) for impl in IMPLEMENTATIONS]
+        self.twins = [load_twin(impl, "log").RaftLog(index, term) for impl in IMPLEMENTATIONS]
         self.naive = NaiveLog(index, term)
         self.serial = 0
 

@@ -9,7 +9,7 @@ import tracemalloc
 import pytest
 
 from raftfast.errors import Unavailable
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 PURE_ONLY = "c" not in IMPLEMENTATIONS
 TOP = (1 << 64) - 1
@@ -29,7 +29,7 @@ def filled(log, terms):
 @pytest.mark.skipif(PURE_ONLY, reason="RAFTFAST_PURE_TESTS=1: the bound is the compiled twin's")
 @pytest.mark.parametrize("step", [0, 1, 1 << 20], ids=["one term", "a term per entry", "terms far apart"])
 def test_log_takes_at_most_16_bytes_per_entry(step):
-    log_c = leaf("c", "log")
+    log_c = load_twin("c", "log")
     terms = [i * step for i in range(MANY)]
     made = filled(log_c, terms)
     assert sys.getsizeof(made) <= 16 * MANY
@@ -190,7 +190,7 @@ def test_finalizer_can_trim_the_log_while_a_list_is_created(log, verb):
 @pytest.mark.parametrize("verb", ["append", "extend", "merge", "trim_to", "truncate_from", "reset", "lines", "entries"])
 def test_failed_allocation_leaves_a_call_fully_done_or_not_done(verb):
     """Fails the first, second, third … allocation of a call. The log must be valid, and changed fully or not at all."""
-    log_c = leaf("c", "log")
+    log_c = load_twin("c", "log")
     faults = pytest.importorskip("_testcapi", reason="this Python was built without its test modules")
     terms = [1] * 100 + [2] * 156
     lines = [b"%d NOOP" % term for term in terms]

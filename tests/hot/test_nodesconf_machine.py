@@ -1,4 +1,4 @@
-"""Hypothesis drives both twins of the `nodes.conf` leaf and a simple model side by side.
+"""Hypothesis drives both twins of the `nodes.conf` module and a simple model side by side.
 
 They work on a file like the one in storage, and read it after every step. The file is written from scratch, appended to
 (entries, term and vote), torn at any byte of an appended part, and damaged. The model consists of lists and dicts, and
@@ -19,7 +19,7 @@ from nodesconf_cases import canonical, ids, records
 from raftfast.errors import ParseError
 from raftfast.messages import ENTRY_TYPES
 from raftfast.records import NodeRecord, NodesConf
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 FLAGS = ("master", "slave", "fail", "fail?", "learner", "nofailover")
 lines_of_entries = st.tuples(
@@ -39,7 +39,7 @@ class Files(RuleBasedStateMachine):
         applied=st.sampled_from([0, 0, 40, (1 << 64) - 500]),
     )
     def begin(self, known: list[NodeRecord], term: int, applied: int) -> None:
-        self.twins = [leaf(impl, "nodesconf") for impl in IMPLEMENTATIONS]
+        self.twins = [load_twin(impl, "nodesconf") for impl in IMPLEMENTATIONS]
         plain = [
             dataclasses.replace(
                 node,

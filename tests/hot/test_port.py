@@ -1,4 +1,4 @@
-"""Tests of `Port`, the part of a link in the `wire` leaf, with both twins. tests/net has those of whole links."""
+"""Tests of `Port`, the part of a link in the `wire` module, with both twins. tests/net has those of whole links."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from raftfast.errors import ProtocolError
 from raftfast.messages import AppendEntriesAck, Message, Publish, ReadIndex
 from raftfast.net import LinkStats
-from twins import leaf
+from twins import load_twin
 
 
 class Transport:
@@ -97,7 +97,7 @@ def test_message_keeps_its_own_frame_if_another_thread_encodes_at_the_same_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The last frame is kept for the next link. It must be read once, because another thread can come between."""
-    wire = leaf("py", "wire")
+    wire = load_twin("py", "wire")
     message, others = ReadIndex(1), (ReadIndex(2), wire.encode(ReadIndex(2)))
 
     class Overtaken(tuple[Message, bytes]):

@@ -1,4 +1,4 @@
-"""Tests of the proposals in the `batch` leaf, with both twins."""
+"""Tests of the proposals in the `batch` module, with both twins."""
 
 from __future__ import annotations
 

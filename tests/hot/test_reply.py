@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 Make = Callable[[], Any]
 VARIABLE: contextvars.ContextVar[str] = contextvars.ContextVar("VARIABLE", default="none")
@@ -244,7 +244,7 @@ def test_future_of_a_command_behaves_like_an_asyncio_future(run: Callable[[Make,
         seen: list[Any] = []
 
         async def main(impl: str = impl, seen: list[Any] = seen) -> None:
-            await run(leaf(impl, "batch").future_factory(asyncio.get_running_loop()), seen)
+            await run(load_twin(impl, "batch").future_factory(asyncio.get_running_loop()), seen)
 
         asyncio.run(main())
         results.append([repr(each) for each in seen])
@@ -261,7 +261,7 @@ def test_compiled_future_names_the_tasks_that_await_it() -> None:
         await future
 
     async def main() -> None:
-        future = leaf("c", "batch").future_factory(asyncio.get_running_loop())()
+        future = load_twin("c", "batch").future_factory(asyncio.get_running_loop())()
         assert future._asyncio_awaited_by is None
         tasks = {asyncio.create_task(wait(future)) for _ in range(2)}
         future.add_done_callback([].append)

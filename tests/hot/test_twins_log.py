@@ -9,11 +9,11 @@ import pytest
 
 from raftfast.errors import Compacted, InvariantViolation, Unavailable
 from raftfast.hot import log_py
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 if "c" not in IMPLEMENTATIONS:
     pytest.skip("RAFTFAST_PURE_TESTS: one twin only", allow_module_level=True)
-log_c = leaf("c", "log")
+log_c = load_twin("c", "log")
 
 TOP = (1 << 64) - 1
 HUGE = 10**6000

@@ -1,4 +1,4 @@
-"""Both twins of the `nodes.conf` leaf have the same surface, signatures, docstrings and errors, and read files alike.
+"""Both twins of the `nodes.conf` module have the same surface, signatures, docstrings and errors, and read files alike.
 
 The files are the vectors with random damage. In half of the cases the checksums are corrected afterwards, so that the
 damage is not found by the checksum alone.
@@ -18,12 +18,12 @@ from nodesconf_cases import BAD_RECORDS, WRONG_TYPES, records, resealed
 
 from raftfast.errors import ParseError
 from raftfast.records import Address, NodeRecord, NodesConf
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 pytestmark = pytest.mark.skipif(IMPLEMENTATIONS != ("c", "py"), reason="RAFTFAST_PURE_TESTS: there is one twin")
 
-py = leaf("py", "nodesconf")
-c = leaf("c", "nodesconf") if "c" in IMPLEMENTATIONS else py
+py = load_twin("py", "nodesconf")
+c = load_twin("c", "nodesconf") if "c" in IMPLEMENTATIONS else py
 
 VECTORS = {p.stem: p.read_bytes() for p in sorted((Path(__file__).parents[1] / "vectors" / "nodesconf").glob("*.conf"))}
 SMALL = [data for data in VECTORS.values() if 0 < len(data) < 5000]

@@ -1,4 +1,4 @@
-"""Both twins of each leaf react alike to odd values for each argument of each function.
+"""Both twins of each module react alike to odd values for each argument of each function.
 
 Odd values are subclasses (of int, bytes, str, tuple, list, dict), objects that only look like numbers or sequences,
 objects with a wrong length, buffers of every shape, and others. Both twins must raise the same error with the same
@@ -23,7 +23,7 @@ from wire_cases import VALID, message_of
 from raftfast import messages
 from raftfast.errors import ProtocolError
 from raftfast.records import Address, NodeRecord, NodesConf
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 pytestmark = pytest.mark.skipif(IMPLEMENTATIONS != ("c", "py"), reason="RAFTFAST_PURE_TESTS: there is one twin")
 
@@ -182,7 +182,7 @@ def test_log_arguments() -> None:
     for verb, arguments in each_argument(LOG_CALLS, nested(lambda odd: [odd], lambda odd: (odd,))):
         given = []
         for impl in IMPLEMENTATIONS:
-            log = leaf(impl, "log").RaftLog(10, 3)
+            log = load_twin(impl, "log").RaftLog(10, 3)
             log.extend([4, 4, 6], [b"4 NOOP", b"4 NODE_JOIN a", b"6 APP - x"])
             said = outcome(getattr(log, verb), *arguments)
             log.check()
@@ -191,8 +191,8 @@ def test_log_arguments() -> None:
 
 
 def same_of(name: str) -> Callable[..., str]:
-    """Checks that both twins of a leaf give the same result."""
-    compiled, pure = (leaf(impl, name) for impl in IMPLEMENTATIONS)
+    """Checks that both twins of a module give the same result."""
+    compiled, pure = (load_twin(impl, name) for impl in IMPLEMENTATIONS)
 
     def same(verb: str, *arguments: Any) -> str:
         one, other = (outcome(getattr(twin, verb), *arguments) for twin in (compiled, pure))
@@ -205,7 +205,7 @@ def same_of(name: str) -> Callable[..., str]:
 def test_batch_arguments() -> None:
     """The functions that take a command or a list of commands from a service."""
     same = same_of("batch")
-    intakes = [leaf(impl, "batch").Intake(lambda *_: None, 9, 9, 9) for impl in IMPLEMENTATIONS]
+    intakes = [load_twin(impl, "batch").Intake(lambda *_: None, 9, 9, 9) for impl in IMPLEMENTATIONS]
     for odd in nested(lambda odd: [odd]):
         same("measure", odd)
         for verb in ("submit", "cut"):
@@ -216,7 +216,7 @@ def test_batch_arguments() -> None:
 
 def test_wire_arguments() -> None:
     same = same_of("wire")
-    decoders = [leaf(impl, "wire").FrameDecoder for impl in IMPLEMENTATIONS]
+    decoders = [load_twin(impl, "wire").FrameDecoder for impl in IMPLEMENTATIONS]
     for odd in nested(lambda odd: [odd]):
         same("decode", odd)
         same("encode", odd)
@@ -279,7 +279,7 @@ RECORD_EXTRAS: list[Any] = [
 
 @pytest.mark.parametrize("field", [field.name for field in dataclasses.fields(NodeRecord)])
 def test_nodesconf_records(field: str) -> None:
-    same, good = same_of("nodesconf"), leaf("py", "nodesconf").parse_node_line(NODE)
+    same, good = same_of("nodesconf"), load_twin("py", "nodesconf").parse_node_line(NODE)
     shapes = [
         lambda odd: (odd,),
         lambda odd: ((odd, 1),),
@@ -298,7 +298,7 @@ def test_nodesconf_records(field: str) -> None:
 @pytest.mark.parametrize("field", [field.name for field in dataclasses.fields(NodesConf)])
 def test_nodesconf_files(field: str) -> None:
     same = same_of("nodesconf")
-    conf = NodesConf((leaf("py", "nodesconf").parse_node_line(NODE),), {"currentTerm": 5}, ((1, 1, b"1 NOOP"),))
+    conf = NodesConf((load_twin("py", "nodesconf").parse_node_line(NODE),), {"currentTerm": 5}, ((1, 1, b"1 NOOP"),))
     shapes = [
         lambda odd: (odd,),
         lambda odd: ((1, 1, odd),),

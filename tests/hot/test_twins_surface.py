@@ -1,4 +1,4 @@
-"""Both twins of each leaf have the same public names."""
+"""Both twins of each module have the same public names."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from types import ModuleType
 
 import pytest
 
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
-LEAVES = (
+MODULES = (
     "batch",
     "codec",
     "disk",
@@ -60,16 +60,16 @@ def public(module: ModuleType) -> set[str]:
 
 
 @pytest.mark.skipif(IMPLEMENTATIONS != ("c", "py"), reason="RAFTFAST_PURE_TESTS: there is one twin")
-@pytest.mark.parametrize("name", LEAVES)
+@pytest.mark.parametrize("name", MODULES)
 def test_twins_have_the_same_public_names(name):
-    c, py = leaf("c", name), leaf("py", name)
+    c, py = load_twin("c", name), load_twin("py", name)
     assert public(c) == public(py)
     assert set(c.__all__) <= public(c)
 
 
 @pytest.mark.parametrize("impl", IMPLEMENTATIONS)
 def test_nodesconf_exports_the_classes_of_its_arguments_and_results(impl):
-    nodesconf = leaf(impl, "nodesconf")
+    nodesconf = load_twin(impl, "nodesconf")
     record = nodesconf.NodeRecord("a" * 40, flags=("myself", "master"))
     conf = nodesconf.parse(nodesconf.dump(nodesconf.NodesConf(nodes=(record,))))
     assert isinstance(conf, nodesconf.NodesConf)

@@ -14,11 +14,11 @@ from wire_cases import INVALID, framed, mutated_payloads, sendable
 
 from raftfast import messages
 from raftfast.hot import wire_py
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 if "c" not in IMPLEMENTATIONS:
     pytest.skip("RAFTFAST_PURE_TESTS: one twin only", allow_module_level=True)
-wire_c: Any = leaf("c", "wire")
+wire_c: Any = load_twin("c", "wire")
 TWINS = (wire_c, wire_py)
 
 

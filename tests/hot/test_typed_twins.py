@@ -12,12 +12,12 @@ import pytest
 from raftfast.typed.encoding import Form
 from raftfast.typed.fifo import Fifo
 from raftfast.typed.lifetimes import Lifetimes
-from twins import leaf
+from twins import load_twin
 
 
 def new_dispatcher(impl: str, function: Any, longest: float = 60) -> Any:
     """Returns a dispatcher with one command, `f`, of three ints. Its `rare` lists the rare cases that it met."""
-    typed = leaf(impl, "typed")
+    typed = load_twin(impl, "typed")
     rare: list[Any] = []
 
     class Spec(typed.Spec):
@@ -48,7 +48,7 @@ def new_dispatcher(impl: str, function: Any, longest: float = 60) -> Any:
         def _on_slow(self, command: bytes, seconds: float) -> None:
             rare.append(command)
 
-    codecs = [Form(hint, twin=leaf(impl, "codec")).codec for hint in (tuple[int, int, int], int | None)]
+    codecs = [Form(hint, twin=load_twin(impl, "codec")).codec for hint in (tuple[int, int, int], int | None)]
     spec = Spec(function, b"f ", 3, *codecs, 3, (10, 10))
     executor = Executor("state", SimpleNamespace(commands={b"f": spec}, level=1), lambda: 4, 3)
     dispatcher = Dispatcher(executor, executor, {9}, longest)
@@ -95,8 +95,8 @@ def test_fatal_and_slow_commands_are_reported(impl: str) -> None:
 
 
 def test_tables_agree_with_a_model_after_random_writes(impl: str) -> None:
-    typed = leaf(impl, "typed")
-    row = Form(tuple[str, str, int, str, float], twin=leaf(impl, "codec"))
+    typed = load_twin(impl, "typed")
+    row = Form(tuple[str, str, int, str, float], twin=load_twin(impl, "codec"))
     rng = Random(1)
     notified: list[str] = []
     rows = typed.TableSet(Lifetimes(0.0), {"dict:a": SimpleNamespace(changed=notified.append)}, Fifo)

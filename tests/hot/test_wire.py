@@ -15,7 +15,7 @@ from wire_cases import ID, INVALID, MAX_UINT64, OTHER_ID, VALID, append_entries,
 from raftfast import errors, messages, nodesconf
 from raftfast.messages import MAX_ENTRY_BYTES
 from raftfast.records import NodeRecord, NodesConf
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 _by_name = {"ids": lambda vector: vector["name"]}
 STREAM = b"".join(bytes.fromhex(vector["frame"]) for vector in VALID)
@@ -622,7 +622,7 @@ def test_data_that_nodes_conf_cannot_store_is_refused(wire: ModuleType, kind: by
 def test_nodes_conf_accepts_every_entry_that_the_codec_accepts(message: messages.AppendEntries) -> None:
     myself = b"%b :7000@17000,,tls-port=0,shard-id=%b myself,master - 0 0 0 connected\n" % (ID.encode(), ID.encode())
     head = myself + b"vars currentTerm %d lastApplied 0 snapshotTerm 0\n" % message.term
-    for file in (leaf(impl, "nodesconf") for impl in IMPLEMENTATIONS):
+    for file in (load_twin(impl, "nodesconf") for impl in IMPLEMENTATIONS):
         conf = file.parse(head + file.log_lines(1, message.lines))
         assert tuple(line for _, _, line in conf.entries) == message.lines
         assert not conf.torn_tail

@@ -17,7 +17,7 @@ from wire_cases import INVALID, sendable
 from raftfast import messages
 from raftfast.errors import ProtocolError
 from raftfast.hot import wire_py
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 BAD_FRAMES = [bytes.fromhex(vector["frame"]) for vector in INVALID]
 WRAPS: dict[str, Any] = {
@@ -33,7 +33,7 @@ class Decoders(RuleBasedStateMachine):
     @initialize(max_frame=st.sampled_from([16 << 20, 16 << 20, 200, (1 << 32) - 1]))
     def begin(self, max_frame: int) -> None:
         self.max_frame = max_frame
-        self.decoders = [leaf(impl, "wire").FrameDecoder(max_frame) for impl in IMPLEMENTATIONS]
+        self.decoders = [load_twin(impl, "wire").FrameDecoder(max_frame) for impl in IMPLEMENTATIONS]
         self.stream = b""  # sent, but not fed yet
         self.sent = 0  # total number of bytes
         self.ends: list[tuple[int, messages.Message]] = []  # the end of each expected message in the stream

@@ -94,7 +94,7 @@ class Handles:
 
     def __init__(self, host: Host) -> None:
         self.written: list[Any] = []
-        self.kept = host.driver.transfers._lent
+        self.kept = host.driver.transfers._offloaded
         write = host.driver.transfers.write_snapshot
 
         def writing(capture: Capture) -> Any:

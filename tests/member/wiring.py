@@ -18,7 +18,7 @@ from raftfast import StateMachine
 from raftfast.config import Config
 from raftfast.consensus import RandomSource
 from raftfast.errors import Replaced
-from raftfast.hot import Lane
+from raftfast.hot import Offload
 from raftfast.member import Event, Identity, Member, Origin, PeerNames
 from raftfast.messages import AppendEntries, Message, TimeoutNow
 from raftfast.records import Address
@@ -92,7 +92,7 @@ class Host:
         self.ids = (f"{number:04x}{count:032x}{number:04x}" for count in itertools.count())
         self.disk_held = False
         self.install_held = False
-        self.lends_after = 1
+        self.offload_after = 1
         self.said: list[str] = []
         self.warnings: list[str] = []
         self.config = wiring.config
@@ -129,10 +129,10 @@ class Host:
         self.wakes_at = 0.0
         self.has_news = False
         self.given_back: list[tuple[Any, Message]] = []
-        self.thread = DiskThread(self.disk, self.run, self.lane_came)
+        self.thread = DiskThread(self.disk, self.run, self.on_offload_progress)
         self.append = self.thread.append
-        self.lend = self.thread.lend
-        self.take_lane_entries = self.thread.take_lane_entries
+        self.begin_offload = self.thread.begin_offload
+        self.take_offload_entries = self.thread.take_offload_entries
         self.driver = Driver(self.member, storage, DiskSpace(storage, 0), self)
         self.member.proposals.intake.serve(Token, self.driver.request_turn)
         self.up = True
@@ -188,12 +188,12 @@ class Host:
     def run(self, worker: Worker, work: Callable[[], Any], done: Done) -> None:
         self.workers[worker].append((work, done))
 
-    def lane_came(self, lane: Lane) -> None:
+    def on_offload_progress(self, offload: Offload) -> None:
         self.has_news = True
 
-    def end_offload(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None]:
+    def end_offload(self, offload: Offload) -> tuple[AppendEntries | None, AppendEntries | None]:
         link = self.thread.link
-        taken, begun, rest = self.thread.end_offload(lane)
+        taken, begun, rest = self.thread.end_offload(offload)
         self.given_back += [(link, message) for message in rest]
         return taken, begun
 
@@ -260,7 +260,7 @@ class Host:
         did = self.has_news or bool(given_back)
         if self.has_news:
             self.has_news = False
-            self.driver.on_lane_progress()
+            self.driver.on_offload_progress()
         for worker, held in (("pieces", False), ("disk", self.disk_held), ("state", self.install_held)):
             while self.workers[worker] and not held:
                 self.do_job(worker)

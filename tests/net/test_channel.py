@@ -191,15 +191,15 @@ def test_a_large_frame_is_encrypted_in_pieces(run: Any) -> None:
     run(main())
 
 
-def test_event_loop_leaves_the_cipher_of_a_lent_link_alone(run: Any) -> None:
+def test_event_loop_leaves_the_cipher_of_an_offloaded_link_alone(run: Any) -> None:
     async def main() -> None:
         ours, theirs = Recorder(), Recorder()
         dialer, listener = await linked(ours, theirs, trusting(), trusting())
         link = theirs.opened[0]
         assert link.cipher is not None
-        with socket.socket(fileno=os.dup(link.lend())) as lent:
+        with socket.socket(fileno=os.dup(link.begin_offload())) as offloaded:
             assert ours.opened[0].send(HELLO)
-            unread = link.cipher.decrypt(await asyncio.get_running_loop().sock_recv(lent, 1 << 16))
+            unread = link.cipher.decrypt(await asyncio.get_running_loop().sock_recv(offloaded, 1 << 16))
         assert not theirs.messages
         link.take_back(unread)
         assert link.send(HELLO)
@@ -207,22 +207,22 @@ def test_event_loop_leaves_the_cipher_of_a_lent_link_alone(run: Any) -> None:
         await theirs.until(lambda: len(theirs.got()) == 2)
         await ours.until(lambda: ours.messages)
         assert (theirs.got(), ours.got()) == ([HELLO, entries(1, 10)], [HELLO])
-        assert link.lend() >= 0
+        assert link.begin_offload() >= 0
         link.send(HELLO)
         await ours.until(lambda: ours.closed)
-        assert (theirs.reasons(), ours.got()) == (["it was used while it was lent"], [HELLO])
+        assert (theirs.reasons(), ours.got()) == (["it was used while it was offloaded"], [HELLO])
         await close_all(dialer, listener)
 
     run(main())
 
 
-def test_link_is_closed_if_tls_has_failed_while_it_was_lent(run: Any) -> None:
+def test_link_is_closed_if_tls_has_failed_while_it_was_offloaded(run: Any) -> None:
     async def main() -> None:
         ours, theirs = Recorder(), Recorder()
         dialer, listener = await linked(ours, theirs, trusting(), trusting())
         link = theirs.opened[0]
         assert link.cipher is not None
-        assert link.lend() >= 0
+        assert link.begin_offload() >= 0
         link.take_back(link.cipher.decrypt(b"\x17\x03\x03\x00\x20" + bytes(32)))
         await theirs.until(lambda: theirs.closed)
         assert theirs.reasons()[0].startswith("TLS: ")

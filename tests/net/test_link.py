@@ -129,7 +129,7 @@ def test_messages_are_the_same_wherever_their_bytes_are_split(run: Any) -> None:
 
 
 @pytest.mark.parametrize("read", [0, 1, 20, 60])
-def test_lent_link_continues_with_the_bytes_that_were_read_meanwhile(run: Any, read: int) -> None:
+def test_offloaded_link_continues_with_the_bytes_that_were_read_meanwhile(run: Any, read: int) -> None:
     async def main() -> None:
         owner = Recorder()
         listener = await listen("127.0.0.1", 0, owner, CONFIG)
@@ -140,17 +140,17 @@ def test_lent_link_continues_with_the_bytes_that_were_read_meanwhile(run: Any, r
         link = owner.opened[0]
         while not link._decoder.buffered:
             await asyncio.sleep(0)
-        assert link.lend() == -1, "it has a part of a message"
+        assert link.begin_offload() == -1, "it has a part of a message"
         await loop.sock_sendall(sock, wire.encode(HELLO)[10:])
         await owner.until(lambda: owner.messages)
-        descriptor = link.lend()
+        descriptor = link.begin_offload()
         assert descriptor == link.descriptor
         sent: list[Message] = [ReadIndex(7), Welcome(), ReadIndex(8)]
         await loop.sock_sendall(sock, b"".join(map(wire.encode, sent)))
         await turns(5)
         assert owner.got() == [HELLO]
         link.take_back(os.read(descriptor, read))
-        assert link.lend() == -1, "it has not read again yet"
+        assert link.begin_offload() == -1, "it has not read again yet"
         await owner.until(lambda: len(owner.messages) == 4)
         assert owner.got() == [HELLO, *sent]
         sock.close()

@@ -1,6 +1,6 @@
-"""Tests of followers whose disk thread has the leader's link (`Driver._lend`), on both event loops.
+"""Tests of followers whose disk thread has the leader's link (`Driver._begin_offload`), on both event loops.
 
-Each write lends the link again here, so that every other event takes it back.
+Each write offloads the link again here, so that every other event takes it back.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from raftfast.net.cipher import Cipher
 from raftfast.runtime.engine import Engine
 from raftfast.storage import Disk
 from real_nodes import settled
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
-pytestmark = pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="only the compiled thread can be lent")
+pytestmark = pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="only the compiled thread can be offloaded")
 
 
 @pytest.fixture(autouse=True)
-def each_write_lends_the_link(writers_go_through_the_disk: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Disk, "writer", lambda disk: leaf("c", "disk").Writer())
-    monkeypatch.setattr(Engine, "lends_after", property(lambda engine: 1, lambda engine, value: None), raising=False)
+def each_write_offloads_the_link(writers_go_through_the_disk: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Disk, "writer", lambda disk: load_twin("c", "disk").Writer())
+    monkeypatch.setattr(Engine, "offload_after", property(lambda engine: 1, lambda engine, value: None), raising=False)
 
 
 @pytest.fixture(autouse=True, params=["plain", "encrypted"])
@@ -42,7 +42,7 @@ def links(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
     def watched(call: Callable[..., bytes]) -> Callable[..., bytes]:
         def method(cipher: Cipher, *args: bytes) -> bytes:
             result = call(cipher, *args)
-            if cipher.is_lent != (threading.current_thread().name == "raftfast-writer"):
+            if cipher.is_offloaded != (threading.current_thread().name == "raftfast-writer"):
                 wrong.append(call.__name__)
             return result
 
@@ -56,8 +56,8 @@ def links(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
     assert not wrong
 
 
-def is_lent(node: Node) -> bool:
-    return node._engine is not None and node._engine.driver._lane is not None
+def is_offloaded(node: Node) -> bool:
+    return node._engine is not None and node._engine.driver._offload is not None
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -107,13 +107,13 @@ async def compare_files(engines: list[Engine]) -> None:
     assert len(entries) == len({index for index, _, _ in entries})
 
 
-def test_node_aborted_while_its_link_was_lent_still_has_its_id(run_on_both, tmp_path):
+def test_node_aborted_while_its_link_was_offloaded_still_has_its_id(run_on_both, tmp_path):
     async def main() -> None:
         async with loaded(tmp_path) as (_, node):
             node_id = node.node_id
-            await until(lambda: is_lent(node))
+            await until(lambda: is_offloaded(node))
             await node.abort()
-            assert not is_lent(node)
+            assert not is_offloaded(node)
             assert (node.node_id, node.is_leader) == (node_id, False)
 
     run_on_both(main())
@@ -124,14 +124,14 @@ def test_a_procedure_begins_after_the_link_was_taken_back(run, tmp_path):
 
     def procedure(node: Node) -> Generator[None, None, bool]:
         yield from ()
-        return is_lent(node)
+        return is_offloaded(node)
 
     async def main() -> None:
         async with loaded(tmp_path) as (_, node):
-            await until(lambda: is_lent(node))
+            await until(lambda: is_offloaded(node))
             assert node._engine is not None
             assert not await node._engine.run_procedure(procedure(node))
-            await until(lambda: is_lent(node))
+            await until(lambda: is_offloaded(node))
             await node.reset()
             assert node.failure is None
             await node.abort()
@@ -159,7 +159,7 @@ def test_each_message_is_counted_once(run, tmp_path):
     run(main())
 
 
-def test_late_events_of_a_lent_link_change_nothing(run_on_both, tmp_path):
+def test_late_events_of_an_offloaded_link_change_nothing(run_on_both, tmp_path):
     """When the link is taken back, the event loop may have seen the thread's call already, or may still have to read
     what the thread left."""
 
@@ -168,17 +168,17 @@ def test_late_events_of_a_lent_link_change_nothing(run_on_both, tmp_path):
             engine = node._engine
             assert engine is not None
             for _ in range(20):
-                await until(lambda: is_lent(node))
-                link = engine._lent
+                await until(lambda: is_offloaded(node))
+                link = engine._offloaded
                 assert link is not None
                 engine.driver.end_offload()
                 engine._on_written()
-                assert link.lend() == -1
+                assert link.begin_offload() == -1
 
     run_on_both(main())
 
 
-def test_a_node_without_a_free_descriptor_goes_on_without_lending(run, tmp_path, monkeypatch):
+def test_a_node_without_a_free_descriptor_goes_on_without_offloading(run, tmp_path, monkeypatch):
     refused = 0
 
     def refuse(*_: object) -> int:
@@ -191,20 +191,20 @@ def test_a_node_without_a_free_descriptor_goes_on_without_lending(run, tmp_path,
             with monkeypatch.context() as patch:
                 patch.setattr(os, "dup", refuse)
                 await until(lambda: refused > 20)
-            await until(lambda: is_lent(node))
+            await until(lambda: is_offloaded(node))
 
     run(main())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_all_logs_are_equal_after_links_were_cut_while_they_were_lent(run_on_both, tmp_path, seed):
+def test_all_logs_are_equal_after_links_were_cut_while_they_were_offloaded(run_on_both, tmp_path, seed):
     async def main() -> None:
         rng = random.Random(seed)
         async with loaded(tmp_path) as (cluster, _):
             for _ in range(20):
                 node = rng.choice(await cluster.followers())
-                await until(lambda: is_lent(node))  # noqa: B023
+                await until(lambda: is_offloaded(node))  # noqa: B023
                 for _ in range(rng.randrange(20)):
                     await asyncio.sleep(0)
                 assert node._engine is not None
@@ -214,7 +214,7 @@ def test_all_logs_are_equal_after_links_were_cut_while_they_were_lent(run_on_bot
 
 
 def test_commands_go_on_beside_a_thread_that_computes(run, tmp_path):
-    """The disk's thread then waits for the GIL while it has the lane's lock, and the event loop for that lock."""
+    """The disk's thread then waits for the GIL while it has the offload's lock, and the event loop for that lock."""
     is_over = threading.Event()
 
     def compute() -> None:
@@ -223,7 +223,7 @@ def test_commands_go_on_beside_a_thread_that_computes(run, tmp_path):
 
     async def main() -> None:
         async with loaded(tmp_path) as (_, node):
-            await until(lambda: is_lent(node))
+            await until(lambda: is_offloaded(node))
             first = node.status().last_applied
             thread = threading.Thread(target=compute)
             thread.start()

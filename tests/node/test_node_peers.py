@@ -24,7 +24,7 @@ from raftfast.errors import Replaced
 from raftfast.hot import nodesconf, wire
 from raftfast.member import PeerNames
 from raftfast.messages import Hello
-from raftfast.net import dialer, names
+from raftfast.net import Dialer, dialer, names
 from raftfast.node.arguments import NodeOptions, check_length, checked_peers
 from raftfast.records import Address
 from raftfast.runtime import node_log, opening
@@ -177,6 +177,7 @@ def test_node_on_loopback_logs_that_peers_on_other_machines_cannot_reach_it(
 ) -> None:
     (port,) = unused_ports(1)
     monkeypatch.setattr(PeerNames, "targets", lambda names: dict.fromkeys(names.listed, ("192.0.2.1", port)))
+    monkeypatch.setattr(Dialer, "want", lambda dialer, targets: None)  # no test may dial another machine
 
     async def main() -> None:
         node = Node(tmp_path / "n", peers=[f"app-1:{port}", f"app-2:{port}"], ready_timeout=0.1)

@@ -1,4 +1,4 @@
-"""A process whose followers lend encrypted links works under gevent, and can end while commands are in progress."""
+"""A process whose followers offload encrypted links works under gevent, and can end while commands are in progress."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ else:
 """
 
 
-def is_lent_in_a_process(folder: Path, patch: str, end: str) -> bool:
+def is_offloaded_in_a_process(folder: Path, patch: str, end: str) -> bool:
     peers = [f"{HOST}:{port}" for port in unused_ports(3)]
     command = [sys.executable, "-c", PROGRAM, patch, end, str(folder), *peers]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
@@ -63,10 +63,10 @@ def is_lent_in_a_process(folder: Path, patch: str, end: str) -> bool:
 
 
 def test_interpreter_ends_while_nodes_in_a_daemon_thread_are_busy(tmp_path: Path) -> None:
-    assert is_lent_in_a_process(tmp_path, "", "thread") == COMPILED
+    assert is_offloaded_in_a_process(tmp_path, "", "thread") == COMPILED
 
 
-@pytest.mark.parametrize(("patch", "is_lent"), [("all", False), ("all but threads and queues", COMPILED)])
-def test_encrypted_cluster_works_under_gevent(tmp_path: Path, patch: str, is_lent: bool) -> None:
-    """If gevent has replaced threads, the disk's thread is the pure one, which lends nothing."""
-    assert is_lent_in_a_process(tmp_path, patch, "close") == is_lent
+@pytest.mark.parametrize(("patch", "is_offloaded"), [("all", False), ("all but threads and queues", COMPILED)])
+def test_encrypted_cluster_works_under_gevent(tmp_path: Path, patch: str, is_offloaded: bool) -> None:
+    """If gevent has replaced threads, the disk's thread is the pure one, which offloads nothing."""
+    assert is_offloaded_in_a_process(tmp_path, patch, "close") == is_offloaded

@@ -25,7 +25,7 @@ from raftfast.hot.nodesconf_filled import MAX_FILLER_BYTES, SEAL_BYTES, SECTOR_B
 from raftfast.records import HardState
 from raftfast.storage import CONF_NAME, Storage, inspect, repair_tail
 from raftfast.testing.power_cut import after_power_cut
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 Content = tuple[HardState, tuple[bytes, ...]]
 
@@ -104,7 +104,7 @@ def log() -> Iterator[Log]:
 def read(data: bytes, impl: str = IMPLEMENTATIONS[0]) -> Content | None:
     """Returns what a twin of the parser finds in a file, or None if it refuses the file."""
     try:
-        conf = leaf(impl, "nodesconf").parse(data)
+        conf = load_twin(impl, "nodesconf").parse(data)
     except ParseError:
         return None
     hard = HardState(conf.vars["currentTerm"], conf.vars.get("votedFor"))
@@ -215,7 +215,7 @@ def test_write_may_end_at_any_byte(log, last_write):
 
 def test_dropped_bytes_are_reported_but_filler_is_not(log, impl):
     last = within_the_filler(log)
-    parse = leaf(impl, "nodesconf").parse
+    parse = load_twin(impl, "nodesconf").parse
     assert (parse(last.after).torn_tail, parse(last.after).warnings) == (b"", ())
     torn = parse(last.after[: last.start + 10] + last.before[last.start + 10 :])
     assert torn.torn_tail == b"vars curre"
@@ -282,7 +282,7 @@ def test_seal_of_another_file_is_refused(log, impl):
 def test_twins_agree_on_damaged_files(log):
     def outcome(impl: str, data: bytes) -> object:
         try:
-            return leaf(impl, "nodesconf").parse(data)
+            return load_twin(impl, "nodesconf").parse(data)
         except ParseError as error:
             return str(error)
 
@@ -338,7 +338,7 @@ def test_large_write_and_rewrite_add_no_filler(log):
 def test_writers_of_both_twins_write_the_same_bytes(tmp_path):
     files = set()
     for impl in IMPLEMENTATIONS:
-        writer = leaf(impl, "disk").Writer()
+        writer = load_twin(impl, "disk").Writer()
         with open(tmp_path / impl, "w+b", buffering=0) as file:
             offset = 0
             states = []
@@ -383,7 +383,7 @@ def test_no_room_for_filler_is_no_error_and_a_full_disk_loses_nothing(tmp_path, 
 @pytest.mark.parametrize("filler_left", [0, 1, 2, 600])
 def test_storage_opens_after_a_size_limit_has_ended_a_write_in_the_filler(tmp_path, monkeypatch, writer, filler_left):
     if writer is not None:
-        monkeypatch.setattr(QuickDisk, "writer", lambda _: leaf(writer, "disk").Writer())
+        monkeypatch.setattr(QuickDisk, "writer", lambda _: load_twin(writer, "disk").Writer())
     storage = filled_storage(tmp_path)
     write(storage, 1, [line(1)])
     append = partial(storage.append, None, None) if writer is None else partial(write, storage)

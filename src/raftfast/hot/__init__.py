@@ -1,6 +1,6 @@
-"""Chooses between the compiled modules ("leaves") and their pure Python twins.
+"""Chooses between the compiled modules and their pure Python twins.
 
-All leaves are compiled, or all are pure: `COMPILED` says which. The pure twins are used if no compiled module is
+All modules are compiled, or all are pure: `COMPILED` says which. The pure twins are used if no compiled module is
 installed, or if `RAFTFAST_NO_EXTENSIONS` is set to anything except the empty string or a word such as `0` or `no`. A
 compiled module that is installed but can't be loaded raises an error: there is no silent fallback.
 """
@@ -15,7 +15,7 @@ from ..spelling import FALSE_WORDS
 
 __all__ = [
     "COMPILED",
-    "Lane",
+    "Offload",
     "PythonWriter",
     "RaftLog",
     "Writer",
@@ -28,7 +28,7 @@ __all__ = [
     "wire",
 ]
 
-_LEAVES = (
+_MODULES = (
     "batch_c",
     "codec_c",
     "disk_c",
@@ -41,11 +41,11 @@ _LEAVES = (
 
 
 def _choose() -> bool:
-    """Returns whether to use the compiled leaves. Raises ImportError if only some of them were built."""
+    """Returns whether to use the compiled modules. Raises ImportError if only some of them were built."""
     if os.environ.get("RAFTFAST_NO_EXTENSIONS", "").lower() not in ("", *FALSE_WORDS):
         return False
-    absent = [leaf for leaf in _LEAVES if importlib.util.find_spec(f"{__name__}.{leaf}") is None]
-    if absent and len(absent) < len(_LEAVES):
+    absent = [module for module in _MODULES if importlib.util.find_spec(f"{__name__}.{module}") is None]
+    if absent and len(absent) < len(_MODULES):
         raise ImportError(
             f"raftfast is only partly built: {', '.join(absent)} missing; reinstall it, or set RAFTFAST_NO_EXTENSIONS=1"
         )
@@ -53,7 +53,7 @@ def _choose() -> bool:
 
 
 COMPILED: bool = _choose()
-"""True if the compiled leaves are in use."""
+"""True if the compiled modules are in use."""
 
 if TYPE_CHECKING or not COMPILED:
     import raftfast.hot.batch_py as batch
@@ -82,6 +82,6 @@ else:
 
 from raftfast.hot.disk_py import Writer as PythonWriter  # noqa: E402  # the compiled one can't run with gevent
 
-Lane = disk.Lane
+Offload = disk.Offload
 RaftLog = log.RaftLog
 Writer = disk.Writer

@@ -3,8 +3,8 @@
 """Everything that runs for each command of a service, from the call to the answer. The compiled twin of `batch_py`.
 
 Commands that arrive in one turn of the event loop travel as one log entry (PROTOCOL 6.3). A proposal is such an entry
-with its identity. `SessionTable` applies each entry once. This module imports only from floor 0. It does not know when
-an entry is sent, or what a command means.
+with its identity. `SessionTable` applies each entry once. It does not know when an entry is sent, or what a command
+means.
 """
 
 cimport cython

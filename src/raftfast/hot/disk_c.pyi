@@ -4,10 +4,10 @@ from typing import Any, NoReturn, final
 
 from ..messages import AppendEntries
 
-__all__ = ["Lane", "Writer"]
+__all__ = ["Offload", "Writer"]
 
 @final
-class Lane:
+class Offload:
     has_ended: bool
     @property
     def taken_text(self) -> bytes: ...
@@ -27,8 +27,8 @@ class Writer:
     def descriptors(self) -> list[int]: ...
     def write(self, fd: int, offset: int, data: bytes, salt: int = 0) -> None: ...
     def take_result(self) -> int | None: ...
-    def lend(
-        self, lane: Lane, link: int, fd: int, offset: int, salt: int, patience: float, cipher: Any = None
+    def begin_offload(
+        self, offload: Offload, link: int, fd: int, offset: int, salt: int, patience: float, cipher: Any = None
     ) -> bool: ...
     def take_back(self) -> None: ...
     def close(self) -> None: ...

@@ -2,8 +2,8 @@
 # cython: embedsignature=True, embedsignature.format=clinic, annotation_typing=False
 """`Writer`, the thread that writes to the disk. The compiled twin of `disk_py`.
 
-This module imports only from floor 0. It does not know what the bytes mean, or what an error means for the caller. Both
-twins have the same surface, docstrings and errors, which tests/hot/test_disk.py checks.
+It does not know what the bytes mean, or what an error means for the caller. Both twins have the same surface,
+docstrings and errors, which tests/hot/test_disk.py checks.
 """
 
 # The thread is a Python thread, so joining, forking and the end of the process work as usual. It releases the GIL as
@@ -11,7 +11,7 @@ twins have the same surface, docstrings and errors, which tests/hot/test_disk.py
 # the disk.
 #
 # Ownership: a `_Job` belongs to the event loop until `sem_post`, then to the thread until it has written to `done_fd`,
-# and then to the event loop again. Both calls are memory barriers. `lane` is guarded by its own lock.
+# and then to the event loop again. Both calls are memory barriers. `offload` is guarded by its own lock.
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
@@ -25,7 +25,7 @@ from threading import Thread
 
 from ..errors import InvariantViolation
 
-__all__ = ["Lane", "Writer"]
+__all__ = ["Offload", "Writer"]
 
 cdef extern from "Python.h":
     # Returns -1 if the value does not fit. No argument here may be negative, so this is refused like any other.
@@ -86,9 +86,9 @@ cdef double WAKE_DELAY = 0.005
 cdef class _Job:
     """The data that a `Writer` shares with its thread. The thread keeps the job and its bytes alive."""
 
-    cdef sem_t given  # posted once for each job, and once more to end the thread: `lane` and `data` are NULL then
+    cdef sem_t given  # posted once for each job, and once more to end the thread: `offload` and `data` are NULL then
     cdef int done_fd
-    cdef _Lane *lane
+    cdef _Offload *offload
     cdef Target target
     cdef const char *data
     cdef Py_ssize_t size
@@ -98,17 +98,17 @@ cdef class _Job:
     def run(self):
         """Runs in the thread. It closes `done_fd` itself, because only the thread knows when it is no longer needed."""
         cdef uint64_t one = 1
-        cdef _Lane *lane
+        cdef _Offload *offload
         cdef Py_ssize_t begun = 0
         with nogil:
             while True:
                 while sem_wait(&self.given):
                     pass  # interrupted by a signal
-                lane = self.lane
-                if lane != NULL:
-                    self.lane = NULL
-                    begun = serve(lane)
-                    release_lane(lane)
+                offload = self.offload
+                if offload != NULL:
+                    self.offload = NULL
+                    begun = serve(offload)
+                    release_offload(offload)
                     continue
                 if self.data == NULL:
                     break
@@ -125,7 +125,7 @@ cdef double seconds() noexcept nogil:
     return now.tv_sec + now.tv_nsec * 1e-9
 
 
-cdef Py_ssize_t serve(_Lane *lane) noexcept nogil:
+cdef Py_ssize_t serve(_Offload *offload) noexcept nogil:
     """Reads, stores and acknowledges the leader's commands until the event loop takes the link back.
 
     Returns the result of a write that the event loop has not heard of, or 0.
@@ -134,83 +134,83 @@ cdef Py_ssize_t serve(_Lane *lane) noexcept nogil:
     cdef uint64_t one = 1
     cdef double now
     cdef int wait
-    pthread_mutex_lock(&lane.lock)
-    while not lane.is_back:
+    pthread_mutex_lock(&offload.lock)
+    while not offload.is_back:
         now = seconds()
         # If the event loop stands still, the leader must notice.
-        if lane.stored.size > MAX_STORED_BYTES or (lane.is_told and now > lane.due_at + lane.patience):
-            lane.has_ended = True
-        if not lane.is_told and (lane.has_ended or (lane.has_news and now >= lane.due_at)):
-            lane.is_told = True
-            lane.due_at = now
-            write(lane.done_fd, &one, sizeof(one))
-        wait = <int>((lane.due_at - now) * 1000) + 1 if lane.has_news and not lane.is_told else -1
-        watched[0] = pollfd(-1 if lane.has_ended else lane.link, POLLIN, 0)
-        watched[1] = pollfd(lane.control, POLLIN, 0)
-        pthread_mutex_unlock(&lane.lock)
+        if offload.stored.size > MAX_STORED_BYTES or (offload.is_told and now > offload.due_at + offload.patience):
+            offload.has_ended = True
+        if not offload.is_told and (offload.has_ended or (offload.has_news and now >= offload.due_at)):
+            offload.is_told = True
+            offload.due_at = now
+            write(offload.done_fd, &one, sizeof(one))
+        wait = <int>((offload.due_at - now) * 1000) + 1 if offload.has_news and not offload.is_told else -1
+        watched[0] = pollfd(-1 if offload.has_ended else offload.link, POLLIN, 0)
+        watched[1] = pollfd(offload.control, POLLIN, 0)
+        pthread_mutex_unlock(&offload.lock)
         poll(watched, 2, wait)
-        pthread_mutex_lock(&lane.lock)
-        if must_stop(lane):
-            lane.has_ended = True
+        pthread_mutex_lock(&offload.lock)
+        if must_stop(offload):
+            offload.has_ended = True
         elif watched[0].revents:
-            serve_link(lane)
-    pthread_mutex_unlock(&lane.lock)
-    return lane.result if lane.is_writing else 0
+            serve_link(offload)
+    pthread_mutex_unlock(&offload.lock)
+    return offload.result if offload.is_writing else 0
 
 
-cdef void serve_link(_Lane *lane) noexcept nogil:
+cdef void serve_link(_Offload *offload) noexcept nogil:
     """Takes what has come on the link, stores it, and acknowledges it unless the event loop has taken the link back."""
-    cdef char *to = reserve_bytes(&lane.unread, READ_BYTES)
+    cdef char *to = reserve_bytes(&offload.unread, READ_BYTES)
     cdef double began
-    cdef Py_ssize_t count = -1 if to == NULL else recv(lane.link, to, READ_BYTES, MSG_DONTWAIT)
+    cdef Py_ssize_t count = -1 if to == NULL else recv(offload.link, to, READ_BYTES, MSG_DONTWAIT)
     if count <= 0:
-        lane.has_ended = to == NULL or count == 0 or errno != EAGAIN
+        offload.has_ended = to == NULL or count == 0 or errno != EAGAIN
         return
-    if lane.cipher == NULL:
-        lane.unread.size += count
+    if offload.cipher == NULL:
+        offload.unread.size += count
     else:
-        decrypt(lane, to, count)
-    if read_frames(lane) == 0:
+        decrypt(offload, to, count)
+    if read_frames(offload) == 0:
         return
-    if lane.text.size:
-        lane.is_writing = True
-        pthread_mutex_unlock(&lane.lock)
+    if offload.text.size:
+        offload.is_writing = True
+        pthread_mutex_unlock(&offload.lock)
         began = seconds()
-        count = store(&lane.target, lane.text.at, lane.text.size)
-        pthread_mutex_lock(&lane.lock)
-        lane.result = count
-        if must_stop(lane) or count != <Py_ssize_t>lane.text.size + seal_bytes(&lane.target):
-            lane.has_ended = True
+        count = store(&offload.target, offload.text.at, offload.text.size)
+        pthread_mutex_lock(&offload.lock)
+        offload.result = count
+        if must_stop(offload) or count != <Py_ssize_t>offload.text.size + seal_bytes(&offload.target):
+            offload.has_ended = True
             return
-        lane.is_writing = False
-        lane.target.offset += count
-        if lane.writes < MAX_TIMES:
-            lane.times[lane.writes] = seconds() - began
-            lane.writes += 1
-    if not lane.has_news:
-        lane.due_at = seconds() + WAKE_DELAY
-    if not keep_stored(lane):
-        lane.has_ended = True
+        offload.is_writing = False
+        offload.target.offset += count
+        if offload.writes < MAX_TIMES:
+            offload.times[offload.writes] = seconds() - began
+            offload.writes += 1
+    if not offload.has_news:
+        offload.due_at = seconds() + WAKE_DELAY
+    if not keep_stored(offload):
+        offload.has_ended = True
         return
-    acknowledge(lane)
+    acknowledge(offload)
 
 
-cdef void acknowledge(_Lane *lane) noexcept nogil:
+cdef void acknowledge(_Offload *offload) noexcept nogil:
     """Sends the acknowledgement of everything that is stored. The caller has checked `must_stop` under the lock."""
     cdef char frame[MAX_ACK_BYTES]
     cdef const char *data = frame
-    cdef Py_ssize_t count, length = put_ack(lane, frame)
-    if lane.cipher != NULL:
-        if not encrypt(lane, frame, length):
+    cdef Py_ssize_t count, length = put_ack(offload, frame)
+    if offload.cipher != NULL:
+        if not encrypt(offload, frame, length):
             return
-        data = lane.encrypted.at
-        length = lane.encrypted.size
-    count = send(lane.link, data, length, MSG_DONTWAIT | MSG_NOSIGNAL)
+        data = offload.encrypted.at
+        length = offload.encrypted.size
+    count = send(offload.link, data, length, MSG_DONTWAIT | MSG_NOSIGNAL)
     if count != length:
-        lane.has_ended = True
+        offload.has_ended = True
         # The rest of a frame can't be sent in order. TLS counts its records, so it can't even skip a whole one.
-        if count > 0 or lane.cipher != NULL:
-            cut_link(lane)
+        if count > 0 or offload.cipher != NULL:
+            cut_link(offload)
 
 
 @cython.final
@@ -228,7 +228,7 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
     """
 
     cdef _Job _job
-    cdef Lane _lane  # the lane that the thread serves until `take_back`
+    cdef Offload _offload  # the offload that the thread serves until `take_back`
     cdef object _thread
     cdef int _done_fd
     cdef pid_t _process
@@ -262,9 +262,9 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
 
     def descriptors(self) -> list[int]:
         """Returns the open descriptors. A forked process must not keep them."""
-        if self._lane is None:
+        if self._offload is None:
             return [self._done_fd]
-        return [self._done_fd, self._lane._lane.control, self._lane._lane.link]
+        return [self._done_fd, self._offload._offload.control, self._offload._offload.link]
 
     def write(self, fd: int, offset: int, data: bytes, salt: int = 0) -> None:
         """Writes `data` at `offset` of an open file with one system call and syncs it (fdatasync), in the thread.
@@ -309,21 +309,23 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
         self._job.held = None
         return self._job.result
 
-    def lend(self, lane: Lane, link: int, fd: int, offset: int, salt: int, patience: float, cipher: Any = None) -> bool:
-        """Has the thread read `link`, a socket that does not block, and store at `offset` of `fd` what the lane takes.
+    def begin_offload(
+        self, offload: Offload, link: int, fd: int, offset: int, salt: int, patience: float, cipher: Any = None
+    ) -> bool:
+        """Has the thread read the non-blocking socket `link`, and store at `offset` of `fd` what `offload` accepts.
 
-        The writer becomes readable when `lane.take_message` has something, a few milliseconds late. If nobody takes it
-        within `patience` seconds, the thread stops reading. Call `take_back` before `write`. If `lane.end` then returns
-        a message, the next `write` must be for its log lines: the thread has begun it.
+        The writer becomes readable when `offload.take_message` has something, a few milliseconds late. If nobody takes
+        it within `patience` seconds, the thread stops reading. Call `take_back` before `write`. If `offload.end` then
+        returns a message, the next `write` must be for its log lines: the thread has begun it.
 
         `cipher` is the `net.Cipher` of an encrypted link. Only the thread may use it until `take_back`. For that the
-        thread takes the GIL. `lane.end` returns decrypted bytes.
+        thread takes the GIL. `offload.end` returns decrypted bytes.
 
         Returns whether the thread does it. The pure twin never does, because it would gain nothing. The compiled one
         refuses an encrypted link once the interpreter has begun to end.
         """
         self._check_idle()
-        cdef _Lane *shared = (<Lane?>lane)._lane
+        cdef _Offload *shared = (<Offload?>offload)._offload
         if cipher is not None and interpreter_ends:
             return False
         shared.control = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
@@ -336,27 +338,27 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
         shared.owners = 2
         if cipher is not None:
             shared.cipher = <void *>cipher
-            ENCRYPTED_LOANS[lane] = (cipher, self)
-        self._lane = lane
-        self._job.lane = shared
+            ENCRYPTED_OFFLOADS[offload] = (cipher, self)
+        self._offload = offload
+        self._job.offload = shared
         sem_post(&self._job.given)
         return True
 
     def take_back(self) -> None:
-        """Ends `lend`. Does not wait for the disk. Nothing is read from the link or sent on it afterwards."""
+        """Ends `begin_offload`. Does not wait for the disk. Nothing is read from the link or sent on it afterwards."""
         cdef uint64_t count = 1
         self._check()
-        if self._lane is None:
-            raise InvariantViolation("the thread was not lent")
-        cdef _Lane *lane = self._lane._lane
-        lock_with_gil(lane)
-        lane.is_back = True
-        close(lane.link)
-        write(lane.control, &count, sizeof(count))
-        clear_wakeup(lane)
-        pthread_mutex_unlock(&lane.lock)
-        ENCRYPTED_LOANS.pop(self._lane, None)
-        self._lane = None
+        if self._offload is None:
+            raise InvariantViolation("the thread has no link")
+        cdef _Offload *offload = self._offload._offload
+        lock_with_gil(offload)
+        offload.is_back = True
+        close(offload.link)
+        write(offload.control, &count, sizeof(count))
+        clear_wakeup(offload)
+        pthread_mutex_unlock(&offload.lock)
+        ENCRYPTED_OFFLOADS.pop(self._offload, None)
+        self._offload = None
 
     def close(self) -> None:
         """Finishes the last write, ends the thread and waits for its end. Can be called more than once.
@@ -368,7 +370,7 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
 
     cdef void _end(self):
         """Has the thread end after the write at hand."""
-        if self._lane is not None and self._process == getpid():
+        if self._offload is not None and self._process == getpid():
             self.take_back()
         self._done_fd = -1
         sem_post(&self._job.given)
@@ -382,8 +384,8 @@ A thread that writes and syncs, one job at a time, so that the event loop never 
 
     cdef int _check_idle(self) except -1:
         self._check()
-        if self._lane is not None:
-            raise InvariantViolation("the thread was lent")
+        if self._offload is not None:
+            raise InvariantViolation("the thread has a link")
         if self._is_busy:
             raise InvariantViolation("the previous write is not finished")
         return 0

@@ -1,7 +1,6 @@
-"""`Writer`, the thread that writes to the disk, and `Lane`, what it can do for a follower. The pure twin of `disk_c`.
+"""`Writer`, the thread that writes to the disk, and `Offload`, its work for a follower. The pure twin of `disk_c`.
 
-This module imports only from floor 0 and from other pure twins. Both twins have the same surface, docstrings and
-errors, which tests/hot/test_disk.py checks.
+Both twins have the same surface, docstrings and errors, which tests/hot/test_disk.py checks.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from . import wire_py as _wire
 from .nodesconf_filled import SEAL_BYTES as _SEAL_BYTES
 from .nodesconf_filled import write_sealed as _write_sealed
 
-__all__ = ["Lane", "Writer"]
+__all__ = ["Offload", "Writer"]
 
 _HEADER_BYTES = 8
 _ID_BYTES = 40
@@ -31,10 +30,10 @@ _MAX_FRAME_BYTES = 4 << 20
 
 
 @final
-class Lane:
+class Offload:
     """A follower's intake for the next commands of its leader, from the bytes of the leader's link.
 
-    Everything else that comes on the link ends the lane, and is left for the event loop: `has_ended` is true then.
+    Everything else that comes on the link ends the offload, and is left for the event loop: `has_ended` is true then.
     """
 
     __slots__ = (
@@ -81,7 +80,7 @@ class Lane:
         """The log lines that were written for the last result of `take_message`, with the thread's seals."""
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a Lane can't be pickled or copied")
+        raise TypeError("an Offload can't be pickled or copied")
 
     def feed(self, data: bytes) -> bytes | None:
         """Takes bytes from the link. Returns the text to store before the next call: log lines, or b"".
@@ -269,15 +268,17 @@ class Writer:
         self._is_busy = False
         return self._results.get()
 
-    def lend(self, lane: Lane, link: int, fd: int, offset: int, salt: int, patience: float, cipher: Any = None) -> bool:
-        """Has the thread read `link`, a socket that does not block, and store at `offset` of `fd` what the lane takes.
+    def begin_offload(
+        self, offload: Offload, link: int, fd: int, offset: int, salt: int, patience: float, cipher: Any = None
+    ) -> bool:
+        """Has the thread read the non-blocking socket `link`, and store at `offset` of `fd` what `offload` accepts.
 
-        The writer becomes readable when `lane.take_message` has something, a few milliseconds late. If nobody takes it
-        within `patience` seconds, the thread stops reading. Call `take_back` before `write`. If `lane.end` then returns
-        a message, the next `write` must be for its log lines: the thread has begun it.
+        The writer becomes readable when `offload.take_message` has something, a few milliseconds late. If nobody takes
+        it within `patience` seconds, the thread stops reading. Call `take_back` before `write`. If `offload.end` then
+        returns a message, the next `write` must be for its log lines: the thread has begun it.
 
         `cipher` is the `net.Cipher` of an encrypted link. Only the thread may use it until `take_back`. For that the
-        thread takes the GIL. `lane.end` returns decrypted bytes.
+        thread takes the GIL. `offload.end` returns decrypted bytes.
 
         Returns whether the thread does it. The pure twin never does, because it would gain nothing. The compiled one
         refuses an encrypted link once the interpreter has begun to end.
@@ -285,9 +286,9 @@ class Writer:
         return False
 
     def take_back(self) -> None:
-        """Ends `lend`. Does not wait for the disk. Nothing is read from the link or sent on it afterwards."""
+        """Ends `begin_offload`. Does not wait for the disk. Nothing is read from the link or sent on it afterwards."""
         self._check()
-        raise InvariantViolation("the thread was not lent")
+        raise InvariantViolation("the thread has no link")
 
     def close(self) -> None:
         """Finishes the last write, ends the thread and waits for its end. Can be called more than once.

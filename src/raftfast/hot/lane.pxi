@@ -1,8 +1,8 @@
 # The part of a follower that needs no interpreter: it takes the leader's next commands from the bytes of a link, makes
 # log lines of them, and acknowledges them. Included by disk_c.pyx.
 #
-# The event loop and the writer's thread share a `_Lane`, and `lock` guards it. The thread does not hold the lock while
-# it writes to the disk. Then `text` does not change, and the event loop may read it.
+# The event loop and the writer's thread share an `_Offload`, and `lock` guards it. The thread does not hold the lock
+# while it writes to the disk. Then `text` does not change, and the event loop may read it.
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 from libc.stdio cimport snprintf
@@ -57,7 +57,7 @@ cdef int add_bytes(Text *text, bytes data) except -1:
     return 0
 
 
-cdef struct _Lane:
+cdef struct _Offload:
     pthread_mutex_t lock
     int owners            # the last one frees the memory
     int process           # a forked child must not touch the lock, which may be locked for ever there
@@ -83,7 +83,7 @@ cdef struct _Lane:
     Text unread
     Text text              # the log lines that are being written
     Text stored            # the log lines after `taken_index` that are durable, with their seals
-    # `Writer.lend` sets the following fields, which the thread needs.
+    # `Writer.begin_offload` sets the following fields, which the thread needs.
     int link
     void *cipher           # the object that encrypts the link, or NULL
     Text encrypted         # the acknowledgement that is being sent
@@ -100,40 +100,40 @@ cdef struct _Lane:
     Py_ssize_t result      # of the last write, if `is_writing` stayed true
 
 
-cdef void release_lane(_Lane *lane) noexcept nogil:
+cdef void release_offload(_Offload *offload) noexcept nogil:
     """Ends the share of one owner."""
     cdef int owners
-    if lane.process != getpid():
+    if offload.process != getpid():
         return
-    pthread_mutex_lock(&lane.lock)
-    lane.owners -= 1
-    owners = lane.owners
-    pthread_mutex_unlock(&lane.lock)
+    pthread_mutex_lock(&offload.lock)
+    offload.owners -= 1
+    owners = offload.owners
+    pthread_mutex_unlock(&offload.lock)
     if owners == 0:
-        pthread_mutex_destroy(&lane.lock)
-        close(lane.control)
-        free(lane.unread.at)
-        free(lane.text.at)
-        free(lane.stored.at)
-        free(lane.encrypted.at)
-        free(lane)
+        pthread_mutex_destroy(&offload.lock)
+        close(offload.control)
+        free(offload.unread.at)
+        free(offload.text.at)
+        free(offload.stored.at)
+        free(offload.encrypted.at)
+        free(offload)
 
 
-cdef void lock_with_gil(_Lane *lane) noexcept:
+cdef void lock_with_gil(_Offload *offload) noexcept:
     """Takes the lock for a caller that has the GIL. With a cipher, the lock's holder may be waiting for the GIL."""
-    if lane.cipher == NULL:
-        pthread_mutex_lock(&lane.lock)
-    elif pthread_mutex_trylock(&lane.lock):
+    if offload.cipher == NULL:
+        pthread_mutex_lock(&offload.lock)
+    elif pthread_mutex_trylock(&offload.lock):
         with nogil:
-            pthread_mutex_lock(&lane.lock)
+            pthread_mutex_lock(&offload.lock)
 
 
-cdef void clear_wakeup(_Lane *lane) noexcept nogil:
+cdef void clear_wakeup(_Offload *offload) noexcept nogil:
     """Takes back that the event loop was woken."""
     cdef uint64_t count
-    if lane.is_told:
-        read(lane.done_fd, &count, sizeof(count))
-        lane.is_told = False
+    if offload.is_told:
+        read(offload.done_fd, &count, sizeof(count))
+        offload.is_told = False
 
 
 cdef bint take_digits(const char **at, const char *end, uint64_t *number) noexcept nogil:
@@ -156,25 +156,25 @@ cdef bint take_column(const char **at, const char *end, uint64_t *number) noexce
     return True
 
 
-cdef bint is_command(_Lane *lane, const char *at, const char *end) noexcept nogil:
+cdef bint is_command(_Offload *offload, const char *at, const char *end) noexcept nogil:
     """Returns whether an entry's line is a command of the leader's term."""
     cdef int kind
     for kind in range(2):
-        if <size_t>(end - at) > lane.command_sizes[kind]:
-            if memcmp(at, lane.commands[kind], lane.command_sizes[kind]) == 0:
+        if <size_t>(end - at) > offload.command_sizes[kind]:
+            if memcmp(at, offload.commands[kind], offload.command_sizes[kind]) == 0:
                 return True
     return False
 
 
-cdef bint take_payload(_Lane *lane, const char *at, const char *end) noexcept nogil:
+cdef bint take_payload(_Offload *offload, const char *at, const char *end) noexcept nogil:
     """Takes one message. Returns False if it is not the leader's next one; only `text` may have changed then."""
     cdef uint64_t previous, previous_term, commit_index, count, round, place
-    cdef uint64_t index = lane.last_index
+    cdef uint64_t index = offload.last_index
     cdef const char *line_end
     cdef char *to
-    if <size_t>(end - at) < lane.head_size or memcmp(at, lane.head, lane.head_size) != 0:
+    if <size_t>(end - at) < offload.head_size or memcmp(at, offload.head, offload.head_size) != 0:
         return False
-    at += lane.head_size
+    at += offload.head_size
     if not (
         take_column(&at, end, &previous)
         and take_column(&at, end, &previous_term)
@@ -183,7 +183,7 @@ cdef bint take_payload(_Lane *lane, const char *at, const char *end) noexcept no
         and take_digits(&at, end, &round)
     ):
         return False
-    if previous != index or previous_term != lane.last_term or (at != end and at[0] != c"\n"):
+    if previous != index or previous_term != offload.last_term or (at != end and at[0] != c"\n"):
         return False
     for place in range(count):
         if at == end:
@@ -192,180 +192,180 @@ cdef bint take_payload(_Lane *lane, const char *at, const char *end) noexcept no
         line_end = <const char *>memchr(at, c"\n", end - at)
         if line_end == NULL:
             line_end = end
-        to = reserve_bytes(&lane.text, LOG_LINE_BYTES + MAX_DIGITS + (line_end - at))
-        if to == NULL or not is_command(lane, at, line_end):
+        to = reserve_bytes(&offload.text, LOG_LINE_BYTES + MAX_DIGITS + (line_end - at))
+        if to == NULL or not is_command(offload, at, line_end):
             return False
         index += 1
-        lane.text.size += put_log_line(to, index, at, line_end - at)
+        offload.text.size += put_log_line(to, index, at, line_end - at)
         at = line_end
     if at != end:
         return False
     if count:
-        lane.last_index = index
-        lane.last_term = lane.term
-    lane.commit_index = max(lane.commit_index, commit_index)
-    lane.round = max(lane.round, round)
+        offload.last_index = index
+        offload.last_term = offload.term
+    offload.commit_index = max(offload.commit_index, commit_index)
+    offload.round = max(offload.round, round)
     return True
 
 
-cdef int read_frames(_Lane *lane) noexcept nogil:
+cdef int read_frames(_Offload *offload) noexcept nogil:
     """Takes the whole frames from `unread`, up to the first one that the event loop must take. Returns how many."""
     cdef const uint8_t *head
-    cdef char *at = lane.unread.at
-    cdef size_t left = lane.unread.size, length, before
+    cdef char *at = offload.unread.at
+    cdef size_t left = offload.unread.size, length, before
     cdef int count = 0
-    while left >= HEADER_BYTES and not lane.has_ended:
+    while left >= HEADER_BYTES and not offload.has_ended:
         head = <const uint8_t *>at
         length = <size_t>head[4] << 24 | <size_t>head[5] << 16 | <size_t>head[6] << 8 | head[7]
         if memcmp(at, b"RAFT", 4) != 0 or not HEADER_BYTES <= length <= MAX_FRAME_BYTES:
-            lane.has_ended = True
+            offload.has_ended = True
         elif left < length:
             break
         else:
-            before = lane.text.size
-            if take_payload(lane, at + HEADER_BYTES, at + length):
+            before = offload.text.size
+            if take_payload(offload, at + HEADER_BYTES, at + length):
                 at += length
                 left -= length
-                lane.bytes_in += length
+                offload.bytes_in += length
                 count += 1
             else:
-                lane.text.size = before
-                lane.has_ended = True
+                offload.text.size = before
+                offload.has_ended = True
     if left:
-        memmove(lane.unread.at, at, left)
-    lane.unread.size = left
-    lane.messages_in += count
+        memmove(offload.unread.at, at, left)
+    offload.unread.size = left
+    offload.messages_in += count
     return count
 
 
-cdef bint keep_stored(_Lane *lane) noexcept nogil:
+cdef bint keep_stored(_Offload *offload) noexcept nogil:
     """Records that `text` is durable. Returns False if there is no memory."""
-    cdef size_t sealed = seal_bytes(&lane.target)
-    cdef char *to = reserve_bytes(&lane.stored, lane.text.size + sealed)
-    if lane.text.size:
+    cdef size_t sealed = seal_bytes(&offload.target)
+    cdef char *to = reserve_bytes(&offload.stored, offload.text.size + sealed)
+    if offload.text.size:
         if to == NULL:
             return False
-        memcpy(to, lane.text.at, lane.text.size)
-        memcpy(to + lane.text.size, lane.target.seal, sealed)
-        lane.stored.size += lane.text.size + sealed
-        lane.text.size = 0
-    lane.stored_index = lane.last_index
-    lane.has_news = True
+        memcpy(to, offload.text.at, offload.text.size)
+        memcpy(to + offload.text.size, offload.target.seal, sealed)
+        offload.stored.size += offload.text.size + sealed
+        offload.text.size = 0
+    offload.stored_index = offload.last_index
+    offload.has_news = True
     return True
 
 
-cdef size_t put_ack(_Lane *lane, char *to) noexcept nogil:
+cdef size_t put_ack(_Offload *offload, char *to) noexcept nogil:
     """Writes the frame of the acknowledgement of everything that is stored. Returns its size."""
     cdef int length = HEADER_BYTES + snprintf(
         to + HEADER_BYTES, MAX_ACK_BYTES - HEADER_BYTES, "AE_ACK %llu 1 %llu %lld %llu",
-        <unsigned long long>lane.term, <unsigned long long>lane.stored_index, <long long>lane.repl_offset,
-        <unsigned long long>lane.round,
+        <unsigned long long>offload.term, <unsigned long long>offload.stored_index, <long long>offload.repl_offset,
+        <unsigned long long>offload.round,
     )
     memcpy(to, b"RAFT\0\0\0", 7)
     to[7] = <char>length
-    lane.bytes_out += length
-    lane.messages_out += 1
+    offload.bytes_out += length
+    offload.messages_out += 1
     return length
 
 
 @cython.final
-cdef class Lane:
-    """Lane(leader_id, term, last_index, last_term, repl_offset)\n--\n\n\
+cdef class Offload:
+    """Offload(leader_id, term, last_index, last_term, repl_offset)\n--\n\n\
 A follower's intake for the next commands of its leader, from the bytes of the leader's link.
 
-    Everything else that comes on the link ends the lane, and is left for the event loop: `has_ended` is true then.
+    Everything else that comes on the link ends the offload, and is left for the event loop: `has_ended` is true then.
     """
 
-    cdef _Lane *_lane
+    cdef _Offload *_offload
     cdef str _leader_id
     cdef readonly bytes taken_text
     """The log lines that were written for the last result of `take_message`, with the thread's seals."""
 
     def __cinit__(self, str leader_id not None, uint64_t term, uint64_t last_index, uint64_t last_term, int64_t repl_offset):
         cdef bytes head = b"AE %b %d " % (leader_id.encode("ascii"), term)
-        cdef _Lane *lane = <_Lane *>calloc(1, sizeof(_Lane))
-        if lane == NULL:
+        cdef _Offload *offload = <_Offload *>calloc(1, sizeof(_Offload))
+        if offload == NULL:
             raise MemoryError()
-        self._lane = lane
+        self._offload = offload
         self._leader_id = leader_id
         self.taken_text = b""
-        pthread_mutex_init(&lane.lock, NULL)
-        lane.owners = 1
-        lane.process = getpid()
-        lane.control = -1
+        pthread_mutex_init(&offload.lock, NULL)
+        offload.owners = 1
+        offload.process = getpid()
+        offload.control = -1
         if len(leader_id) != ID_BYTES:
             raise ValueError("leader_id must have 40 characters")
-        lane.head_size = len(head)
-        memcpy(lane.head, PyBytes_AS_STRING(head), lane.head_size)
+        offload.head_size = len(head)
+        memcpy(offload.head, PyBytes_AS_STRING(head), offload.head_size)
         for kind, name in enumerate((b"APP", b"BATCH")):
             head = b"%d %b " % (term, name)
-            lane.command_sizes[kind] = len(head)
-            memcpy(lane.commands[kind], PyBytes_AS_STRING(head), len(head))
-        lane.term = term
-        lane.last_index = lane.stored_index = lane.taken_index = last_index
-        lane.last_term = lane.taken_term = last_term
-        lane.repl_offset = repl_offset
+            offload.command_sizes[kind] = len(head)
+            memcpy(offload.commands[kind], PyBytes_AS_STRING(head), len(head))
+        offload.term = term
+        offload.last_index = offload.stored_index = offload.taken_index = last_index
+        offload.last_term = offload.taken_term = last_term
+        offload.repl_offset = repl_offset
 
     def __dealloc__(self):
-        if self._lane != NULL:
-            release_lane(self._lane)
+        if self._offload != NULL:
+            release_offload(self._offload)
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a Lane can't be pickled or copied")
+        raise TypeError("an Offload can't be pickled or copied")
 
     @property
     def has_ended(self) -> bool:
         """Whether the event loop must take the link back: something else has come, or the disk has failed."""
-        return self._lane.has_ended
+        return self._offload.has_ended
 
     @has_ended.setter
     def has_ended(self, value: bool) -> None:
-        self._lane.has_ended = value
+        self._offload.has_ended = value
 
     def feed(self, data: bytes) -> bytes | None:
         """Takes bytes from the link. Returns the text to store before the next call: log lines, or b"".
 
         Returns None if no complete message was taken. Otherwise call `stored` when the text is durable.
         """
-        cdef _Lane *lane = self._lane
-        add_bytes(&lane.unread, data)
-        return lane.text.at[:lane.text.size] if read_frames(lane) else None
+        cdef _Offload *offload = self._offload
+        add_bytes(&offload.unread, data)
+        return offload.text.at[:offload.text.size] if read_frames(offload) else None
 
     def stored(self) -> bytes:
         """Records that the text is durable. Returns the frame that acknowledges it to the leader."""
         cdef char ack[MAX_ACK_BYTES]
-        if not keep_stored(self._lane):
+        if not keep_stored(self._offload):
             raise MemoryError()
-        return ack[:put_ack(self._lane, ack)]
+        return ack[:put_ack(self._offload, ack)]
 
     def take_message(self) -> AppendEntries | None:
         """Returns one message with everything that is stored since the last call, or None if no message has come."""
-        cdef _Lane *lane = self._lane
-        lock_with_gil(lane)
+        cdef _Offload *offload = self._offload
+        lock_with_gil(offload)
         try:
-            if not lane.has_news:
+            if not offload.has_news:
                 return None
-            self.taken_text = lane.stored.at[:lane.stored.size]
-            message = self._message(&lane.stored, lane.stored_index)
-            lane.has_news = False
-            lane.stored.size = 0
-            clear_wakeup(lane)
+            self.taken_text = offload.stored.at[:offload.stored.size]
+            message = self._message(&offload.stored, offload.stored_index)
+            offload.has_news = False
+            offload.stored.size = 0
+            clear_wakeup(offload)
             return message
         finally:
-            pthread_mutex_unlock(&lane.lock)
+            pthread_mutex_unlock(&offload.lock)
 
     def counts(self) -> tuple[int, int, int, int, list[float]]:
         """Returns what was done since the last call: messages and bytes taken, messages and bytes sent, and how many
         seconds each write took.
         """
-        cdef _Lane *lane = self._lane
+        cdef _Offload *offload = self._offload
         cdef int place
-        lock_with_gil(lane)
-        times = [lane.times[place] for place in range(lane.writes)]
-        counts = lane.messages_in, lane.bytes_in, lane.messages_out, lane.bytes_out, times
-        lane.messages_in = lane.bytes_in = lane.messages_out = lane.bytes_out = 0
-        lane.writes = 0
-        pthread_mutex_unlock(&lane.lock)
+        lock_with_gil(offload)
+        times = [offload.times[place] for place in range(offload.writes)]
+        counts = offload.messages_in, offload.bytes_in, offload.messages_out, offload.bytes_out, times
+        offload.messages_in = offload.bytes_in = offload.messages_out = offload.bytes_out = 0
+        offload.writes = 0
+        pthread_mutex_unlock(&offload.lock)
         return counts
 
     def end(self) -> tuple[AppendEntries | None, bytes]:
@@ -373,24 +373,26 @@ A follower's intake for the next commands of its leader, from the bytes of the l
 
         Call `take_message` first.
         """
-        cdef _Lane *lane = self._lane
-        message = self._message(&lane.text, lane.last_index) if lane.text.size else None
-        return message, lane.unread.at[:lane.unread.size]
+        cdef _Offload *offload = self._offload
+        message = self._message(&offload.text, offload.last_index) if offload.text.size else None
+        return message, offload.unread.at[:offload.unread.size]
 
     cdef object _message(self, Text *text, uint64_t last_index):
-        cdef _Lane *lane = self._lane
-        cdef uint64_t index = lane.taken_index, term = lane.taken_term
+        cdef _Offload *offload = self._offload
+        cdef uint64_t index = offload.taken_index, term = offload.taken_term
         cdef const char *at = text.at
         cdef const char *end
         cdef list lines = []
-        while lane.taken_index < last_index:
-            lane.taken_index += 1
+        while offload.taken_index < last_index:
+            offload.taken_index += 1
             if at[0] != c"l":
                 at += SEAL_BYTES
-            at += LOG_LINE_BYTES - 1 + put_decimal(NULL, lane.taken_index)
+            at += LOG_LINE_BYTES - 1 + put_decimal(NULL, offload.taken_index)
             end = <const char *>memchr(at, c"\n", text.at + text.size - at)
             lines.append(at[:end - at])
             at = end + 1
-            lane.taken_term = lane.term
-        terms = (lane.term,) * len(lines)
-        return AppendEntries(self._leader_id, lane.term, index, term, lane.commit_index, terms, tuple(lines), lane.round)
+            offload.taken_term = offload.term
+        terms = (offload.term,) * len(lines)
+        return AppendEntries(
+            self._leader_id, offload.term, index, term, offload.commit_index, terms, tuple(lines), offload.round
+        )

@@ -2,8 +2,8 @@
 # cython: embedsignature=True, embedsignature.format=clinic, annotation_typing=False
 """Counts which entries a leader has sent to each member, and which a majority has stored. The compiled twin of `lead_py`.
 
-`consensus` and `member.steady` build on these classes and add everything that is rare. This module imports only from
-floor 0. It uses no clock, no file and no network.
+`consensus` and `member.steady` build on these classes and add everything that is rare. This module uses no clock, no
+file and no network.
 """
 
 from cpython.bytes cimport PyBytes_GET_SIZE

@@ -1,7 +1,7 @@
 """Counts which entries a leader has sent to each member, and which a majority has stored. The pure twin of `lead_c`.
 
-`consensus` and `member.steady` build on these classes and add everything that is rare. This module imports only from
-floor 0. It uses no clock, no file and no network.
+`consensus` and `member.steady` build on these classes and add everything that is rare. This module uses no clock, no
+file and no network.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 # cython: embedsignature=True, embedsignature.format=clinic, annotation_typing=False
 """`RaftLog`, the log in memory. The compiled twin of `log_py`.
 
-This module imports only from floor 0. Of an entry it knows only the name of its type. It uses no clock, no file and no
-network. Both twins have the same surface, docstrings and errors, which tests/hot/test_twins_log.py checks.
+The log knows only the name of an entry's type. It uses no clock, no file and no network. Both twins have the same
+surface, docstrings and errors, which tests/hot/test_twins_log.py checks.
 """
 
 # log_blocks.pxi describes the memory layout of the entries, and who owns which part.

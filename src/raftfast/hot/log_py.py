@@ -1,7 +1,7 @@
 """`RaftLog`, the log in memory. The pure twin of `log_c`.
 
-This module imports only from floor 0. Of an entry it knows only the name of its type. It uses no clock, no file and no
-network. Both twins have the same surface, docstrings and errors, which tests/hot/test_twins_log.py checks.
+The log knows only the name of an entry's type. It uses no clock, no file and no network. Both twins have the same
+surface, docstrings and errors, which tests/hot/test_twins_log.py checks.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from ..consensus.leading import Leadership
 from ..errors import EntryError, InvariantViolation
-from ..hot import Lane, lead
+from ..hot import Offload, lead
 from ..hot import batch as hot_batch
 from ..messages import AppendEntries, AppendEntriesAck, Message, Propose, Publish
 from ..replica.links import LinkInfo
@@ -152,7 +152,7 @@ class FollowerPath:
         self._writes += 1
         return None, raft.take_replies()
 
-    def new_lane(self, min_writes: int) -> Lane | None:
+    def new_offload(self, min_writes: int) -> Offload | None:
         """Returns what the disk's thread needs to go on with the leader's commands.
 
         Returns None if there were fewer than `min_writes` since the last call, or if a caller waits on this node, who
@@ -166,9 +166,9 @@ class FollowerPath:
         is_level = raft.verified_index == log.last_index == raft.durable_index
         if not (is_level and raft.leader_counts_rounds):
             return None
-        return Lane(raft.leader_id or "", raft.current_term, log.last_index, log.last_term, raft.repl_offset)
+        return Offload(raft.leader_id or "", raft.current_term, log.last_index, log.last_term, raft.repl_offset)
 
-    def on_lane_message(self, message: AppendEntries, now: float, *, is_stored: bool) -> StoreJob | None:
+    def on_offload_message(self, message: AppendEntries, now: float, *, is_stored: bool) -> StoreJob | None:
         """Takes commands that the disk's thread has received from the leader.
 
         If `is_stored`, they are also acknowledged. Otherwise returns the job that stores them.

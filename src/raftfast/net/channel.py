@@ -57,8 +57,8 @@ class Channel(asyncio.Protocol):
         """Encrypts and sends data of the link. If TLS has failed, cuts the connection and does not raise."""
         cipher = self._cipher
         try:
-            if cipher.is_lent:  # records of two threads would mix
-                self.link.abort("it was used while it was lent")
+            if cipher.is_offloaded:  # records of two threads would mix
+                self.link.abort("it was used while it was offloaded")
             elif len(data) <= _PIECE:
                 self._transport.write(cipher.encrypt(data))
             else:

@@ -22,10 +22,10 @@ def describe(error: ssl.SSLError) -> str:
 class Cipher:
     """An `ssl.SSLObject` after its handshake, with its two buffers.
 
-    Only one thread may use it at a time: the event loop, or the disk's thread while the link is lent.
+    Only one thread may use it at a time: the event loop, or the disk's thread while the link is offloaded.
     """
 
-    __slots__ = ("_incoming", "_outgoing", "_tls", "end_reason", "is_lent")
+    __slots__ = ("_incoming", "_outgoing", "_tls", "end_reason", "is_offloaded")
 
     def __init__(self, tls: ssl.SSLObject, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> None:
         self._tls = tls
@@ -33,7 +33,7 @@ class Cipher:
         self._outgoing = outgoing
         self.end_reason: str | None = None
         """Why no more data will come, if `decrypt` has found an error or the peer's end. The link must then close."""
-        self.is_lent = False
+        self.is_offloaded = False
 
     def encrypt(self, data: bytes | memoryview) -> bytes:
         """Returns the bytes to send for `data`. The caller must send all of them, or else end the connection.

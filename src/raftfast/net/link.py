@@ -188,7 +188,7 @@ class Link(wire.LinkBase, asyncio.Protocol):
         """The file descriptor of the socket, or -1 if there is none."""
         return -1 if self._transport is None else descriptor_of(self._transport)
 
-    def lend(self) -> int:
+    def begin_offload(self) -> int:
         """Stops reading, so that another thread can read the socket, send on it, and use `cipher`.
 
         Returns the file descriptor of the socket, or -1 if the link is not idle. Send nothing until `take_back`.
@@ -204,13 +204,13 @@ class Link(wire.LinkBase, asyncio.Protocol):
             return -1
         transport.pause_reading()
         if self.cipher is not None:
-            self.cipher.is_lent = True
+            self.cipher.is_offloaded = True
         return self.descriptor
 
     def take_back(self, data: bytes) -> None:
-        """Reads again after `lend`, beginning with `data`, which was read and decrypted but is not processed yet."""
+        """Reads again after `begin_offload`, beginning with `data`, which is decrypted but not processed yet."""
         if self.cipher is not None:
-            self.cipher.is_lent = False
+            self.cipher.is_offloaded = False
         self._loop.call_soon(self._read_again, data)
 
     def _read_again(self, data: bytes) -> None:

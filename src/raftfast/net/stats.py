@@ -133,8 +133,8 @@ class LinkStats:
         elif isinstance(message, Module):
             self.module_bytes_in += len(message.data)
 
-    def count_lent(self, messages_in: int, bytes_in: int, messages_out: int, bytes_out: int) -> None:
-        """Counts the entries that another thread has taken from a lent link, and its answers."""
+    def count_offloaded(self, messages_in: int, bytes_in: int, messages_out: int, bytes_out: int) -> None:
+        """Counts the entries that another thread has taken from an offloaded link, and its answers."""
         self.bytes_in += bytes_in
         self.bytes_out += bytes_out
         self.messages_in[AppendEntries] = self.messages_in.get(AppendEntries, 0) + messages_in

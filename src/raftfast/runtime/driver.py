@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, cast
 
 from ..errors import NodeClosed, StorageError
-from ..hot import Lane, batch, lead
+from ..hot import Offload, batch, lead
 from ..member import (
     FollowerPath,
     LeaderPath,
@@ -93,7 +93,7 @@ class Driver:
         """Messages that the last turn had no time to send, by link."""
         self._path: LeaderPath | FollowerPath | None = None
         """The steady path, while the node does nothing but replicate commands."""
-        self._lane: Lane | None = None
+        self._offload: Offload | None = None
         """Receives the leader's commands while the disk's thread has the leader's link. Otherwise None."""
         self._apply_at = 0.0
         """Until then, a follower may leave committed entries unapplied."""
@@ -211,7 +211,7 @@ class Driver:
                 step = path.on_stored(job.ticket, now)
                 if (step is lead.NO_ORDERS and not self._jobs) or self._run_step(path, step, now):
                     if self.jobs_done == self.jobs_queued and isinstance(self._path, FollowerPath):
-                        self._lend(self._path)
+                        self._begin_offload(self._path)
                     return
         except BaseException as raised:
             self.fail(raised)
@@ -245,31 +245,31 @@ class Driver:
 
     # ------------------------------------------------------------------ the leader's link in the disk's thread
 
-    def _lend(self, path: FollowerPath) -> None:
+    def _begin_offload(self, path: FollowerPath) -> None:
         """Has the disk's thread read the leader's link, store its commands and acknowledge them.
 
         This saves most of the time of a follower. The node hears of the commands a few milliseconds later. It hears of
         them before anything else happens, because each other event begins with `end_offload`. Callers that only read
         see the node as it was a moment ago.
         """
-        lane = path.new_lane(self.world.lends_after)
-        if lane is not None and self.world.lend(self.links[path.from_leader], lane):
-            self._lane = lane
+        offload = path.new_offload(self.world.offload_after)
+        if offload is not None and self.world.begin_offload(self.links[path.from_leader], offload):
+            self._offload = offload
 
-    def on_lane_progress(self) -> None:
+    def on_offload_progress(self) -> None:
         """Takes what the disk's thread has stored and acknowledged, and the link itself if something else has come."""
-        lane = self._lane
-        if lane is None:
+        offload = self._offload
+        if offload is None:
             return
         try:
-            self._on_lane_entries(self.world.take_lane_entries(lane))
+            self._on_offload_entries(self.world.take_offload_entries(offload))
             raft = self.member.raft
             if raft.commit_index != raft.last_applied and self._apply(self.world.clock()):
                 self.schedule()
         except BaseException as error:
             self.fail(error)
-        # Asked last: the thread calls again for what comes after `take_lane_entries`.
-        if lane.has_ended or self.disk.unchecked_bytes > self.disk.max_unchecked_bytes:
+        # Asked last: the thread calls again for what comes after `take_offload_entries`.
+        if offload.has_ended or self.disk.unchecked_bytes > self.disk.max_unchecked_bytes:
             self.end_offload()
 
     def end_offload(self) -> None:
@@ -277,23 +277,23 @@ class Driver:
 
         The next turn applies what is committed, because the caller may be reading the state machine.
         """
-        lane = self._lane
-        if lane is None:
+        offload = self._offload
+        if offload is None:
             return
-        self._lane = None
+        self._offload = None
         try:
-            taken, begun = self.world.end_offload(lane)
-            self._on_lane_entries(taken)
-            self._on_lane_entries(begun, is_stored=False)
+            taken, begun = self.world.end_offload(offload)
+            self._on_offload_entries(taken)
+            self._on_offload_entries(begun, is_stored=False)
         except BaseException as error:
             self.fail(error)
         self.request_turn()
 
-    def _on_lane_entries(self, message: AppendEntries | None, *, is_stored: bool = True) -> None:
+    def _on_offload_entries(self, message: AppendEntries | None, *, is_stored: bool = True) -> None:
         if message is None or self.member.closed:
             return
-        path = cast(FollowerPath, self._path)  # the link is lent only on such a path
-        job = path.on_lane_message(message, self.world.clock(), is_stored=is_stored)
+        path = cast(FollowerPath, self._path)  # the link is offloaded only on such a path
+        job = path.on_offload_message(message, self.world.clock(), is_stored=is_stored)
         if job is not None:
             self.queue(job)
 

@@ -18,7 +18,7 @@ from typing import Any, TypeVar, cast
 
 from .. import portable
 from ..errors import NodeClosed, RaftError, StorageError, TimedOut
-from ..hot import Lane, batch, wire
+from ..hot import Offload, batch, wire
 from ..member import Event, FeedClient, Member
 from ..messages import AppendEntries, Publish
 from ..net import Dialer, Link, PeerAuth
@@ -66,7 +66,7 @@ class Engine:
         self.clock = self.loop.time
         self.processor_clock = time.thread_time
         self.lease_clock = portable.uptime
-        self.lends_after = 8
+        self.offload_after = 8
         self.soon = self.loop.call_soon
         self.tell = on_event
         self.log = _log.log
@@ -80,7 +80,7 @@ class Engine:
         self._timer: asyncio.TimerHandle | None = None
         self._folder_closed: asyncio.Future[None] | None = None
         self._on_appended: Done
-        self._lent: Link | None = None
+        self._offloaded: Link | None = None
         """The leader's link, while the writer's thread has it."""
         self.auth = auth
         self.pubsub = PubSub(self._pubsub_links)
@@ -157,46 +157,46 @@ class Engine:
         self._on_appended = done
         self._writer.write(*self.driver.storage.begin_append(first_index, lines))
 
-    def lend(self, lent: WorldLink, lane: Lane) -> bool:
-        link = cast(Link, lent)
-        descriptor = link.lend()
+    def begin_offload(self, offloaded: WorldLink, offload: Offload) -> bool:
+        link = cast(Link, offloaded)
+        descriptor = link.begin_offload()
         if descriptor < 0:
             return False
         patience = self.driver.member.config.node_timeout / 4
         try:
-            if self._writer.lend(lane, descriptor, *self.driver.storage.end, patience, link.cipher):
-                self._lent = link
+            if self._writer.begin_offload(offload, descriptor, *self.driver.storage.end, patience, link.cipher):
+                self._offloaded = link
                 return True
-            self.lends_after = sys.maxsize  # this writer never does it, or the interpreter ends
+            self.offload_after = sys.maxsize  # this writer never does it, or the interpreter ends
         except OSError:  # the process has no descriptor left
             pass
         link.take_back(b"")
         return False
 
-    def take_lane_entries(self, lane: Lane) -> AppendEntries | None:
-        message = lane.take_message()
+    def take_offload_entries(self, offload: Offload) -> AppendEntries | None:
+        message = offload.take_message()
         nbytes = 0
         if message is not None and message.lines:
-            self.driver.storage.record_appended(message.prev_log_index + 1, lane.taken_text)
-            nbytes = len(lane.taken_text)
-        *counts, times = lane.counts()
-        self.dialer.stats.count_lent(*counts)
+            self.driver.storage.record_appended(message.prev_log_index + 1, offload.taken_text)
+            nbytes = len(offload.taken_text)
+        *counts, times = offload.counts()
+        self.dialer.stats.count_offloaded(*counts)
         self.driver.count_writes(nbytes, times)
         return message
 
-    def end_offload(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None]:
-        link = self._lent
-        self._lent = None
+    def end_offload(self, offload: Offload) -> tuple[AppendEntries | None, AppendEntries | None]:
+        link = self._offloaded
+        self._offloaded = None
         self._writer.take_back()
-        taken = self.take_lane_entries(lane)
-        begun, unread = lane.end()
+        taken = self.take_offload_entries(offload)
+        begun, unread = offload.end()
         if link is not None:
             link.take_back(unread)
         return taken, begun
 
     def _on_written(self) -> None:
-        if self._lent is not None:
-            self.driver.on_lane_progress()
+        if self._offloaded is not None:
+            self.driver.on_offload_progress()
             return
         result = self._writer.take_result()
         if result is None:  # the event was about what `end_offload` has returned meanwhile

@@ -47,7 +47,7 @@ class Transfers:
         self._incoming: IncomingSnapshot | None = None
         self._held: list[PieceWrite] = []
         """Pieces that wait for space on the disk."""
-        self._lent: list[SnapshotFile] = []
+        self._in_use: list[SnapshotFile] = []
         self._offered_app: AppFile | None = None
         """The stored state that was last made a snapshot. If that did not help, the next snapshot is a new one."""
 
@@ -121,7 +121,7 @@ class Transfers:
     def open_stored(self, stored: StoredState) -> SnapshotFile:
         """Opens the stored state as a snapshot, which is kept like that of `write_snapshot`. Runs in a worker."""
         file = self._storage.open_outgoing(_head_of(stored), stored.app)
-        self._lent.append(file)
+        self._in_use.append(file)
         return file
 
     def write_snapshot(self, capture: Capture) -> SnapshotFile:
@@ -133,13 +133,13 @@ class Transfers:
             capture.node_lines, pieces=capture.app_pieces, index=capture.index, cancelled=lambda: self._member.closed
         )
         # already here, so that the end of the node closes it even if nobody waits for it any more
-        self._lent.append(file)
+        self._in_use.append(file)
         return file
 
     def release_snapshot(self, file: SnapshotFile) -> None:
         """Removes the file of a snapshot that is no longer read."""
-        if file in self._lent and not self._member.closed:
-            self._lent.remove(file)
+        if file in self._in_use and not self._member.closed:
+            self._in_use.remove(file)
             self._jobs.run("pieces", file.close, lambda _: None)
 
     def _read_piece(self, order: PieceRead) -> None:
@@ -252,5 +252,5 @@ class Transfers:
         """Closes all files after the workers have ended. An error in one file does not skip the others. Blocking."""
         with contextlib.ExitStack() as last_first:
             last_first.callback(self._abandon)
-            for file in self._lent:
+            for file in self._in_use:
                 last_first.callback(file.close)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, Protocol
 
-from ..hot import Lane
+from ..hot import Offload
 from ..member import Event
 from ..messages import AppendEntries, Message
 from ..statemachine import LiveSnapshot
@@ -72,24 +72,24 @@ class World(Protocol):
         """
 
     @property
-    def lends_after(self) -> int:
-        """The number of writes in a row after which `lend` is worth its time."""
+    def offload_after(self) -> int:
+        """The number of writes in a row after which `begin_offload` is worth its time."""
 
-    def lend(self, link: Link, lane: Lane, /) -> bool:
+    def begin_offload(self, link: Link, offload: Offload, /) -> bool:
         """Has the thread of the disk read the leader's link, store the commands and acknowledge them.
 
-        `Driver.on_lane_progress` is called when `take_lane_entries` has something. Returns False if that is not
+        `Driver.on_offload_progress` is called when `take_offload_entries` has something. Returns False if that is not
         possible now.
         """
 
-    def take_lane_entries(self, lane: Lane, /) -> AppendEntries | None:
+    def take_offload_entries(self, offload: Offload, /) -> AppendEntries | None:
         """Returns what was stored and acknowledged since the last call, as one message."""
 
-    def end_offload(self, lane: Lane, /) -> tuple[AppendEntries | None, AppendEntries | None]:
-        """Ends `lend`. Messages of the link come to the driver again.
+    def end_offload(self, offload: Offload, /) -> tuple[AppendEntries | None, AppendEntries | None]:
+        """Ends `begin_offload`. Messages of the link come to the driver again.
 
-        Returns what `take_lane_entries` does, and the commands whose storing has begun. The next `append` must be for
-        these.
+        Returns what `take_offload_entries` does, and the commands whose storing has begun. The next `append` must be
+        for these.
         """
 
     def is_over(self, began: float, /) -> bool:

@@ -1,6 +1,6 @@
 """The thread of a simulated disk. It appends log lines, and can take over a follower's link, as `hot.Writer` does.
 
-As in a real node, `Lane` decides which messages the thread takes from the link.
+As in a real node, `Offload` decides which messages the thread takes from the link.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ..hot import Lane, wire
+from ..hot import Offload, wire
 from ..messages import AppendEntries, Message
 from ..runtime.world import Done, Link, Worker
 from .simulated_disk import SimulatedDisk
@@ -17,16 +17,16 @@ __all__ = ["DiskThread"]
 
 
 class DiskThread:
-    """Implements `append`, `lend`, `take_lane_entries` and `end_offload` of a `World`."""
+    """Implements `append`, `begin_offload`, `take_offload_entries` and `end_offload` of a `World`."""
 
     def __init__(
         self,
         disk: SimulatedDisk,
         run: Callable[[Worker, Callable[[], Any], Done], None],
-        notify: Callable[[Lane], None],
+        notify: Callable[[Offload], None],
     ) -> None:
-        """`run` is that of a `World`. `notify` has `Driver.on_lane_progress` called later, unless the lane is gone."""
-        self.lane: Lane | None = None
+        """`run` is that of a `World`. `notify` has `Driver.on_offload_progress` called later, if the offload lasts."""
+        self.offload: Offload | None = None
         self._disk = disk
         self._run = run
         self._notify = notify
@@ -34,9 +34,9 @@ class DiskThread:
         self._waiting: list[Message] = []
         """Messages that came while the disk was writing."""
         self._part_size = 0
-        """How many bytes of the next message the lane has already."""
+        """How many bytes of the next message the offload has already."""
         self._begun: _Write | None = None
-        """The write whose end the lane waits for, or the node after `end_offload`."""
+        """The write whose end the offload waits for, or the node after `end_offload`."""
 
     def append(self, first_index: int, lines: Sequence[bytes], done: Done) -> None:
         begun = self._begun
@@ -55,77 +55,77 @@ class DiskThread:
 
         self._run("disk", append, done)
 
-    def lend(self, link: Link, lane: Lane) -> bool:
-        self.lane = lane
+    def begin_offload(self, link: Link, offload: Offload) -> bool:
+        self.offload = offload
         self.link = link
         return True
 
-    def take_lane_entries(self, lane: Lane) -> AppendEntries | None:
-        return lane.take_message()
+    def take_offload_entries(self, offload: Offload) -> AppendEntries | None:
+        return offload.take_message()
 
-    def end_offload(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None, list[Message]]:
+    def end_offload(self, offload: Offload) -> tuple[AppendEntries | None, AppendEntries | None, list[Message]]:
         """Returns what `World.end_offload` does, and the messages that the node must take itself."""
-        self.lane = None
-        taken = lane.take_message()
-        begun, unread = lane.end()
+        self.offload = None
+        taken = offload.take_message()
+        begun, unread = offload.end()
         rest = wire.FrameDecoder().feed(unread) + self._waiting
         self._waiting = []
         self._part_size = 0
         return taken, begun, rest
 
     def on_messages(self, link: Link, messages: list[Message]) -> bool:
-        """Takes messages of the lent link. Returns False if the link is not lent: the node must take them."""
-        if self.lane is None or link is not self.link:
+        """Takes messages of the offloaded link. Returns False if the link is not offloaded: the node must take them."""
+        if self.offload is None or link is not self.link:
             return False
         self._waiting += messages
-        if self._begun is None and not self.lane.has_ended:
-            self._feed_waiting(self.lane)
+        if self._begun is None and not self.offload.has_ended:
+            self._feed_waiting(self.offload)
         return True
 
     def on_partial_frame(self, link: Link, part: memoryview) -> bool:
         """Takes all that has arrived of an incomplete frame. Returns as `on_messages` does."""
-        if self.lane is None or link is not self.link:
+        if self.offload is None or link is not self.link:
             return False
-        if self._begun is None and not self._waiting and not self.lane.has_ended:
+        if self._begun is None and not self._waiting and not self.offload.has_ended:
             data = bytes(part[self._part_size :])
             self._part_size = len(part)
-            self._feed(self.lane, data)
+            self._feed(self.offload, data)
         return True
 
-    def _feed_waiting(self, lane: Lane) -> None:
+    def _feed_waiting(self, offload: Offload) -> None:
         data = b"".join(map(wire.encode, self._waiting))[self._part_size :]
         self._waiting = []
         self._part_size = 0
-        self._feed(lane, data)
+        self._feed(offload, data)
 
-    def _feed(self, lane: Lane, data: bytes) -> None:
-        text = lane.feed(data)
+    def _feed(self, offload: Offload, data: bytes) -> None:
+        text = offload.feed(data)
         if text is None:
-            if lane.has_ended:
-                self._notify(lane)  # the node must take the message
+            if offload.has_ended:
+                self._notify(offload)  # the node must take the message
         elif text:
             entries = [line.split(b" ", 3) for line in text.split(b"\n")[:-1]]
-            begun = self._begun = _Write(lambda *result: self._stored(lane, *result))
+            begun = self._begun = _Write(lambda *result: self._stored(offload, *result))
             self._store(int(entries[0][2]), [line for _, _, _, line in entries], begun.done)
         else:
-            self._acknowledge(lane)
+            self._acknowledge(offload)
 
-    def _stored(self, lane: Lane, result: Any, error: BaseException | None) -> None:
-        if lane is not self.lane:
+    def _stored(self, offload: Offload, result: Any, error: BaseException | None) -> None:
+        if offload is not self.offload:
             return  # `append` will ask for the result
         if error is not None:
-            lane.has_ended = True
-            self._notify(lane)
+            offload.has_ended = True
+            self._notify(offload)
             return
         self._begun = None
-        self._acknowledge(lane)
-        if self._waiting and not lane.has_ended:
-            self._feed_waiting(lane)
+        self._acknowledge(offload)
+        if self._waiting and not offload.has_ended:
+            self._feed_waiting(offload)
 
-    def _acknowledge(self, lane: Lane) -> None:
+    def _acknowledge(self, offload: Offload) -> None:
         if self.link is not None:
-            self.link.send(wire.decode(lane.stored()[8:]))
-        self._notify(lane)
+            self.link.send(wire.decode(offload.stored()[8:]))
+        self._notify(offload)
 
 
 class _Write:

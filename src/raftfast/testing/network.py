@@ -95,8 +95,8 @@ class End:
 
     @property
     def partial_bytes(self) -> int:
-        """How many bytes of an incomplete frame the event loop has read. It does not see those of a lent link."""
-        return 0 if self.site.has_lent(self) else self.part_size
+        """How many bytes of an incomplete frame the event loop has read. It does not see those of an offloaded link."""
+        return 0 if self.site.has_offloaded(self) else self.part_size
 
     @property
     def pair(self) -> tuple[int, int]:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
 from ..errors import NodeClosed, RaftError, Replaced
-from ..hot import Lane
+from ..hot import Offload
 from ..member import Event, FeedClient, Identity, Member, Orders, Origin, Phase, StoreJob
 from ..messages import AppendEntries, Message
 from ..net.dialer import backoff_delay
@@ -90,9 +90,9 @@ class _Driver(Driver):
             errors = [error for _, _, error in self.member.answers[answered:]]
             self._node.simulation.checks.check_timers_in_pause(self._node, errors)
 
-    def _on_lane_entries(self, message: AppendEntries | None, *, is_stored: bool = True) -> None:
+    def _on_offload_entries(self, message: AppendEntries | None, *, is_stored: bool = True) -> None:
         self._node.simulation.checks.readiness.on_read(self._node, self.member, message)
-        super()._on_lane_entries(message, is_stored=is_stored)
+        super()._on_offload_entries(message, is_stored=is_stored)
 
     def _carry_out(self, orders: Orders) -> None:
         for _, message in orders.sends:
@@ -114,7 +114,7 @@ class SimulatedNode:
     driver: Driver
     """The driver of the latest start."""
 
-    lends_after = 1
+    offload_after = 1
     is_client = False
 
     def __init__(self, simulation: Simulation, number: int) -> None:
@@ -159,7 +159,7 @@ class SimulatedNode:
         self._held: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         self._held_timer: int | None = None
         self._procedures: list[Procedure[Any]] = []
-        self._thread = DiskThread(self.disk, self.run, self._report_lane_progress)
+        self._thread = DiskThread(self.disk, self.run, self._report_offload_progress)
         self._workers: dict[Worker, SimulatedWorker] = {
             "disk": SimulatedWorker(self, may_take_long=False),
             "state": SimulatedWorker(self, may_take_long=True),
@@ -563,27 +563,27 @@ class SimulatedNode:
         """Does what `World.append` says. `is_quiet` has no effect: it is accepted for programs written for 0.2."""
         self._thread.append(first_index, lines, done)
 
-    def lend(self, link: Link, lane: Lane) -> bool:
+    def begin_offload(self, link: Link, offload: Offload) -> bool:
         end = self.ends[link.id]
-        return not end.part_size and not end.unsent.size and self._thread.lend(link, lane)
+        return not end.part_size and not end.unsent.size and self._thread.begin_offload(link, offload)
 
-    def has_lent(self, end: End) -> bool:
+    def has_offloaded(self, end: End) -> bool:
         """Returns whether the disk's thread reads this link."""
-        return self._thread.lane is not None and self._thread.link is end
+        return self._thread.offload is not None and self._thread.link is end
 
-    def take_lane_entries(self, lane: Lane) -> AppendEntries | None:
-        return self._thread.take_lane_entries(lane)
+    def take_offload_entries(self, offload: Offload) -> AppendEntries | None:
+        return self._thread.take_offload_entries(offload)
 
-    def _report_lane_progress(self, lane: Lane) -> None:
-        self.later(0.005 * self._rng.random(), self._on_lane_progress, lane)
+    def _report_offload_progress(self, offload: Offload) -> None:
+        self.later(0.005 * self._rng.random(), self._on_offload_progress, offload)
 
-    def _on_lane_progress(self, lane: Lane) -> None:
-        if lane is self._thread.lane:
-            self.driver.on_lane_progress()
+    def _on_offload_progress(self, offload: Offload) -> None:
+        if offload is self._thread.offload:
+            self.driver.on_offload_progress()
 
-    def end_offload(self, lane: Lane) -> tuple[AppendEntries | None, AppendEntries | None]:
+    def end_offload(self, offload: Offload) -> tuple[AppendEntries | None, AppendEntries | None]:
         end = cast(End, self._thread.link)
-        taken, begun, rest = self._thread.end_offload(lane)
+        taken, begun, rest = self._thread.end_offload(offload)
         if rest:
             self._timeline.soon(self._arrive, self.life, self._deliver_messages, (end, rest))
         return taken, begun

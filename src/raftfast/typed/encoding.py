@@ -26,7 +26,7 @@ from ..hot.codec_record import RecordShape
 from ..hot.codec_shapes import Lacking, Malformed, OptionalShape, PathKey, Refused, TooDeep, Unreadable, packed, parsed
 from .builtin_types import SHAPES, Hook
 from .hints import HOOKS, MAX_DEPTH, MAX_STORED_DEPTH, Builder, Dialect, Tree, Unwritten
-from .pieces import PIECE_BYTES, Reader, Writer
+from .pieces import PIECE_BYTES, PieceReader, PieceWriter
 
 __all__ = [
     "EXACT_LEVEL",
@@ -123,7 +123,7 @@ class Form:
 
         The value must not change meanwhile. An error does not show the keys of dicts, because it may be logged.
         """
-        writer = Writer(self._twin, size)
+        writer = PieceWriter(self._twin, size)
         try:
             yield from writer.joined(writer.texts(self.shape, value, MAX_STORED_DEPTH))
         except Refused as refused:
@@ -131,7 +131,7 @@ class Form:
 
     def decode_pieces(self, pieces: Iterable[bytes], size: int = PIECE_BYTES) -> Any:
         """Returns the value of a text in pieces, which may be cut anywhere. Each step reads about `size` bytes."""
-        reader = Reader(self._twin, size, pieces)
+        reader = PieceReader(self._twin, size, pieces)
         value = reader.value(self.shape, MAX_STORED_DEPTH)
         reader.end()
         return value

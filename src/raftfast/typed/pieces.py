@@ -31,7 +31,7 @@ from ..hot.codec_shapes import (
     parsed,
 )
 
-__all__ = ["PIECE_BYTES", "Reader", "Writer"]
+__all__ = ["PIECE_BYTES", "PieceReader", "PieceWriter"]
 
 PIECE_BYTES = 1 << 18
 
@@ -52,7 +52,7 @@ class _Pass:
         return shape.codecs[self._module]
 
 
-class Writer(_Pass):
+class PieceWriter(_Pass):
     """Writes values in pieces. A value must not change until its last piece has been taken."""
 
     def joined(self, texts: Iterable[bytes]) -> Iterator[bytes]:
@@ -221,10 +221,10 @@ def _enclosed(brackets: bytes, items: Iterable[Iterable[bytes]]) -> Iterator[byt
     yield brackets[1:]
 
 
-class Reader(_Pass):
+class PieceReader(_Pass):
     """Reads values from pieces, which may be cut anywhere. It holds no more than a few of them at a time.
 
-    Its methods raise ValueError if the text is no JSON as a `Writer` gives it, and Unreadable if it does not fit.
+    Its methods raise ValueError if the text is no JSON as a `PieceWriter` gives it, and Unreadable if it does not fit.
     """
 
     def __init__(self, codec: ModuleType, size: int, pieces: Iterable[bytes]) -> None:

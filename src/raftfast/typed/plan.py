@@ -15,7 +15,7 @@ from ..hot.codec_shapes import Refused, TooLarge
 from .commands import CommandSpec, Method, form_in
 from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH, Dialect, Form, Unreadable, Unwritten, form_of, packed
 from .freeing import free
-from .pieces import PIECE_BYTES, Reader, Writer
+from .pieces import PIECE_BYTES, PieceReader, PieceWriter
 from .program import Changed, Program, check_changes, check_methods
 
 __all__ = ["Conversion", "Forms", "Plan"]
@@ -250,7 +250,7 @@ class Forms:
         Raises SnapshotError if one has a value of the wrong type.
         """
         names = sorted(name for name in self._fields if self.agreed is None or name in self.agreed.fields)
-        return Writer(codec, PIECE_BYTES).joined(self._texts(names, values))
+        return PieceWriter(codec, PIECE_BYTES).joined(self._texts(names, values))
 
     def _texts(self, names: list[str], values: dict[str, Any]) -> Iterator[bytes]:
         yield b"{"
@@ -275,7 +275,7 @@ class Forms:
 
         It reads in short steps, and does not hold the whole text.
         """
-        reader = Reader(codec, PIECE_BYTES, pieces)
+        reader = PieceReader(codec, PIECE_BYTES, pieces)
         defaults = {} if self.agreed is None else {name: default for name, (_, default) in self.agreed.fields.items()}
         values = {}
         stored = set()

@@ -17,7 +17,7 @@ from .encoding import Tree, form_of, parsed
 from .fifo import Fifo, in_order
 from .freeing import clear_in_steps
 from .lifetimes import Lifetimes, sweep
-from .pieces import PIECE_BYTES, Writer
+from .pieces import PIECE_BYTES, PieceWriter
 from .state import State, command
 from .watchers import Listener, Watcher, Watchers
 
@@ -316,7 +316,7 @@ class _Lines:
         self._tables = tables
 
     def __iter__(self) -> Iterator[bytes]:
-        return Writer(codec, PIECE_BYTES).joined(self._texts())
+        return PieceWriter(codec, PIECE_BYTES).joined(self._texts())
 
     def _texts(self) -> Iterator[bytes]:
         for name in sorted(self._tables):

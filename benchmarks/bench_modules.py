@@ -1,4 +1,4 @@
-"""Compares the compiled leaves with their pure twins, and with other packages that do the same work.
+"""Compares the compiled modules with their pure twins, and with other packages that do the same work.
 
 Each group is one task. Each row of a group is named for the implementation that does it.
 """
@@ -24,11 +24,11 @@ FIELDS = ("leader_id", "term", "prev_log_index", "prev_log_term", "leader_commit
 
 @pytest.mark.parametrize("verb", VERBS)
 @pytest.mark.parametrize("twin", ["compiled", "pure"])
-def test_leaf(benchmark: Any, verb: str, twin: str) -> None:
-    leaf, make = VERBS[verb]
+def test_module(benchmark: Any, verb: str, twin: str) -> None:
+    module, make = VERBS[verb]
     benchmark.group = verb
     benchmark.name = twin
-    benchmark(make(importlib.import_module(f"raftfast.hot.{leaf}_{'c' if twin == 'compiled' else 'py'}")))
+    benchmark(make(importlib.import_module(f"raftfast.hot.{module}_{'c' if twin == 'compiled' else 'py'}")))
 
 
 @dataclass
