@@ -71,8 +71,8 @@ class LeaderWork:
         self._waiting_bytes = 0
         self._wanted_change: tuple[AddVoter | DelVoter, _ProposalRequest] | None = None
         """The voter change that the policy chose at the last heartbeat, while it waits for its round."""
-        self._next_change_at = 0.0
-        """When the policy may choose its next voter change. A new leader's first tick may come before its heartbeat."""
+        self._first_beat_at = 0.0 if context.raft.leadership is None else context.raft.leadership.heartbeat_at
+        """The policy changes voters only at heartbeats, and a new leader's first tick may come earlier."""
         self._beat_at = 0.0
         self.leadership = context.raft.leadership
         self._common_level = (1, 0.0)
@@ -450,12 +450,10 @@ class LeaderWork:
         for replica, primary in failovers(view, live, heard, context.repl_offsets):
             epoch = state.shard_epoch(primary.shard_id)
             self._changes.add_as_leader(Failover(replica.id, primary.id, primary.shard_id, epoch).encode(), now)
-        is_free = not (self._waiting or context.raft.voter_change_pending) and now >= self._next_change_at
+        is_free = not (self._waiting or context.raft.voter_change_pending) and now >= self._first_beat_at
         change = voter_entry(view, config.max_voters, config.replace_timeout) if is_free else None
         if self._wanted_change is None or self._wanted_change[0] != change:
             self._wanted_change = None if change is None else (change, _ProposalRequest(change.encode(), None))
-        if change is not None:
-            self._next_change_at = now + config.heartbeat_interval
         self._try_wanted(now)
         for gone in nodes_to_forget(view, config.max_voters, config.replace_timeout):
             forget = NodeForget(gone, state.shard_epoch(state.nodes[gone].shard_id))
