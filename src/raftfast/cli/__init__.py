@@ -12,8 +12,9 @@ from importlib import import_module
 
 import click
 
-from .. import COMPILED, __version__
-from ..errors import RaftError
+from raftfast import COMPILED, __version__
+from raftfast.errors import RaftError
+
 from . import nonblocking_stderr
 from .text import one_line
 

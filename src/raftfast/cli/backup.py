@@ -12,10 +12,11 @@ from pathlib import Path
 
 import click
 
-from ..commands import ReplyError, Value
-from ..errors import SnapshotError, StorageError
-from ..node.access import Access
-from ..storage import BackupHead, BackupWriter
+from raftfast.commands import ReplyError, Value
+from raftfast.errors import SnapshotError, StorageError
+from raftfast.node.access import Access
+from raftfast.storage import BackupHead, BackupWriter
+
 from . import client_port
 from .bus import Bus, Unanswered, access_options, endpoint, open_bus
 from .resp_client import RespClient

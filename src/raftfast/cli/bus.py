@@ -16,14 +16,14 @@ from typing import Any
 
 import click
 
-from ..config import Config
-from ..messages import Message, Module
-from ..net import Dialer, Link, PeerAuth
-from ..net.link import BEFORE_HI
-from ..node.access import Access
-from ..node.desk import ANSWER, PIECE, QUESTION
-from ..node.environment import arguments_in_environment
-from ..replica.links import TOOLS
+from raftfast.config import Config
+from raftfast.messages import Message, Module
+from raftfast.net import Dialer, Link, PeerAuth
+from raftfast.net.link import BEFORE_HI
+from raftfast.node.access import Access
+from raftfast.node.desk import ANSWER, PIECE, QUESTION
+from raftfast.node.environment import arguments_in_environment
+from raftfast.replica.links import TOOLS
 
 __all__ = ["Bus", "RequestRefused", "Unanswered", "access_options", "at_most_one", "endpoint", "open_bus", "path_of"]
 

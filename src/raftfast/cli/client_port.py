@@ -13,10 +13,11 @@ from typing import Any, TypeVar
 
 import click
 
-from .. import server
-from ..net import load_certificates
-from ..node.text_files import as_utf8, secret_lines
-from ..node.watched import Watched
+from raftfast import server
+from raftfast.net import load_certificates
+from raftfast.node.text_files import as_utf8, secret_lines
+from raftfast.node.watched import Watched
+
 from .flag_types import Size
 
 __all__ = ["ClientPort", "client_tls", "options", "read_password", "server_tls"]

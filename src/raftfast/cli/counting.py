@@ -11,7 +11,8 @@ from __future__ import annotations
 import asyncio
 import sys
 
-from .. import Node, RaftError, State, command
+from raftfast import Node, RaftError, State, command
+
 from .logs import configure
 
 _PAUSE = 0.005

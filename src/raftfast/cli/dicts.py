@@ -7,8 +7,9 @@ from typing import Any
 
 import click
 
-from ..hot.codec_record import MARK
-from ..node.access import Access
+from raftfast.hot.codec_record import MARK
+from raftfast.node.access import Access
+
 from .bus import Bus, RequestRefused, Unanswered, access_options, at_most_one, open_bus, path_of
 from .flag_types import Duration
 from .stored import read_stored, value_of

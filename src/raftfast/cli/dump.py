@@ -10,8 +10,9 @@ from typing import Any
 
 import click
 
-from ..node.access import Access
-from ..typed.job_tables import JobTables, Names, names_of
+from raftfast.node.access import Access
+from raftfast.typed.job_tables import JobTables, Names, names_of
+
 from .backup import fetch_from_bus
 from .bus import access_options, open_bus, path_of
 from .stored import Stored, read_stored, value_of

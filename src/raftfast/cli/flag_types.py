@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from ..spelling import parse_duration, parse_list, parse_size
+from raftfast.spelling import parse_duration, parse_list, parse_size
 
 __all__ = ["Duration", "Size", "join_lists"]
 

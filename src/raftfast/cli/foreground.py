@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from .. import Node, server
+from raftfast import Node, server
 
 if TYPE_CHECKING:
-    from ..governor import Governor
+    from raftfast.governor import Governor
 
 __all__ = ["open_http", "run_until", "stop_on_signals"]
 

@@ -12,13 +12,14 @@ from pathlib import Path
 
 import click
 
-from .. import Config, Node, server
-from ..config import BUS_PORT_OFFSET
-from ..governor import Governor, Group, ServerConnection, announce_switches, sentinel_commands
-from ..governor.decisions import DOWN_AFTER
-from ..node.environment import check_names, variables
-from ..pubsub import PubSub
-from ..records import is_loopback
+from raftfast import Config, Node, server
+from raftfast.config import BUS_PORT_OFFSET
+from raftfast.governor import Governor, Group, ServerConnection, announce_switches, sentinel_commands
+from raftfast.governor.decisions import DOWN_AFTER
+from raftfast.node.environment import check_names, variables
+from raftfast.pubsub import PubSub
+from raftfast.records import is_loopback
+
 from . import logs
 from .bus import endpoint
 from .client_port import client_tls, read_password

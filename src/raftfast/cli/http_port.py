@@ -15,10 +15,11 @@ from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
 from prometheus_client import CollectorRegistry, make_wsgi_app
 
-from ..errors import NodeClosed
-from ..governor import Governor
-from ..metrics import NodeCollector, look_at
-from ..node import Node
+from raftfast.errors import NodeClosed
+from raftfast.governor import Governor
+from raftfast.metrics import NodeCollector, look_at
+from raftfast.node import Node
+
 from .governed_metrics import GovernedCollector
 
 __all__ = ["serving_http"]

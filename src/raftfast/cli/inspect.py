@@ -16,13 +16,14 @@ from typing import Any
 
 import click
 
-from .. import storage
-from ..cluster.snapshot import split_level
-from ..errors import EntryError, ParseError, StorageError
-from ..hot import batch
-from ..records import SLOTS, NodeRecord, NodesConf
-from ..typed.router import state_command
-from ..version import LEVELS
+from raftfast import storage
+from raftfast.cluster.snapshot import split_level
+from raftfast.errors import EntryError, ParseError, StorageError
+from raftfast.hot import batch
+from raftfast.records import SLOTS, NodeRecord, NodesConf
+from raftfast.typed.router import state_command
+from raftfast.version import LEVELS
+
 from .text import printable
 
 __all__ = ["command", "describe", "facts"]

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import click
 
-from ..node.restore import Recovery, plan_of_folder, recover
+from raftfast.node.restore import Recovery, plan_of_folder, recover
+
 from .text import printable
 
 __all__ = ["command"]

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import click
 
-from ..node.restore import restore
+from raftfast.node.restore import restore
+
 from .text import printable
 
 __all__ = ["command"]

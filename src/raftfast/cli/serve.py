@@ -18,13 +18,14 @@ from typing import Any, cast
 
 import click
 
-from .. import Node, server
-from ..config import BUS_PORT_OFFSET, Config
-from ..errors import ConfigError, RaftError, StorageError
-from ..node.arguments import NodeOptions
-from ..node.environment import SETTINGS, arguments_in_environment, check_names, parse_setting, variables
-from ..node.text_files import as_utf8
-from ..store import KeyValueStore
+from raftfast import Node, server
+from raftfast.config import BUS_PORT_OFFSET, Config
+from raftfast.errors import ConfigError, RaftError, StorageError
+from raftfast.node.arguments import NodeOptions
+from raftfast.node.environment import SETTINGS, arguments_in_environment, check_names, parse_setting, variables
+from raftfast.node.text_files import as_utf8
+from raftfast.store import KeyValueStore
+
 from . import client_port, logs
 from .client_port import ClientPort
 from .flag_types import Duration, join_lists

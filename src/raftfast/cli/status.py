@@ -6,7 +6,8 @@ import json
 
 import click
 
-from ..node.access import Access
+from raftfast.node.access import Access
+
 from .bus import access_options, open_bus
 from .view import query_cluster, table
 

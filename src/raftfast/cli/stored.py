@@ -9,20 +9,20 @@ from typing import Any
 
 import click
 
-from .. import storage
-from ..cluster.entries import parse_entry
-from ..cluster.sessions import CLOSING, CLOSING_LEVEL, Sessions
-from ..cluster.snapshot import split_sessions
-from ..config import Config
-from ..errors import EntryError, ParseError, StorageError
-from ..hot import batch
-from ..member import Origin
-from ..node.environment import arguments_in_environment
-from ..records import Address, NodesConf
-from ..typed.encoding import parsed
-from ..typed.job_tables import JobTables
-from ..typed.program import Program
-from ..typed.router import AGREED, OWN, PROGRAM, TABLES, split_snapshot
+from raftfast import storage
+from raftfast.cluster.entries import parse_entry
+from raftfast.cluster.sessions import CLOSING, CLOSING_LEVEL, Sessions
+from raftfast.cluster.snapshot import split_sessions
+from raftfast.config import Config
+from raftfast.errors import EntryError, ParseError, StorageError
+from raftfast.hot import batch
+from raftfast.member import Origin
+from raftfast.node.environment import arguments_in_environment
+from raftfast.records import Address, NodesConf
+from raftfast.typed.encoding import parsed
+from raftfast.typed.job_tables import JobTables
+from raftfast.typed.program import Program
+from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, split_snapshot
 
 __all__ = ["Stored", "read_stored", "value_of"]
 

@@ -17,7 +17,8 @@ from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
-from ..node.access import Access
+from raftfast.node.access import Access
+
 from .bus import Bus, Unanswered, access_options, open_bus
 from .flag_types import Duration
 from .view import ClusterReport, addresses_of, query_cluster, table

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import click
 
-from ..node.access import Access
+from raftfast.node.access import Access
+
 from .bus import access_options, open_bus
 from .text import printable
 from .view import ask_member

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import binascii
 
-from ..records import SLOTS
+from raftfast.records import SLOTS
 
 __all__ = ["key_slot"]
 

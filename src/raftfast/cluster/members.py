@@ -8,8 +8,8 @@ from functools import lru_cache
 from types import MappingProxyType
 from typing import Final
 
-from ..errors import EntryError
-from ..records import SLOTS, Address, NodeRecord
+from raftfast.errors import EntryError
+from raftfast.records import SLOTS, Address, NodeRecord
 
 __all__ = ["ClusterMember", "Ranges", "bits_of", "canonical_address", "frozen", "member_of", "ranges_of", "record_of"]
 

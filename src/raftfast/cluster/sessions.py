@@ -14,9 +14,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from ..config import Config
-from ..errors import InvariantViolation, SnapshotError
-from ..hot import batch as hot_batch
+from raftfast.config import Config
+from raftfast.errors import InvariantViolation, SnapshotError
+from raftfast.hot import batch as hot_batch
 
 __all__ = ["CLOSING", "CLOSING_LEVEL", "Duplicate", "EntryStatus", "Sessions", "stamped_id"]
 

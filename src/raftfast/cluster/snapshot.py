@@ -11,9 +11,10 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
-from ..errors import EntryError, ParseError, SnapshotError
-from ..hot import nodesconf
-from ..version import LEVEL
+from raftfast.errors import EntryError, ParseError, SnapshotError
+from raftfast.hot import nodesconf
+from raftfast.version import LEVEL
+
 from .sessions import Sessions
 from .state import ClusterState
 

@@ -13,9 +13,10 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, Final
 
-from ..errors import Conflict, EntryError, InvariantViolation, ParseError, Rejected
-from ..hot import nodesconf
-from ..records import Address, NodeRecord
+from raftfast.errors import Conflict, EntryError, InvariantViolation, ParseError, Rejected
+from raftfast.hot import nodesconf
+from raftfast.records import Address, NodeRecord
+
 from .entries import (
     AddVoter,
     DelVoter,

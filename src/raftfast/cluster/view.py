@@ -7,7 +7,8 @@ from dataclasses import replace
 from types import MappingProxyType
 from typing import Final
 
-from ..records import SLOTS, NodeRecord
+from raftfast.records import SLOTS, NodeRecord
+
 from .members import ClusterMember, Ranges, record_of
 
 __all__ = ["ALL_SLOTS", "ClusterView", "Metadata", "one_shard"]

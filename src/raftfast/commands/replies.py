@@ -12,7 +12,7 @@ from io import BytesIO
 from itertools import chain
 from typing import Any, BinaryIO, TypeAlias
 
-from ..errors import RaftError
+from raftfast.errors import RaftError
 
 __all__ = [
     "MAX_REPLY_BYTES",

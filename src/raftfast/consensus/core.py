@@ -10,10 +10,11 @@ import enum
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from ..config import Config
-from ..hot import lead
-from ..messages import RAW_TYPES, Message, Role
-from ..records import HardState
+from raftfast.config import Config
+from raftfast.hot import lead
+from raftfast.messages import RAW_TYPES, Message, Role
+from raftfast.records import HardState
+
 from .durability import Durability
 from .lag import Lag
 from .leading import Leadership
@@ -22,7 +23,7 @@ from .update import RaftUpdate, Send
 from .voters import VoterHistory
 
 if TYPE_CHECKING:
-    from ..hot import RaftLog
+    from raftfast.hot import RaftLog
 
 __all__ = ["Core", "RandomSource", "Standing"]
 

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from ..hot import lead
-from ..records import HardState
+from raftfast.hot import lead
+from raftfast.records import HardState
+
 from .update import Send
 
 __all__ = ["Durability"]

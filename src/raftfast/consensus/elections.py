@@ -5,7 +5,8 @@ Every change of term, vote or role is in this file, except when a leader decides
 
 from __future__ import annotations
 
-from ..messages import Message, PreVote, PreVoteRequest, Role, TimeoutNow, Vote, VoteRequest
+from raftfast.messages import Message, PreVote, PreVoteRequest, Role, TimeoutNow, Vote, VoteRequest
+
 from .core import Core, Standing
 from .leading import Leadership
 from .update import Send

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ..errors import InvariantViolation
-from ..messages import AppendEntries, AppendEntriesAck, Role
+from raftfast.errors import InvariantViolation
+from raftfast.messages import AppendEntries, AppendEntriesAck, Role
+
 from .core import Standing
 from .elections import Elections
 from .update import InstalledSnapshot, Send

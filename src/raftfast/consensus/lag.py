@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from ..config import Config
+from raftfast.config import Config
 
 __all__ = ["Lag"]
 

@@ -10,14 +10,15 @@ from __future__ import annotations
 from collections.abc import Set
 from typing import TYPE_CHECKING
 
-from ..config import Config
-from ..hot import lead
-from ..messages import AppendEntries, AppendEntriesAck, TimeoutNow
+from raftfast.config import Config
+from raftfast.hot import lead
+from raftfast.messages import AppendEntries, AppendEntriesAck, TimeoutNow
+
 from .reads import ReadRounds
 from .update import RaftUpdate, Send
 
 if TYPE_CHECKING:
-    from ..hot import RaftLog
+    from raftfast.hot import RaftLog
 
 __all__ = ["Leadership", "Progress", "ProgressState"]
 

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from ..errors import Dropped, InvariantViolation, Rejected
-from ..messages import (
+from raftfast.errors import Dropped, InvariantViolation, Rejected
+from raftfast.messages import (
     AppendEntries,
     AppendEntriesAck,
     Message,
@@ -25,6 +25,7 @@ from ..messages import (
     Vote,
     VoteRequest,
 )
+
 from .core import Standing
 from .following import FollowerRules
 from .leading import Leadership

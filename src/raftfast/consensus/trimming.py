@@ -9,10 +9,10 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ..config import Config
+from raftfast.config import Config
 
 if TYPE_CHECKING:
-    from ..hot import RaftLog
+    from raftfast.hot import RaftLog
 
 __all__ = ["Trimming"]
 

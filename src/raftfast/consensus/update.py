@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from ..messages import Message
-from ..records import HardState
+from raftfast.messages import Message
+from raftfast.records import HardState
 
 __all__ = ["InstalledSnapshot", "RaftUpdate", "Send"]
 

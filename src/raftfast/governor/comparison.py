@@ -7,8 +7,9 @@ import logging
 from collections.abc import Callable, Mapping
 from contextlib import closing
 
-from ..commands import ReplyError
-from ..node import Node
+from raftfast.commands import ReplyError
+from raftfast.node import Node
+
 from .connection import ServerConnection
 from .contents import find_difference
 from .election import answering, choose, choose_first

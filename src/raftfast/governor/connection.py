@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from ssl import SSLContext, SSLError
 
-from ..commands import ReplyError, encode_reply
+from raftfast.commands import ReplyError, encode_reply
+
 from .orders import Order
 from .reports import MAX_LAG, ServerInfo
 

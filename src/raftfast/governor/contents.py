@@ -7,7 +7,8 @@ import re
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
-from ..commands import ReplyError
+from raftfast.commands import ReplyError
+
 from .connection import ServerConnection
 
 __all__ = ["find_difference"]

@@ -7,8 +7,9 @@ import logging
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ..messages import Publish
-from ..pubsub import PubSub
+from raftfast.messages import Publish
+from raftfast.pubsub import PubSub
+
 from .governor import Governor
 
 __all__ = ["announce_switches"]

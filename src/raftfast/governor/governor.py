@@ -9,8 +9,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
-from ..errors import RaftError, Rejected
-from ..node import Node
+from raftfast.errors import RaftError, Rejected
+from raftfast.node import Node
+
 from .advice import concerns
 from .comparison import Comparison
 from .connection import ServerConnection

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from ..typed.state import State, command
+from raftfast.typed.state import State, command
+
 from .lineage import Lineage
 from .reports import ServerInfo
 

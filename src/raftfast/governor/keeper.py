@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 from ssl import SSLError
 
-from ..commands import ReplyError
-from ..node import Node
+from raftfast.commands import ReplyError
+from raftfast.node import Node
+
 from .connection import ServerConnection
 from .group import Group
 from .orders import Order, Orders, orders, orders_to_follow

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from ..commands import NO_LIST, OK, ReplyError, StatusReply, Text, Value, text
-from ..errors import RaftError
-from ..server.command import Client, ClientCommand, commands
-from ..server.info import info_of
+from raftfast.commands import NO_LIST, OK, ReplyError, StatusReply, Text, Value, text
+from raftfast.errors import RaftError
+from raftfast.server.command import Client, ClientCommand, commands
+from raftfast.server.info import info_of
+
 from .advice import awaited
 from .election import choose_heir
 from .governor import Governor

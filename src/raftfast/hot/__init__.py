@@ -11,7 +11,7 @@ import importlib.util
 import os
 from typing import TYPE_CHECKING
 
-from ..spelling import FALSE_WORDS
+from raftfast.spelling import FALSE_WORDS
 
 __all__ = [
     "COMPILED",
@@ -80,7 +80,7 @@ else:
             "`python setup.py build_ext --inplace`"
         ) from error
 
-from raftfast.hot.disk_py import Writer as PythonWriter  # noqa: E402  # the compiled one can't run with gevent
+from .disk_py import Writer as PythonWriter  # noqa: E402  # the compiled one can't run with gevent
 
 Offload = disk.Offload
 RaftLog = log.RaftLog

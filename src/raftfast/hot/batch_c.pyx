@@ -15,8 +15,8 @@ from libc.string cimport memchr, memcmp, memcpy
 import copy
 from collections import OrderedDict
 
-from ..errors import CommandFailed, EntryError, InvariantViolation
-from ..messages import MAX_ENTRY_BYTES
+from raftfast.errors import CommandFailed, EntryError, InvariantViolation
+from raftfast.messages import MAX_ENTRY_BYTES
 from .batch_py import (
     _LOST,
     BOUNDS,

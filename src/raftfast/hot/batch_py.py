@@ -15,8 +15,8 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from ..errors import CommandFailed, EntryError, InvariantViolation
-from ..messages import MAX_ENTRY_BYTES
+from raftfast.errors import CommandFailed, EntryError, InvariantViolation
+from raftfast.messages import MAX_ENTRY_BYTES
 
 __all__ = [
     "BOUNDS",

@@ -2,7 +2,7 @@
 
 from typing import Any, NoReturn, final
 
-from ..messages import AppendEntries
+from raftfast.messages import AppendEntries
 
 __all__ = ["Offload", "Writer"]
 

@@ -23,7 +23,7 @@ import atexit
 import os
 from threading import Thread
 
-from ..errors import InvariantViolation
+from raftfast.errors import InvariantViolation
 
 __all__ = ["Offload", "Writer"]
 

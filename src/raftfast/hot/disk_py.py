@@ -11,11 +11,12 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import Any, NoReturn, final
 
-from .. import portable as _portable
-from ..errors import InvariantViolation
-from ..errors import ProtocolError as _ProtocolError
-from ..messages import AppendEntries
-from ..messages import AppendEntriesAck as _AppendEntriesAck
+from raftfast import portable as _portable
+from raftfast.errors import InvariantViolation
+from raftfast.errors import ProtocolError as _ProtocolError
+from raftfast.messages import AppendEntries
+from raftfast.messages import AppendEntriesAck as _AppendEntriesAck
+
 from . import nodesconf_py as _nodesconf
 from . import wire_py as _wire
 from .nodesconf_filled import SEAL_BYTES as _SEAL_BYTES

@@ -9,7 +9,7 @@ from libc.stdio cimport snprintf
 from libc.stdlib cimport calloc, free, realloc
 from libc.string cimport memchr, memcmp, memcpy, memmove
 
-from ..messages import AppendEntries
+from raftfast.messages import AppendEntries
 
 cdef extern from "pthread.h" nogil:
     ctypedef struct pthread_mutex_t:

@@ -3,7 +3,8 @@
 from collections.abc import Callable, Sequence, Set
 from typing import Any
 
-from ..messages import AppendEntries, AppendEntriesAck, Message
+from raftfast.messages import AppendEntries, AppendEntriesAck, Message
+
 from .lead_py import NO_ORDERS, ProgressState
 
 __all__ = ["NO_ORDERS", "LeadershipBase", "ProgressBase", "ProgressState", "SteadyLeader", "Writes", "extend"]

@@ -13,8 +13,8 @@ from libc.string cimport memcpy
 
 from collections import deque
 
-from ..errors import InvariantViolation
-from ..messages import AppendEntries, AppendEntriesAck
+from raftfast.errors import InvariantViolation
+from raftfast.messages import AppendEntries, AppendEntriesAck
 from .lead_py import NO_ORDERS, ProgressState
 
 __all__ = ["NO_ORDERS", "LeadershipBase", "ProgressBase", "ProgressState", "SteadyLeader", "Writes", "extend"]

@@ -11,11 +11,11 @@ from collections import deque
 from collections.abc import Callable, Sequence, Set
 from typing import TYPE_CHECKING, Any
 
-from ..errors import InvariantViolation
-from ..messages import AppendEntries, AppendEntriesAck
+from raftfast.errors import InvariantViolation
+from raftfast.messages import AppendEntries, AppendEntriesAck
 
 if TYPE_CHECKING:
-    from ..messages import Message
+    from raftfast.messages import Message
 
 __all__ = ["NO_ORDERS", "LeadershipBase", "ProgressBase", "ProgressState", "SteadyLeader", "Writes", "extend"]
 

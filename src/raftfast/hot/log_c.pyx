@@ -25,7 +25,7 @@ from cpython.long cimport PyLong_CheckExact
 from libc.stdint cimport UINT64_MAX
 from libc.string cimport memchr, memcmp
 
-from ..errors import Compacted, InvariantViolation, Unavailable
+from raftfast.errors import Compacted, InvariantViolation, Unavailable
 
 include "log_blocks.pxi"
 

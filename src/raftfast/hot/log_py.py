@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import NoReturn, final
 
-from ..errors import Compacted, InvariantViolation, Unavailable
-from ..messages import RAW_TYPES as _RAW_TYPES
+from raftfast.errors import Compacted, InvariantViolation, Unavailable
+from raftfast.messages import RAW_TYPES as _RAW_TYPES
 
 __all__ = ["RaftLog"]
 

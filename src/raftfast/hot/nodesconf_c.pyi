@@ -1,9 +1,9 @@
 from collections.abc import Sequence
 
-from ..errors import ParseError as ParseError
-from ..records import Address as Address
-from ..records import NodeRecord as NodeRecord
-from ..records import NodesConf as NodesConf
+from raftfast.errors import ParseError as ParseError
+from raftfast.records import Address as Address
+from raftfast.records import NodeRecord as NodeRecord
+from raftfast.records import NodesConf as NodesConf
 
 __all__ = [
     "Address",

@@ -20,10 +20,10 @@ from libc.string cimport memchr, memcmp, memcpy, memset
 
 from collections.abc import Sequence
 
-from ..config import BUS_PORT_OFFSET as _BUS_PORT_OFFSET
-from ..errors import ParseError
-from ..messages import ENTRY_TYPES as _ENTRY_TYPES, RAW_TYPES as _RAW_TYPES
-from ..records import Address, NodeRecord, NodesConf
+from raftfast.config import BUS_PORT_OFFSET as _BUS_PORT_OFFSET
+from raftfast.errors import ParseError
+from raftfast.messages import ENTRY_TYPES as _ENTRY_TYPES, RAW_TYPES as _RAW_TYPES
+from raftfast.records import Address, NodeRecord, NodesConf
 from .nodesconf_file import ConfReader, file_bytes
 from .nodesconf_lines import check_u64, format_address, parse_address, vars_line
 from .nodesconf_lines import flags_column as _flags_column

@@ -11,8 +11,9 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from ..errors import ParseError
-from ..records import SLOTS, NodeRecord, NodesConf
+from raftfast.errors import ParseError
+from raftfast.records import SLOTS, NodeRecord, NodesConf
+
 from .nodesconf_filled import BLANK, SEAL, is_interrupted, is_seal
 from .nodesconf_lines import U64_MAX, check_u64, decimal, entry_line, node_of, vars_line, vars_of
 

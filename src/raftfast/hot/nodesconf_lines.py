@@ -13,11 +13,11 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any
 
-from ..config import BUS_PORT_OFFSET
-from ..errors import ParseError
-from ..messages import ENTRY_TYPES, RAW_TYPES
-from ..records import SLOTS, Address, NodeRecord
-from ..version import LEVELS
+from raftfast.config import BUS_PORT_OFFSET
+from raftfast.errors import ParseError
+from raftfast.messages import ENTRY_TYPES, RAW_TYPES
+from raftfast.records import SLOTS, Address, NodeRecord
+from raftfast.version import LEVELS
 
 __all__ = [
     "U64_MAX",

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..errors import ParseError
-from ..records import Address, NodeRecord, NodesConf
+from raftfast.errors import ParseError
+from raftfast.records import Address, NodeRecord, NodesConf
+
 from .nodesconf_file import ConfReader, file_bytes
 from .nodesconf_lines import (
     check_u64,

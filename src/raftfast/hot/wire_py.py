@@ -13,13 +13,13 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, NoReturn, final
 
-from ..config import BUS_PORT_OFFSET as _BUS_PORT_OFFSET
-from ..errors import ProtocolError
-from ..messages import ENTRY_TYPES as _ENTRY_TYPES
-from ..messages import MAX_ADDRESS_BYTES as _MAX_ADDRESS_BYTES
-from ..messages import MAX_ENTRY_BYTES as _MAX_ENTRY_BYTES
-from ..messages import RAW_TYPES as _RAW_TYPES
-from ..messages import (
+from raftfast.config import BUS_PORT_OFFSET as _BUS_PORT_OFFSET
+from raftfast.errors import ProtocolError
+from raftfast.messages import ENTRY_TYPES as _ENTRY_TYPES
+from raftfast.messages import MAX_ADDRESS_BYTES as _MAX_ADDRESS_BYTES
+from raftfast.messages import MAX_ENTRY_BYTES as _MAX_ENTRY_BYTES
+from raftfast.messages import RAW_TYPES as _RAW_TYPES
+from raftfast.messages import (
     AddMe,
     AppendEntries,
     AppendEntriesAck,

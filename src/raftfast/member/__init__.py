@@ -4,10 +4,11 @@
 three folders do not use asyncio, os, time, logging or random, so a simulator can drive them in virtual time.
 """
 
-from ..membership.roles import DataPlane
-from ..replica.orders import Capture, Event, Orders, PieceRead, PieceWrite, StoreJob
-from ..replica.origin import Identity, Origin, PeerNames
-from ..replica.phase import Phase
+from raftfast.membership.roles import DataPlane
+from raftfast.replica.orders import Capture, Event, Orders, PieceRead, PieceWrite, StoreJob
+from raftfast.replica.origin import Identity, Origin, PeerNames
+from raftfast.replica.phase import Phase
+
 from .client import FeedClient
 from .member import Member
 from .steady import FollowerPath, LeaderPath, PathOrders, steady_path

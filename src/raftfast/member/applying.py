@@ -10,18 +10,18 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ..cluster.entries import Level, parse_entry
-from ..cluster.sessions import CLOSING, CLOSING_LEVEL, Duplicate, EntryStatus
-from ..consensus import Standing
-from ..consensus.voters import founds_at, voter_change
-from ..errors import EntryError, InvariantViolation, UnknownOutcome
-from ..hot import batch as hot_batch
-from ..membership.lifecycle import Lifecycle
-from ..membership.peers import Peers
-from ..replica.barriers import Barriers
-from ..replica.changes import PendingChanges
-from ..replica.context import Context
-from ..replica.proposals import Proposals
+from raftfast.cluster.entries import Level, parse_entry
+from raftfast.cluster.sessions import CLOSING, CLOSING_LEVEL, Duplicate, EntryStatus
+from raftfast.consensus import Standing
+from raftfast.consensus.voters import founds_at, voter_change
+from raftfast.errors import EntryError, InvariantViolation, UnknownOutcome
+from raftfast.hot import batch as hot_batch
+from raftfast.membership.lifecycle import Lifecycle
+from raftfast.membership.peers import Peers
+from raftfast.replica.barriers import Barriers
+from raftfast.replica.changes import PendingChanges
+from raftfast.replica.context import Context
+from raftfast.replica.proposals import Proposals
 
 __all__ = ["Applier"]
 

@@ -11,19 +11,20 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NoReturn
 
-from .. import messages as m
-from ..cluster.sessions import Sessions
-from ..cluster.state import ClusterState
-from ..config import Config
-from ..consensus import RandomSource, Standing
-from ..errors import InvariantViolation, Rejected, StorageError
-from ..records import Address, HardState
-from ..replica.feed_messages import BEGIN, BYE, OFFER, PIECE, REFUSAL, WINDOW_BYTES, FeedOffer, FeedPoll, module
-from ..replica.links import LinkInfo
-from ..replica.orders import Orders
-from ..replica.origin import Identity, Origin, PeerNames
-from ..replica.phase import Phase
-from ..statemachine import StateMachine
+from raftfast import messages as m
+from raftfast.cluster.sessions import Sessions
+from raftfast.cluster.state import ClusterState
+from raftfast.config import Config
+from raftfast.consensus import RandomSource, Standing
+from raftfast.errors import InvariantViolation, Rejected, StorageError
+from raftfast.records import Address, HardState
+from raftfast.replica.feed_messages import BEGIN, BYE, OFFER, PIECE, REFUSAL, WINDOW_BYTES, FeedOffer, FeedPoll, module
+from raftfast.replica.links import LinkInfo
+from raftfast.replica.orders import Orders
+from raftfast.replica.origin import Identity, Origin, PeerNames
+from raftfast.replica.phase import Phase
+from raftfast.statemachine import StateMachine
+
 from .member import Member
 
 __all__ = ["HOME", "FeedClient"]

@@ -13,34 +13,35 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from .. import messages as m
-from ..cluster.entries import Entry, NodeForget, carries_commands
-from ..cluster.sessions import Sessions, stamped_id
-from ..cluster.state import ClusterState
-from ..config import Config
-from ..consensus import ProgressState, RaftUpdate, RandomSource, Send
-from ..errors import Busy, Forgotten, Rejected, StorageError
-from ..membership.founding import Founding
-from ..membership.leader import LeaderWork
-from ..membership.lifecycle import FORGOTTEN, Lifecycle
-from ..membership.meeting import Meetings
-from ..membership.peers import Peers
-from ..membership.roles import Roles
-from ..records import Address
-from ..replica.ahead import Ahead
-from ..replica.barriers import Barriers, RemoteRead
-from ..replica.changes import GUARDED, Guarded, PendingChanges
-from ..replica.context import Context
-from ..replica.links import LinkInfo, Links
-from ..replica.orders import Orders, SnapshotName, StoreJob
-from ..replica.origin import Origin, PeerNames
-from ..replica.pause import NOTICE_LEVEL, PAUSE_NOTICE
-from ..replica.phase import Phase
-from ..replica.proposals import Proposals
-from ..replica.snapshot_receiver import SnapshotReceiver
-from ..replica.snapshot_sender import SnapshotSender
-from ..replica.traffic import TRAFFIC
-from ..statemachine import StateMachine
+from raftfast import messages as m
+from raftfast.cluster.entries import Entry, NodeForget, carries_commands
+from raftfast.cluster.sessions import Sessions, stamped_id
+from raftfast.cluster.state import ClusterState
+from raftfast.config import Config
+from raftfast.consensus import ProgressState, RaftUpdate, RandomSource, Send
+from raftfast.errors import Busy, Forgotten, Rejected, StorageError
+from raftfast.membership.founding import Founding
+from raftfast.membership.leader import LeaderWork
+from raftfast.membership.lifecycle import FORGOTTEN, Lifecycle
+from raftfast.membership.meeting import Meetings
+from raftfast.membership.peers import Peers
+from raftfast.membership.roles import Roles
+from raftfast.records import Address
+from raftfast.replica.ahead import Ahead
+from raftfast.replica.barriers import Barriers, RemoteRead
+from raftfast.replica.changes import GUARDED, Guarded, PendingChanges
+from raftfast.replica.context import Context
+from raftfast.replica.links import LinkInfo, Links
+from raftfast.replica.orders import Orders, SnapshotName, StoreJob
+from raftfast.replica.origin import Origin, PeerNames
+from raftfast.replica.pause import NOTICE_LEVEL, PAUSE_NOTICE
+from raftfast.replica.phase import Phase
+from raftfast.replica.proposals import Proposals
+from raftfast.replica.snapshot_receiver import SnapshotReceiver
+from raftfast.replica.snapshot_sender import SnapshotSender
+from raftfast.replica.traffic import TRAFFIC
+from raftfast.statemachine import StateMachine
+
 from .applying import Applier
 
 __all__ = ["Member"]

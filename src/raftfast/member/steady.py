@@ -7,14 +7,15 @@ that a turn would do, or changes nothing and returns None. A whole turn handles 
 
 from __future__ import annotations
 
-from ..consensus.leading import Leadership
-from ..errors import EntryError, InvariantViolation
-from ..hot import Offload, lead
-from ..hot import batch as hot_batch
-from ..messages import AppendEntries, AppendEntriesAck, Message, Propose, Publish
-from ..replica.links import LinkInfo
-from ..replica.orders import StoreJob
-from ..replica.phase import Phase
+from raftfast.consensus.leading import Leadership
+from raftfast.errors import EntryError, InvariantViolation
+from raftfast.hot import Offload, lead
+from raftfast.hot import batch as hot_batch
+from raftfast.messages import AppendEntries, AppendEntriesAck, Message, Propose, Publish
+from raftfast.replica.links import LinkInfo
+from raftfast.replica.orders import StoreJob
+from raftfast.replica.phase import Phase
+
 from .member import Member
 
 __all__ = ["FollowerPath", "LeaderPath", "PathOrders", "steady_path"]

@@ -12,11 +12,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from ..cluster.entries import NodeJoin
-from ..records import is_loopback
-from ..replica.context import Context
-from ..replica.links import NO_CLUSTER, LinkInfo, Links
-from ..replica.phase import Phase, phase_of
+from raftfast.cluster.entries import NodeJoin
+from raftfast.records import is_loopback
+from raftfast.replica.context import Context
+from raftfast.replica.links import NO_CLUSTER, LinkInfo, Links
+from raftfast.replica.phase import Phase, phase_of
+
 from .lifecycle import Lifecycle
 from .peers import Peers
 from .policy import refusal_of_join

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import takewhile
 
-from ..cluster.entries import (
+from raftfast.cluster.entries import (
     MAX_TERMLESS_BYTES,
     AddVoter,
     DelVoter,
@@ -24,16 +24,17 @@ from ..cluster.entries import (
     opens_client,
     parse_entry,
 )
-from ..cluster.state import ClusterState
-from ..consensus.voters import is_majority
-from ..errors import Conflict, EntryError, Rejected
-from ..hot import batch as hot_batch
-from ..messages import Reject
-from ..replica.changes import Guarded, PendingChanges
-from ..replica.context import Context
-from ..replica.links import Links
-from ..replica.phase import Phase
-from ..replica.proposals import Proposals
+from raftfast.cluster.state import ClusterState
+from raftfast.consensus.voters import is_majority
+from raftfast.errors import Conflict, EntryError, Rejected
+from raftfast.hot import batch as hot_batch
+from raftfast.messages import Reject
+from raftfast.replica.changes import Guarded, PendingChanges
+from raftfast.replica.context import Context
+from raftfast.replica.links import Links
+from raftfast.replica.phase import Phase
+from raftfast.replica.proposals import Proposals
+
 from .policy import LeaderView, failovers, failure_entries, nodes_to_forget, refusal_of_join, voter_entry
 
 __all__ = ["LeaderWork"]

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from ..cluster.entries import (
+from raftfast.cluster.entries import (
     AddVoter,
     DelVoter,
     Entry,
@@ -24,19 +24,20 @@ from ..cluster.entries import (
     SlotChange,
     parse_entry,
 )
-from ..cluster.members import Ranges, bits_of, ranges_of
-from ..cluster.sessions import Sessions
-from ..cluster.state import ClusterState, VerdictKind
-from ..consensus import Standing
-from ..errors import ClusterReset, Forgotten, Replaced
-from ..hot import nodesconf
-from ..messages import AddMe, Removed
-from ..records import Address, OpenSlots, is_loopback
-from ..replica.changes import PendingChanges
-from ..replica.context import Context
-from ..replica.links import LinkInfo, Links
-from ..replica.origin import Identity
-from ..replica.phase import Phase
+from raftfast.cluster.members import Ranges, bits_of, ranges_of
+from raftfast.cluster.sessions import Sessions
+from raftfast.cluster.state import ClusterState, VerdictKind
+from raftfast.consensus import Standing
+from raftfast.errors import ClusterReset, Forgotten, Replaced
+from raftfast.hot import nodesconf
+from raftfast.messages import AddMe, Removed
+from raftfast.records import Address, OpenSlots, is_loopback
+from raftfast.replica.changes import PendingChanges
+from raftfast.replica.context import Context
+from raftfast.replica.links import LinkInfo, Links
+from raftfast.replica.origin import Identity
+from raftfast.replica.phase import Phase
+
 from .peers import Peers
 from .steps import Reaction, Trigger, reaction_to
 

@@ -11,13 +11,14 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from zlib import crc32
 
-from ..errors import MeetError
-from ..messages import AddMe, Meet, MeetRejected, Message, Welcome
-from ..replica.changes import PendingChanges
-from ..replica.context import Context
-from ..replica.links import MEET_TARGET, LinkInfo, Links
-from ..replica.phase import Phase
-from ..replica.proposals import Proposals
+from raftfast.errors import MeetError
+from raftfast.messages import AddMe, Meet, MeetRejected, Message, Welcome
+from raftfast.replica.changes import PendingChanges
+from raftfast.replica.context import Context
+from raftfast.replica.links import MEET_TARGET, LinkInfo, Links
+from raftfast.replica.phase import Phase
+from raftfast.replica.proposals import Proposals
+
 from .lifecycle import FORGOTTEN, Lifecycle
 from .peers import Peers
 from .steps import Reaction, Trigger, reaction_to

@@ -6,16 +6,16 @@ links and the addresses that nodes announced. Nothing is stored.
 
 from __future__ import annotations
 
-from ..cluster.entries import NodeInfo, NodeJoin, parse_entry
-from ..errors import EntryError
-from ..hot import nodesconf
-from ..messages import AppendEntries, AppendEntriesAck, InstallSnapshot, Message, Removed
-from ..records import Address
-from ..replica.changes import PendingChanges
-from ..replica.context import Context
-from ..replica.links import NO_CLUSTER, LinkInfo, Links
-from ..replica.origin import place_of
-from ..replica.phase import Phase
+from raftfast.cluster.entries import NodeInfo, NodeJoin, parse_entry
+from raftfast.errors import EntryError
+from raftfast.hot import nodesconf
+from raftfast.messages import AppendEntries, AppendEntriesAck, InstallSnapshot, Message, Removed
+from raftfast.records import Address
+from raftfast.replica.changes import PendingChanges
+from raftfast.replica.context import Context
+from raftfast.replica.links import NO_CLUSTER, LinkInfo, Links
+from raftfast.replica.origin import place_of
+from raftfast.replica.phase import Phase
 
 __all__ = ["Peers"]
 

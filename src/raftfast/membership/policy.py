@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Set
 from typing import NamedTuple
 
-from ..cluster.entries import AddVoter, DelVoter, Entry, NodeFail, NodeJoin, NodeRecover
-from ..cluster.members import ClusterMember
-from ..hot import nodesconf
+from raftfast.cluster.entries import AddVoter, DelVoter, Entry, NodeFail, NodeJoin, NodeRecover
+from raftfast.cluster.members import ClusterMember
+from raftfast.hot import nodesconf
 
 __all__ = ["LeaderView", "failovers", "failure_entries", "nodes_to_forget", "refusal_of_join", "voter_entry"]
 

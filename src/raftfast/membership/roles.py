@@ -10,13 +10,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from functools import partial
 
-from ..cluster.members import ClusterMember
-from ..consensus.leading import Leadership
-from ..messages import FailoverPaused, FailoverPrepare, ReplOffsets
-from ..records import OpenSlots
-from ..replica.changes import PendingChanges
-from ..replica.context import Context
-from ..replica.links import LinkInfo, Links
+from raftfast.cluster.members import ClusterMember
+from raftfast.consensus.leading import Leadership
+from raftfast.messages import FailoverPaused, FailoverPrepare, ReplOffsets
+from raftfast.records import OpenSlots
+from raftfast.replica.changes import PendingChanges
+from raftfast.replica.context import Context
+from raftfast.replica.links import LinkInfo, Links
 
 __all__ = ["DataPlane", "Roles"]
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
-from ..replica.phase import Phase
+from raftfast.replica.phase import Phase
 
 __all__ = ["Reaction", "Trigger", "reaction_to"]
 

@@ -11,7 +11,8 @@ import ssl
 from collections.abc import Callable
 from typing import cast
 
-from ..errors import ProtocolError
+from raftfast.errors import ProtocolError
+
 from .cipher import CLOSED, Cipher, describe
 from .link import Link, descriptor_of, ip_of
 from .trust import MAX_PROOF_BYTES, PeerAuth, Side, binding_of, proof, proof_frame

@@ -13,9 +13,10 @@ import weakref
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from .. import descriptors
-from ..config import Config
-from ..errors import NodeClosed
+from raftfast import descriptors
+from raftfast.config import Config
+from raftfast.errors import NodeClosed
+
 from .channel import ANOTHER_SECRET, CLOSED, Handshake
 from .link import BEFORE_HI, Link, LinkOwner, call_owner, reason_of
 from .names import is_shared, leads_elsewhere_too, look_up

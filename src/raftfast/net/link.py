@@ -17,9 +17,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol, cast
 
-from ..errors import ProtocolError
-from ..hot import wire
-from ..messages import Message, Module, Publish
+from raftfast.errors import ProtocolError
+from raftfast.hot import wire
+from raftfast.messages import Message, Module, Publish
+
 from .cipher import Cipher
 from .stats import LinkStats
 

@@ -11,9 +11,10 @@ import logging
 import socket
 import weakref
 
-from .. import descriptors
-from ..config import Config
-from ..errors import ConfigError
+from raftfast import descriptors
+from raftfast.config import Config
+from raftfast.errors import ConfigError
+
 from .accepting import Acceptor
 from .link import Link, LinkOwner, reason_of
 from .names import look_up

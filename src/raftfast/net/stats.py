@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from ..messages import AppendEntries, AppendEntriesAck, Message, Module, Publish
+from raftfast.messages import AppendEntries, AppendEntriesAck, Message, Module, Publish
 
 __all__ = ["FaultLog", "LinkStats"]
 

@@ -10,8 +10,9 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
-from ..config import Config
-from ..eviction import choose_victim, source_of
+from raftfast.config import Config
+from raftfast.eviction import choose_victim, source_of
+
 from .channel import CLOSED, Handshake
 from .link import Link, ip_of
 from .stats import LinkStats

@@ -14,8 +14,9 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Literal, Protocol
 
-from ..errors import ConfigError
-from ..eviction import source_of
+from raftfast.errors import ConfigError
+from raftfast.eviction import source_of
+
 from .link import Link
 
 __all__ = ["MAX_PROOF_BYTES", "PeerAuth", "Side", "binding_of", "key_of", "load_certificates", "proof", "proof_frame"]

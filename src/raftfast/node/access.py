@@ -13,11 +13,12 @@ from functools import partial
 from pathlib import Path
 from typing import TypeAlias
 
-from ..errors import ConfigError
-from ..net import PeerAuth, key_of
-from ..net.threads import in_own_thread
-from ..records import is_loopback
-from ..spelling import parse_bool
+from raftfast.errors import ConfigError
+from raftfast.net import PeerAuth, key_of
+from raftfast.net.threads import in_own_thread
+from raftfast.records import is_loopback
+from raftfast.spelling import parse_bool
+
 from .text_files import as_utf8, is_comment, secret_lines
 from .watched import Watched
 

@@ -15,14 +15,14 @@ from itertools import pairwise
 from numbers import Real
 from typing import TypedDict
 
-from ..cluster.members import canonical_address
-from ..config import BUS_PORT_OFFSET, Config
-from ..errors import ConfigError, ParseError
-from ..hot import nodesconf
-from ..member import DataPlane, PeerNames
-from ..messages import MAX_ADDRESS_BYTES
-from ..records import SLOTS, Address, is_loopback
-from ..statemachine import StateMachine
+from raftfast.cluster.members import canonical_address
+from raftfast.config import BUS_PORT_OFFSET, Config
+from raftfast.errors import ConfigError, ParseError
+from raftfast.hot import nodesconf
+from raftfast.member import DataPlane, PeerNames
+from raftfast.messages import MAX_ADDRESS_BYTES
+from raftfast.records import SLOTS, Address, is_loopback
+from raftfast.statemachine import StateMachine
 
 __all__ = [
     "ListenAddress",

@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 from typing import Self
 
-from ..runtime.engine import Engine
-from ..runtime.procedures import lend_snapshot
-from ..runtime.wait_uncancelled import wait_uncancelled
-from ..storage import BackupHead, BackupWriter, SnapshotFile
+from raftfast.runtime.engine import Engine
+from raftfast.runtime.procedures import lend_snapshot
+from raftfast.runtime.wait_uncancelled import wait_uncancelled
+from raftfast.storage import BackupHead, BackupWriter, SnapshotFile
 
 __all__ = ["Backup"]
 

@@ -14,10 +14,11 @@ from dataclasses import replace
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec
 
-from ..cluster.entries import AddVoter, DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
-from ..cluster.members import ClusterMember, ranges_of
-from ..errors import ClusterReset, Conflict, Dropped, NotLinearizable, RaftError, Rejected
-from ..runtime.engine import Engine
+from raftfast.cluster.entries import AddVoter, DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
+from raftfast.cluster.members import ClusterMember, ranges_of
+from raftfast.errors import ClusterReset, Conflict, Dropped, NotLinearizable, RaftError, Rejected
+from raftfast.runtime.engine import Engine
+
 from .arguments import check_length, checked_labels, checked_text, labelled, labels_of, slot_bits
 from .observe import members_of
 

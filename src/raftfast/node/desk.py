@@ -9,14 +9,15 @@ import asyncio
 import json
 from typing import Any, Protocol
 
-from ..errors import Conflict, RaftError, Rejected
-from ..messages import Module
-from ..replica.links import TOOLS
-from ..runtime.engine import Engine
-from ..runtime.ready import is_ready
-from ..typed.containers import TableAccess
-from ..typed.shared import Machine
-from ..version import VERSION
+from raftfast.errors import Conflict, RaftError, Rejected
+from raftfast.messages import Module
+from raftfast.replica.links import TOOLS
+from raftfast.runtime.engine import Engine
+from raftfast.runtime.ready import is_ready
+from raftfast.typed.containers import TableAccess
+from raftfast.typed.shared import Machine
+from raftfast.version import VERSION
+
 from .backup import Backup
 from .observe import status_of
 

@@ -12,9 +12,10 @@ from collections.abc import Callable, Collection, Iterable
 from difflib import get_close_matches
 from typing import Any, get_args, get_type_hints
 
-from ..config import Config
-from ..errors import ConfigError
-from ..spelling import parse_bool, parse_duration, parse_float, parse_int, parse_list, parse_size
+from raftfast.config import Config
+from raftfast.errors import ConfigError
+from raftfast.spelling import parse_bool, parse_duration, parse_float, parse_int, parse_list, parse_size
+
 from .arguments import NodeOptions
 
 __all__ = ["SETTINGS", "arguments_in_environment", "check_names", "parse_setting", "variables", "with_environment"]

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Any
 
-from ..runtime.engine import Engine
-from ..typed.job_tables import JobTables
+from raftfast.runtime.engine import Engine
+from raftfast.typed.job_tables import JobTables
+
 from .node import Node
 
 __all__ = ["engine_of", "read_index", "tables_of"]

@@ -12,7 +12,8 @@ from concurrent.futures import Future, InvalidStateError
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
-from ..errors import NodeClosed, TimedOut
+from raftfast.errors import NodeClosed, TimedOut
+
 from . import forked, signals
 from .inbox import Inbox, ThreadCall
 

@@ -21,26 +21,27 @@ from pathlib import Path
 from types import EllipsisType, TracebackType
 from typing import Any, Self, Unpack
 
-from ..cluster.view import ClusterView
-from ..config import BUS_PORT_OFFSET, Config
-from ..errors import ClusterReset, ConfigError, NodeClosed, NotLinearizable, StorageError
-from ..hot import COMPILED
-from ..member import DataPlane, Event, FeedClient, Member
-from ..net import Listener, PeerAuth, check_free, listen
-from ..pubsub import Messages, PubSub, encoded, new_message
-from ..records import NodeRecord, OpenSlots
-from ..runtime import procedures
-from ..runtime.clocks import ClockWatch
-from ..runtime.comparison import Comparison
-from ..runtime.engine import Engine
-from ..runtime.modules import Modules
-from ..runtime.opening import Opened, give_up, new_id, open_member
-from ..runtime.ready import is_ready, leads
-from ..runtime.wait_uncancelled import wait_uncancelled
-from ..statemachine import StateMachine
-from ..status import Status
-from ..storage import refuse_if_in_use
-from ..typed.shared import Machine, N, NodeCalls, S, Shared
+from raftfast.cluster.view import ClusterView
+from raftfast.config import BUS_PORT_OFFSET, Config
+from raftfast.errors import ClusterReset, ConfigError, NodeClosed, NotLinearizable, StorageError
+from raftfast.hot import COMPILED
+from raftfast.member import DataPlane, Event, FeedClient, Member
+from raftfast.net import Listener, PeerAuth, check_free, listen
+from raftfast.pubsub import Messages, PubSub, encoded, new_message
+from raftfast.records import NodeRecord, OpenSlots
+from raftfast.runtime import procedures
+from raftfast.runtime.clocks import ClockWatch
+from raftfast.runtime.comparison import Comparison
+from raftfast.runtime.engine import Engine
+from raftfast.runtime.modules import Modules
+from raftfast.runtime.opening import Opened, give_up, new_id, open_member
+from raftfast.runtime.ready import is_ready, leads
+from raftfast.runtime.wait_uncancelled import wait_uncancelled
+from raftfast.statemachine import StateMachine
+from raftfast.status import Status
+from raftfast.storage import refuse_if_in_use
+from raftfast.typed.shared import Machine, N, NodeCalls, S, Shared
+
 from . import forked
 from .access import Access, Secret
 from .arguments import (

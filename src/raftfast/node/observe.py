@@ -5,14 +5,14 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 
-from ..cluster.snapshot import node_lines
-from ..consensus import Standing
-from ..member import Member
-from ..messages import Role
-from ..records import NodeRecord
-from ..runtime.engine import Engine
-from ..runtime.ready import waits_for
-from ..status import LinkStatus, PeerStatus, Status
+from raftfast.cluster.snapshot import node_lines
+from raftfast.consensus import Standing
+from raftfast.member import Member
+from raftfast.messages import Role
+from raftfast.records import NodeRecord
+from raftfast.runtime.engine import Engine
+from raftfast.runtime.ready import waits_for
+from raftfast.status import LinkStatus, PeerStatus, Status
 
 __all__ = ["digest_steps", "holding_back", "members_of", "status_of", "unjoined_at"]
 

@@ -9,8 +9,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from ..errors import Busy, StorageError
-from ..runtime.engine import Engine
+from raftfast.errors import Busy, StorageError
+from raftfast.runtime.engine import Engine
+
 from .session import gave_up
 
 __all__ = ["Proposer"]

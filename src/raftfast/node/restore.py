@@ -12,7 +12,7 @@ from collections.abc import Iterable, Set
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from ..cluster.entries import (
+from raftfast.cluster.entries import (
     AddVoter,
     DelVoter,
     Entry,
@@ -22,16 +22,16 @@ from ..cluster.entries import (
     carries_commands,
     parse_entry,
 )
-from ..cluster.members import ranges_of
-from ..cluster.snapshot import state_of
-from ..cluster.state import ClusterState, VerdictKind
-from ..consensus import Standing
-from ..consensus.voters import VoterHistory
-from ..errors import ParseError, SnapshotError, StorageError
-from ..member import Identity, Origin
-from ..records import Address, HardState, NodesConf, StoredState
-from ..storage import CONF_NAME, LOCK_NAME, BackupFile, Disk, Storage, copy_aside, inspect, refusal_of
-from ..storage.disk import error_at
+from raftfast.cluster.members import ranges_of
+from raftfast.cluster.snapshot import state_of
+from raftfast.cluster.state import ClusterState, VerdictKind
+from raftfast.consensus import Standing
+from raftfast.consensus.voters import VoterHistory
+from raftfast.errors import ParseError, SnapshotError, StorageError
+from raftfast.member import Identity, Origin
+from raftfast.records import Address, HardState, NodesConf, StoredState
+from raftfast.storage import CONF_NAME, LOCK_NAME, BackupFile, Disk, Storage, copy_aside, inspect, refusal_of
+from raftfast.storage.disk import error_at
 
 __all__ = ["Recovery", "Restored", "plan_of_folder", "plan_recovery", "recover", "restore"]
 

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import Any, Self
 
-from ..errors import Busy, Dropped, Expired, ProposalTimeout, RaftError, TimedOut
-from ..hot import batch
-from ..replica.proposals import ClientSession, Proposals, SessionOver
-from ..runtime.engine import Engine
+from raftfast.errors import Busy, Dropped, Expired, ProposalTimeout, RaftError, TimedOut
+from raftfast.hot import batch
+from raftfast.replica.proposals import ClientSession, Proposals, SessionOver
+from raftfast.runtime.engine import Engine
 
 __all__ = ["Session", "gave_up"]
 

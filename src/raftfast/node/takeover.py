@@ -16,12 +16,12 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
-from ..member import FeedClient
-from ..records import Address
-from ..runtime.engine import Engine
-from ..runtime.opening import Loading, give_up, load_folder, restore_member
-from ..storage import FolderInUse, Storage, refuse_if_in_use
-from ..typed.router import Router
+from raftfast.member import FeedClient
+from raftfast.records import Address
+from raftfast.runtime.engine import Engine
+from raftfast.runtime.opening import Loading, give_up, load_folder, restore_member
+from raftfast.storage import FolderInUse, Storage, refuse_if_in_use
+from raftfast.typed.router import Router
 
 __all__ = ["Takeover"]
 

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from ..errors import ConfigError
-from ..net.threads import in_own_thread
+from raftfast.errors import ConfigError
+from raftfast.net.threads import in_own_thread
 
 __all__ = ["Watched"]
 

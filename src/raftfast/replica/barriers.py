@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ..config import Config
-from ..errors import NotLinearizable
-from ..hot import batch as hot_batch
+from raftfast.config import Config
+from raftfast.errors import NotLinearizable
+from raftfast.hot import batch as hot_batch
+
 from .orders import Answer
 
 __all__ = ["Barriers", "RemoteRead"]

@@ -13,10 +13,11 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import NamedTuple
 
-from ..cluster.entries import NodeForget, NodeInfo, parse_entry
-from ..cluster.state import VerdictKind
-from ..errors import Conflict, Dropped, EntryError, Expired, Rejected, UnknownOutcome
-from ..messages import ForgetVoter, Module, Propose, Reject
+from raftfast.cluster.entries import NodeForget, NodeInfo, parse_entry
+from raftfast.cluster.state import VerdictKind
+from raftfast.errors import Conflict, Dropped, EntryError, Expired, Rejected, UnknownOutcome
+from raftfast.messages import ForgetVoter, Module, Propose, Reject
+
 from .context import Context
 from .links import LinkInfo, Links
 from .proposals import Proposals

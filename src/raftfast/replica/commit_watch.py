@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ..cluster.entries import Level
-from ..cluster.sessions import CLOSING, CLOSING_LEVEL, Sessions
-from ..consensus import Raft
+from raftfast.cluster.entries import Level
+from raftfast.cluster.sessions import CLOSING, CLOSING_LEVEL, Sessions
+from raftfast.consensus import Raft
 
 __all__ = ["CommitWatch"]
 

@@ -11,17 +11,18 @@ from dataclasses import replace
 from itertools import chain
 from typing import Any
 
-from ..cluster.members import bits_of, ranges_of
-from ..cluster.sessions import Sessions
-from ..cluster.snapshot import node_lines, session_part
-from ..config import Config
-from ..consensus import Raft, RandomSource, Standing
-from ..errors import SnapshotError
-from ..hot import log as hot_log
-from ..hot import nodesconf
-from ..messages import Module, Publish
-from ..records import Address, NodeRecord, OpenSlots, StoredState
-from ..statemachine import LeveledMachine, LiveSnapshot, StateMachine
+from raftfast.cluster.members import bits_of, ranges_of
+from raftfast.cluster.sessions import Sessions
+from raftfast.cluster.snapshot import node_lines, session_part
+from raftfast.config import Config
+from raftfast.consensus import Raft, RandomSource, Standing
+from raftfast.errors import SnapshotError
+from raftfast.hot import log as hot_log
+from raftfast.hot import nodesconf
+from raftfast.messages import Module, Publish
+from raftfast.records import Address, NodeRecord, OpenSlots, StoredState
+from raftfast.statemachine import LeveledMachine, LiveSnapshot, StateMachine
+
 from .ahead import Ahead
 from .commit_watch import CommitWatch
 from .orders import Answer, Capture, Event, Orders

@@ -8,7 +8,8 @@ from __future__ import annotations
 import json
 from typing import Any, NamedTuple
 
-from ..messages import Module
+from raftfast.messages import Module
+
 from .links import TOOLS
 
 __all__ = ["BEGIN", "BYE", "OFFER", "PIECE", "POLL", "REFUSAL", "WINDOW_BYTES", "FeedOffer", "FeedPoll", "module"]

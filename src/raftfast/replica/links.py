@@ -11,13 +11,14 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
-from ..cluster.members import canonical_address
-from ..errors import EntryError, ParseError
-from ..eviction import choose_victim
-from ..hot import nodesconf, wire
-from ..messages import Hello, Hi, Message, Module, Unknown
-from ..records import Address
-from ..version import LEVELS, VERSION
+from raftfast.cluster.members import canonical_address
+from raftfast.errors import EntryError, ParseError
+from raftfast.eviction import choose_victim
+from raftfast.hot import nodesconf, wire
+from raftfast.messages import Hello, Hi, Message, Module, Unknown
+from raftfast.records import Address
+from raftfast.version import LEVELS, VERSION
+
 from .context import Context
 from .phase import Phase
 from .traffic import TRAFFIC

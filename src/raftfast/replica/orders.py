@@ -6,9 +6,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from ..messages import Message
-from ..records import AppFile, HardState, StoredState
-from ..statemachine import LiveSnapshot
+from raftfast.messages import Message
+from raftfast.records import AppFile, HardState, StoredState
+from raftfast.statemachine import LiveSnapshot
 
 __all__ = [
     "Answer",

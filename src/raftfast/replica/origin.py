@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from ..cluster.entries import NodeJoin, parse_entry
-from ..cluster.members import canonical_address
-from ..cluster.snapshot import UNNAMED_LEVEL
-from ..cluster.state import ClusterState
-from ..consensus import Standing
-from ..errors import EntryError, StorageError
-from ..hot import nodesconf
-from ..records import Address, HardState, NodeRecord, NodesConf, OpenSlots
+from raftfast.cluster.entries import NodeJoin, parse_entry
+from raftfast.cluster.members import canonical_address
+from raftfast.cluster.snapshot import UNNAMED_LEVEL
+from raftfast.cluster.state import ClusterState
+from raftfast.consensus import Standing
+from raftfast.errors import EntryError, StorageError
+from raftfast.hot import nodesconf
+from raftfast.records import Address, HardState, NodeRecord, NodesConf, OpenSlots
 
 __all__ = ["Identity", "Origin", "PeerNames", "place_of"]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from collections.abc import Collection
 
-from ..config import Config
-from ..messages import Module
+from raftfast.config import Config
+from raftfast.messages import Module
 
 __all__ = ["NOTICE_LEVEL", "PAUSE_NOTICE", "ApplyPause"]
 

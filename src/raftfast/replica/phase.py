@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from enum import Enum
 
-from ..cluster.sessions import Sessions
-from ..consensus import Raft, Standing
+from raftfast.cluster.sessions import Sessions
+from raftfast.consensus import Raft, Standing
 
 __all__ = ["Phase", "phase_of"]
 

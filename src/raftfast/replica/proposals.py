@@ -11,11 +11,12 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any
 
-from ..cluster.sessions import CLOSING, Duplicate, Sessions
-from ..config import Config
-from ..errors import Busy, Dropped, Expired, RaftError, Rejected, StorageError, UnknownOutcome
-from ..hot import batch as hot_batch
-from ..messages import Reject
+from raftfast.cluster.sessions import CLOSING, Duplicate, Sessions
+from raftfast.config import Config
+from raftfast.errors import Busy, Dropped, Expired, RaftError, Rejected, StorageError, UnknownOutcome
+from raftfast.hot import batch as hot_batch
+from raftfast.messages import Reject
+
 from .orders import Answer
 
 __all__ = ["ClientSession", "Proposal", "Proposals", "SessionOver"]

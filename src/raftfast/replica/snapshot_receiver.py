@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from ..cluster.snapshot import parse_nodes
-from ..cluster.state import ClusterState
-from ..consensus import Standing
-from ..errors import SnapshotError
-from ..messages import InstallSnapshot, Message, SnapshotAck, SnapshotPiece
+from raftfast.cluster.snapshot import parse_nodes
+from raftfast.cluster.state import ClusterState
+from raftfast.consensus import Standing
+from raftfast.errors import SnapshotError
+from raftfast.messages import InstallSnapshot, Message, SnapshotAck, SnapshotPiece
+
 from .context import Context
 from .links import LinkInfo, Links
 from .orders import PieceWrite, SnapshotName

@@ -10,10 +10,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from ..config import Config
-from ..consensus import Progress, ProgressState
-from ..consensus.leading import Leadership
-from ..messages import InstallSnapshot, Message, SnapshotAck, SnapshotPiece
+from raftfast.config import Config
+from raftfast.consensus import Progress, ProgressState
+from raftfast.consensus.leading import Leadership
+from raftfast.messages import InstallSnapshot, Message, SnapshotAck, SnapshotPiece
+
 from .context import Context
 from .links import Links
 from .orders import Capture, PieceRead

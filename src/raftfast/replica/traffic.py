@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from .. import messages as m
+from raftfast import messages as m
 
 __all__ = ["TRAFFIC", "TrafficRule"]
 

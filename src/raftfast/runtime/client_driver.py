@@ -6,13 +6,14 @@ from collections import deque
 from collections.abc import Iterator
 from typing import cast
 
-from ..cluster.sessions import Sessions
-from ..cluster.snapshot import state_of
-from ..cluster.state import ClusterState
-from ..errors import SnapshotError
-from ..hot import nodesconf
-from ..member import FeedClient, Orders
-from ..storage import SnapshotHead, Storage
+from raftfast.cluster.sessions import Sessions
+from raftfast.cluster.snapshot import state_of
+from raftfast.cluster.state import ClusterState
+from raftfast.errors import SnapshotError
+from raftfast.hot import nodesconf
+from raftfast.member import FeedClient, Orders
+from raftfast.storage import SnapshotHead, Storage
+
 from .compaction import Compaction
 from .disk_space import DiskSpace
 from .driver import Driver

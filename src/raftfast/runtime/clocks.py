@@ -10,7 +10,8 @@ import logging
 import re
 import time
 
-from ..messages import Module
+from raftfast.messages import Module
+
 from .engine import Engine
 from .modules import Modules
 

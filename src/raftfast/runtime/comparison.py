@@ -11,8 +11,9 @@ import logging
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from ..messages import Module
-from ..statemachine import LiveSnapshot, StateMachine
+from raftfast.messages import Module
+from raftfast.statemachine import LiveSnapshot, StateMachine
+
 from .engine import Engine
 from .modules import Modules
 from .ready import is_ready, leads

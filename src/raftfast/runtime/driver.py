@@ -12,9 +12,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, cast
 
-from ..errors import NodeClosed, StorageError
-from ..hot import Offload, batch, lead
-from ..member import (
+from raftfast.errors import NodeClosed, StorageError
+from raftfast.hot import Offload, batch, lead
+from raftfast.member import (
     FollowerPath,
     LeaderPath,
     Member,
@@ -23,9 +23,10 @@ from ..member import (
     StoreJob,
     steady_path,
 )
-from ..messages import AppendEntries, Message, Module
-from ..statemachine import LeveledMachine, LiveSnapshot
-from ..storage import Storage
+from raftfast.messages import AppendEntries, Message, Module
+from raftfast.statemachine import LeveledMachine, LiveSnapshot
+from raftfast.storage import Storage
+
 from .command_context import new_command_context
 from .compaction import Compaction
 from .disk_space import DiskMonitor, DiskSpace

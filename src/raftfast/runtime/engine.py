@@ -16,13 +16,14 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar, cast
 
-from .. import portable
-from ..errors import NodeClosed, RaftError, StorageError, TimedOut
-from ..hot import Offload, batch, wire
-from ..member import Event, FeedClient, Member
-from ..messages import AppendEntries, Publish
-from ..net import Dialer, Link, PeerAuth
-from ..pubsub import PubSub
+from raftfast import portable
+from raftfast.errors import NodeClosed, RaftError, StorageError, TimedOut
+from raftfast.hot import Offload, batch, wire
+from raftfast.member import Event, FeedClient, Member
+from raftfast.messages import AppendEntries, Publish
+from raftfast.net import Dialer, Link, PeerAuth
+from raftfast.pubsub import PubSub
+
 from .client_driver import ClientDriver
 from .driver import Driver
 from .opening import Opened

@@ -11,15 +11,26 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Protocol
 
-from ..cluster.sessions import CLOSING_LEVEL
-from ..errors import EntryError, NodeClosed, RaftError, Rejected, StorageError
-from ..hot import batch
-from ..member import Member
-from ..messages import AppendEntries, Message, Module, Propose, Publish, ReadIndex, ReadIndexNo, ReadIndexOk, Reject
-from ..records import AppFile
-from ..replica.feed_messages import BEGIN, BYE, PIECE, POLL, REFUSAL, WINDOW_BYTES, FeedOffer, FeedPoll, module
-from ..replica.links import TOOLS
-from ..storage import SnapshotFile, Storage
+from raftfast.cluster.sessions import CLOSING_LEVEL
+from raftfast.errors import EntryError, NodeClosed, RaftError, Rejected, StorageError
+from raftfast.hot import batch
+from raftfast.member import Member
+from raftfast.messages import (
+    AppendEntries,
+    Message,
+    Module,
+    Propose,
+    Publish,
+    ReadIndex,
+    ReadIndexNo,
+    ReadIndexOk,
+    Reject,
+)
+from raftfast.records import AppFile
+from raftfast.replica.feed_messages import BEGIN, BYE, PIECE, POLL, REFUSAL, WINDOW_BYTES, FeedOffer, FeedPoll, module
+from raftfast.replica.links import TOOLS
+from raftfast.storage import SnapshotFile, Storage
+
 from .ready import is_ready, waits_for
 from .transfers import Transfers
 from .world import Jobs, Link, World

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import NamedTuple
 
-from ..member import StoreJob
-from ..records import StoredState
+from raftfast.member import StoreJob
+from raftfast.records import StoredState
 
 __all__ = ["Rewrite", "join_jobs"]
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ..messages import Module
+from raftfast.messages import Module
+
 from .engine import Engine
 
 __all__ = ["Modules"]

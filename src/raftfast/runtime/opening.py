@@ -12,15 +12,16 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import NamedTuple
 
-from ..cluster.sessions import Sessions
-from ..cluster.snapshot import split_sessions
-from ..config import Config
-from ..errors import SnapshotError, StorageError
-from ..member import FeedClient, Identity, Member, Origin, PeerNames
-from ..net import is_ours
-from ..records import Address, AppFile, NodesConf
-from ..statemachine import StateMachine
-from ..storage import Loaded, Storage
+from raftfast.cluster.sessions import Sessions
+from raftfast.cluster.snapshot import split_sessions
+from raftfast.config import Config
+from raftfast.errors import SnapshotError, StorageError
+from raftfast.member import FeedClient, Identity, Member, Origin, PeerNames
+from raftfast.net import is_ours
+from raftfast.records import Address, AppFile, NodesConf
+from raftfast.statemachine import StateMachine
+from raftfast.storage import Loaded, Storage
+
 from .disk_space import DiskSpace
 
 __all__ = [

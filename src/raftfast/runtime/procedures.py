@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import TypeVar
 
-from ..errors import Dropped, Rejected, StorageError
-from ..member import Capture
-from ..storage import SnapshotFile
+from raftfast.errors import Dropped, Rejected, StorageError
+from raftfast.member import Capture
+from raftfast.storage import SnapshotFile
+
 from .driver import Driver
 
 __all__ = ["Procedure", "end", "lend_snapshot", "reset", "settle", "start", "transfer_leadership"]

@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import contextlib
 
-from ..cluster.sessions import Sessions
-from ..cluster.snapshot import UNNAMED_LEVEL, node_lines
-from ..cluster.state import ClusterState
-from ..errors import SnapshotError, StorageError
-from ..member import Capture, Member, Orders, PieceRead, PieceWrite
-from ..records import AppFile, StoredState
-from ..replica.orders import SnapshotName
-from ..storage import IncomingSnapshot, SnapshotFile, Storage
+from raftfast.cluster.sessions import Sessions
+from raftfast.cluster.snapshot import UNNAMED_LEVEL, node_lines
+from raftfast.cluster.state import ClusterState
+from raftfast.errors import SnapshotError, StorageError
+from raftfast.member import Capture, Member, Orders, PieceRead, PieceWrite
+from raftfast.records import AppFile, StoredState
+from raftfast.replica.orders import SnapshotName
+from raftfast.storage import IncomingSnapshot, SnapshotFile, Storage
+
 from .compaction import Compaction, try_storing
 from .disk_space import DiskSpace
 from .opening import restore_state

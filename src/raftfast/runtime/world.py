@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, Protocol
 
-from ..hot import Offload
-from ..member import Event
-from ..messages import AppendEntries, Message
-from ..statemachine import LiveSnapshot
+from raftfast.hot import Offload
+from raftfast.member import Event
+from raftfast.messages import AppendEntries, Message
+from raftfast.statemachine import LiveSnapshot
+
 from .group_commit import Rewrite
 
 __all__ = ["Done", "Jobs", "Link", "Worker", "World", "answer_callers"]

@@ -11,9 +11,10 @@ import os
 import secrets
 from pathlib import Path
 
-from ..commands import OK, Members, ReplyError, Value, integer, text
-from ..node.text_files import as_utf8
-from ..storage.disk import Disk
+from raftfast.commands import OK, Members, ReplyError, Value, integer, text
+from raftfast.node.text_files import as_utf8
+from raftfast.storage.disk import Disk
+
 from .command import CATEGORIES, Client, commands
 from .users import AclError, User, Users, check_name
 

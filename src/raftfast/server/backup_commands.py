@@ -10,8 +10,9 @@ import asyncio
 import secrets
 from dataclasses import dataclass
 
-from ..commands import OK, ReplyError, Value, integer
-from ..node.backup import Backup
+from raftfast.commands import OK, ReplyError, Value, integer
+from raftfast.node.backup import Backup
+
 from .command import Client, PortState, commands
 
 __all__ = ["COMMANDS", "MAX_PIECE_BYTES"]

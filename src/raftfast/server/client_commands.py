@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import time
 
-from ..commands import OK, ReplyError, StatusReply, Text, Value, integer, parse_int, text
+from raftfast.commands import OK, ReplyError, StatusReply, Text, Value, integer, parse_int, text
+
 from .command import Client, commands
 from .info import COMPATIBLE_VERSION
 from .pubsub_commands import unsubscribe_all

@@ -17,14 +17,15 @@ from collections.abc import Callable, Iterable
 from ssl import SSLContext
 from typing import Any
 
-from .. import portable
-from ..commands import Row, put
-from ..errors import ConfigError
-from ..net import Acceptor
-from ..node import Node
-from ..pubsub import PubSub
-from ..store import COMMANDS, KeyValueStore, encode_command
-from ..typed.lifetimes import sweep
+from raftfast import portable
+from raftfast.commands import Row, put
+from raftfast.errors import ConfigError
+from raftfast.net import Acceptor
+from raftfast.node import Node
+from raftfast.pubsub import PubSub
+from raftfast.store import COMMANDS, KeyValueStore, encode_command
+from raftfast.typed.lifetimes import sweep
+
 from . import (
     acl_commands,
     backup_commands,

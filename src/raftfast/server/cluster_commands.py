@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import ipaddress
 
-from ..cluster.keyslot import key_slot
-from ..commands import OK, ReplyError, Value, integer, text
-from ..config import BUS_PORT_OFFSET
-from ..records import SLOTS
+from raftfast.cluster.keyslot import key_slot
+from raftfast.commands import OK, ReplyError, Value, integer, text
+from raftfast.config import BUS_PORT_OFFSET
+from raftfast.records import SLOTS
+
 from .command import Client, commands
 from .kv.key_commands import indexed
 from .resp import Reply

@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator, Set
 from dataclasses import replace
 
-from ..cluster.members import ClusterMember, member_of
-from ..commands import Encoded, ReplyError, Text, Value, encode_reply, text
-from ..records import Address, NodeRecord, is_loopback
+from raftfast.cluster.members import ClusterMember, member_of
+from raftfast.commands import Encoded, ReplyError, Text, Value, encode_reply, text
+from raftfast.records import Address, NodeRecord, is_loopback
+
 from .command import Client, commands
 from .resp import Parts, Reply
 from .topology import Topology

@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar, cast
 
-from ..commands import Encoded, ReplyError, Row, encode_reply
-from ..errors import (
+from raftfast.commands import Encoded, ReplyError, Row, encode_reply
+from raftfast.errors import (
     Busy,
     ClusterReset,
     Conflict,
@@ -29,9 +29,10 @@ from ..errors import (
     StorageError,
     UnknownOutcome,
 )
-from ..node import Node
-from ..pubsub import KINDS, PubSub, Receiver
-from ..store import KeyValueStore
+from raftfast.node import Node
+from raftfast.pubsub import KINDS, PubSub, Receiver
+from raftfast.store import KeyValueStore
+
 from .resp import Limits, Reply
 from .topology import Topology, TopologySource, as_assigned
 from .users import Commands, User, Users

@@ -6,12 +6,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from ..commands import OK, ReplyError, Value, parse_int, text
-from ..errors import ConfigError
-from ..node.arguments import checked_label, labels_of
-from ..patterns import glob
-from ..records import Address
-from ..store import check_pattern
+from raftfast.commands import OK, ReplyError, Value, parse_int, text
+from raftfast.errors import ConfigError
+from raftfast.node.arguments import checked_label, labels_of
+from raftfast.patterns import glob
+from raftfast.records import Address
+from raftfast.store import check_pattern
+
 from .acl_commands import replace_file
 from .command import ENDPOINT_TYPES, Client, commands
 

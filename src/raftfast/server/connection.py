@@ -20,10 +20,11 @@ from dataclasses import replace
 from types import CoroutineType
 from typing import Any, cast
 
-from ..commands import ReplyError, Row, encode_reply, find
-from ..errors import Busy
-from ..pubsub import Delivery
-from ..store import Over
+from raftfast.commands import ReplyError, Row, encode_reply, find
+from raftfast.errors import Busy
+from raftfast.pubsub import Delivery
+from raftfast.store import Over
+
 from .command import (
     Client,
     ClientCommand,

@@ -13,8 +13,9 @@ import sys
 import time
 from collections.abc import Callable, Iterable
 
-from ..commands import Text, Value, text
-from ..version import VERSION
+from raftfast.commands import Text, Value, text
+from raftfast.version import VERSION
+
 from . import replication
 from .command import Client, commands
 from .pubsub_commands import pubsub_lines

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from ..commands import Encoded, Key, Push, ReplyError, Value, encode_reply
-from ..messages import Publish
-from ..patterns import glob
-from ..pubsub import CHANNELS, MAX_TOTAL_PATTERN_BYTES, PATTERNS, SHARD_CHANNELS, Delivery, Matcher, new_message
-from ..store import check_pattern
+from raftfast.commands import Encoded, Key, Push, ReplyError, Value, encode_reply
+from raftfast.messages import Publish
+from raftfast.patterns import glob
+from raftfast.pubsub import CHANNELS, MAX_TOTAL_PATTERN_BYTES, PATTERNS, SHARD_CHANNELS, Delivery, Matcher, new_message
+from raftfast.store import check_pattern
+
 from .command import Client, commands, refuse_if_not_allowed
 from .resp import Parts, Reply, gathered
 

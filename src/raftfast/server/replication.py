@@ -5,8 +5,9 @@ Both describe the replication of data (see `topology`), not the roles in Raft.
 
 from __future__ import annotations
 
-from ..cluster.members import ClusterMember
-from ..commands import Value
+from raftfast.cluster.members import ClusterMember
+from raftfast.commands import Value
+
 from .cluster_views import endpoint
 from .command import Client, commands
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from ..commands import Value, parse_int, pieces_of
+from raftfast.commands import Value, parse_int, pieces_of
 
 __all__ = ["Limits", "Parts", "Reply", "RequestParser", "gathered"]
 

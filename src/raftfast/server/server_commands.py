@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import time
 
-from ..commands import Encoded, Members, ReplyError, Row, StatusReply, Value, encode_reply, find
+from raftfast.commands import Encoded, Members, ReplyError, Row, StatusReply, Value, encode_reply, find
+
 from .command import Client, commands
 from .resp import Parts, Reply
 from .usage import arguments_of

@@ -7,8 +7,9 @@ own rules (NODESCONF 3.3).
 
 from __future__ import annotations
 
-from ..commands import OK, ReplyError, Value, integer, text
-from ..records import SLOTS
+from raftfast.commands import OK, ReplyError, Value, integer, text
+from raftfast.records import SLOTS
+
 from .command import Client, commands
 from .state_checks import check_state, checked_change
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-from ..commands import ReplyError
-from ..errors import Rejected
+from raftfast.commands import ReplyError
+from raftfast.errors import Rejected
+
 from .command import Client
 
 __all__ = ["check_state", "checked_change"]

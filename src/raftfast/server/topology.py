@@ -10,10 +10,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ..cluster.members import ClusterMember
-from ..cluster.view import Metadata, one_shard
-from ..node import Node
-from ..records import OpenSlots
+from raftfast.cluster.members import ClusterMember
+from raftfast.cluster.view import Metadata, one_shard
+from raftfast.node import Node
+from raftfast.records import OpenSlots
 
 __all__ = ["Topology", "TopologySource", "as_assigned", "as_one_shard"]
 

@@ -10,8 +10,9 @@ from __future__ import annotations
 import inspect
 import itertools
 
-from ..commands import NO_LIST, OK, Encoded, Key, ReplyError, Row, StatusReply, Value, encode_reply, split
-from ..store import check_keys
+from raftfast.commands import NO_LIST, OK, Encoded, Key, ReplyError, Row, StatusReply, Value, encode_reply, split
+from raftfast.store import check_keys
+
 from .command import Client, ClientCommand, commands, refusal_of, refuse_if_not_allowed
 from .kv.key_commands import as_transaction, propose_and_wait, read_or_propose
 from .kv.scripts import is_store_command, needs_lua

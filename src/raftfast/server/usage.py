@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, replace
 
-from ..commands import Members, StatusReply, Value
+from raftfast.commands import Members, StatusReply, Value
 
 __all__ = ["arguments_of"]
 

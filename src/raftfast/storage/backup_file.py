@@ -13,8 +13,9 @@ import secrets
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from ..errors import SnapshotError, StorageError
-from ..hot import nodesconf
+from raftfast.errors import SnapshotError, StorageError
+from raftfast.hot import nodesconf
+
 from .disk import Disk, error_at, read_exactly, read_pieces, write_all
 from .snapshot_files import SnapshotHead
 

@@ -10,11 +10,12 @@ import re
 from collections.abc import Iterator
 from dataclasses import replace
 
-from ..errors import InvariantViolation, ParseError
-from ..hot import nodesconf
-from ..hot.nodesconf_filled import FILL_LEVEL
-from ..records import AppFile, HardState, NodeRecord, NodesConf, StoredState
-from ..version import LEVELS
+from raftfast.errors import InvariantViolation, ParseError
+from raftfast.hot import nodesconf
+from raftfast.hot.nodesconf_filled import FILL_LEVEL
+from raftfast.records import AppFile, HardState, NodeRecord, NodesConf, StoredState
+from raftfast.version import LEVELS
+
 from .disk import PIECE_BYTES, error_at
 
 __all__ = ["app_of", "head_of", "inspect", "log_texts", "refusal_of", "salt_of", "stored_in"]

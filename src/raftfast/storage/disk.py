@@ -14,9 +14,9 @@ import sys
 import time
 from collections.abc import Iterator
 
-from .. import descriptors, portable
-from ..errors import StorageError
-from ..hot import PythonWriter, Writer
+from raftfast import descriptors, portable
+from raftfast.errors import StorageError
+from raftfast.hot import PythonWriter, Writer
 
 __all__ = ["PIECE_BYTES", "Disk", "check_written", "error_at", "open_new", "read_exactly", "read_pieces", "write_all"]
 

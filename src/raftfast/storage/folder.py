@@ -14,10 +14,11 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 
-from .. import descriptors
-from ..errors import InvariantViolation, SnapshotError, StorageError
-from ..hot import nodesconf
-from ..records import AppFile
+from raftfast import descriptors
+from raftfast.errors import InvariantViolation, SnapshotError, StorageError
+from raftfast.hot import nodesconf
+from raftfast.records import AppFile
+
 from .disk import PIECE_BYTES, Disk, error_at, read_pieces, write_all
 
 __all__ = ["CONF_NAME", "LOCK_NAME", "AppWriter", "Folder", "FolderInUse", "check_app", "refuse_if_in_use"]

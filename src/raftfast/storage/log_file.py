@@ -8,9 +8,10 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 
-from ..hot import nodesconf
-from ..hot.nodesconf_filled import SEAL_BYTES, seal, write_sealed
-from ..records import HardState
+from raftfast.hot import nodesconf
+from raftfast.hot.nodesconf_filled import SEAL_BYTES, seal, write_sealed
+from raftfast.records import HardState
+
 from .disk import PIECE_BYTES, Disk, check_written, read_exactly, read_pieces, write_all
 
 __all__ = ["ConfFile"]

@@ -9,9 +9,10 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
-from ..errors import ParseError, StorageError
-from ..hot import nodesconf
-from ..hot.nodesconf_filled import BLANK, SEAL, SEAL_BYTES
+from raftfast.errors import ParseError, StorageError
+from raftfast.hot import nodesconf
+from raftfast.hot.nodesconf_filled import BLANK, SEAL, SEAL_BYTES
+
 from .disk import PIECE_BYTES, Disk, error_at, open_new, read_exactly, write_all
 from .folder import CONF_NAME, Folder
 

@@ -10,8 +10,9 @@ import contextlib
 import os
 import re
 
-from ..errors import SnapshotError, StorageError
-from ..records import AppFile
+from raftfast.errors import SnapshotError, StorageError
+from raftfast.records import AppFile
+
 from .disk import error_at, read_exactly
 from .folder import AppWriter, Folder
 

@@ -13,10 +13,11 @@ import secrets
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from ..errors import InvariantViolation, ParseError, StorageError
-from ..hot import Writer, nodesconf
-from ..hot.nodesconf_filled import MAX_FILLER_BYTES
-from ..records import AppFile, HardState, NodesConf, StoredState
+from raftfast.errors import InvariantViolation, ParseError, StorageError
+from raftfast.hot import Writer, nodesconf
+from raftfast.hot.nodesconf_filled import MAX_FILLER_BYTES
+from raftfast.records import AppFile, HardState, NodesConf, StoredState
+
 from .conffile import head_of, log_texts, next_hard_state, refusal_of, rewritten_hard_state, salt_of, stored_in
 from .disk import Disk, check_written, error_at, open_new, read_exactly, write_all
 from .folder import CONF_NAME, Folder, check_app

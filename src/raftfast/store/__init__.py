@@ -6,7 +6,8 @@ anything else that could make two members differ. `table.py` explains how to add
 
 from __future__ import annotations
 
-from ..commands import ReplyError, decode_result
+from raftfast.commands import ReplyError, decode_result
+
 from .common import MAX_KEY_BYTES, check_keys, check_pattern
 from .key_value_machine import KeyValueStore
 from .keyspace import Over

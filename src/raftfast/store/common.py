@@ -6,10 +6,11 @@ from collections.abc import Collection, Sequence
 from random import Random
 from typing import TypeVar
 
-from ..commands.numbers import MAX_INT64, double_of, integer
-from ..commands.replies import ReplyError
-from ..commands.table import Row
-from ..patterns import MAX_PATTERN_BYTES, glob
+from raftfast.commands.numbers import MAX_INT64, double_of, integer
+from raftfast.commands.replies import ReplyError
+from raftfast.commands.table import Row
+from raftfast.patterns import MAX_PATTERN_BYTES, glob
+
 from .keyspace import Keyspace, StoredValue, keys_from_hash
 
 __all__ = [

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from ..commands.numbers import MAX_INT64, integer, parse_int
-from ..commands.replies import OK, ReplyError, StatusReply, Value, text
-from ..commands.table import Key
-from ..patterns import MAX_PATTERN_BYTES
+from raftfast.commands.numbers import MAX_INT64, integer, parse_int
+from raftfast.commands.replies import OK, ReplyError, StatusReply, Value, text
+from raftfast.commands.table import Key
+from raftfast.patterns import MAX_PATTERN_BYTES
+
 from .collection import Collection
 from .common import cursor_of, options_of
 from .keyspace import Keyspace

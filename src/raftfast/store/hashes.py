@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
-from ..commands.numbers import MAX_INT64, as_text, floating, integer
-from ..commands.replies import OK, Pairs, ReplyError, Value
-from ..commands.table import Key
+from raftfast.commands.numbers import MAX_INT64, as_text, floating, integer
+from raftfast.commands.replies import OK, Pairs, ReplyError, Value
+from raftfast.commands.table import Key
+
 from .collection import Collection
 from .common import amount_of, cursor_of, pick_random, scan_elements
 from .keyspace import Keyspace

@@ -9,9 +9,10 @@ import hashlib
 import itertools
 from collections.abc import Iterable, Iterator
 
-from ..commands.replies import ReplyError, Value, bounded, encode_reply
-from ..statemachine import LeveledMachine
-from ..version import VERSION
+from raftfast.commands.replies import ReplyError, Value, bounded, encode_reply
+from raftfast.statemachine import LeveledMachine
+from raftfast.version import VERSION
+
 from . import generic, hashes, lists, scripts, sets, sorted_sets, store_snapshot, streams, strings, transactions
 from .keyspace import Keyspace
 from .store_commands import decode_command, now_ms, verb_of

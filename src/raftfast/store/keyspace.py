@@ -21,10 +21,11 @@ from contextlib import contextmanager, suppress
 from random import Random
 from typing import Any, ClassVar, Generic, TypeAlias, TypeVar, overload
 
-from ..cluster.keyslot import key_slot
-from ..commands.replies import ReplyError
-from ..patterns import glob
-from ..records import SLOTS
+from raftfast.cluster.keyslot import key_slot
+from raftfast.commands.replies import ReplyError
+from raftfast.patterns import glob
+from raftfast.records import SLOTS
+
 from .collection import Collection
 
 __all__ = ["BUCKETS", "Buckets", "Keyspace", "Over", "StoredValue", "keys_from_hash"]

@@ -6,9 +6,10 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from ..commands.numbers import integer
-from ..commands.replies import NO_LIST, OK, ReplyError, Value
-from ..commands.table import Key, KeysAndTimeout
+from raftfast.commands.numbers import integer
+from raftfast.commands.replies import NO_LIST, OK, ReplyError, Value
+from raftfast.commands.table import Key, KeysAndTimeout
+
 from .collection import Collection
 from .common import amount_of, count_of, first_key_with, options_of, seconds_of, window
 from .keyspace import Keyspace

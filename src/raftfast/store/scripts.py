@@ -11,9 +11,10 @@ from collections.abc import Callable
 from functools import partial
 from hashlib import sha1
 
-from ..commands.numbers import integer
-from ..commands.replies import OK, ReplyError, Value
-from ..commands.table import KeyCount
+from raftfast.commands.numbers import integer
+from raftfast.commands.replies import OK, ReplyError, Value
+from raftfast.commands.table import KeyCount
+
 from . import generic, hashes, lists, sets, sorted_sets, strings
 from .common import MAX_KEY_BYTES
 from .hashes import Hash

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 
-from ..commands.numbers import parse_int
-from ..commands.replies import Members, ReplyError, Value
-from ..commands.table import Key, KeyCount
+from raftfast.commands.numbers import parse_int
+from raftfast.commands.replies import Members, ReplyError, Value
+from raftfast.commands.table import Key, KeyCount
+
 from .collection import Collection
 from .common import amount_of, count_of, cursor_of, options_of, pick_random, scan_elements
 from .keyspace import Keyspace

@@ -13,9 +13,10 @@ from itertools import chain, islice
 from math import isnan
 from operator import itemgetter
 
-from ..commands.numbers import double_of, integer
-from ..commands.replies import NO_LIST, Pairs, ReplyError, Value, double
-from ..commands.table import Key, KeysAndTimeout
+from raftfast.commands.numbers import double_of, integer
+from raftfast.commands.replies import NO_LIST, Pairs, ReplyError, Value, double
+from raftfast.commands.table import Key, KeysAndTimeout
+
 from .collection import Collection
 from .common import count_of, cursor_of, first_key_with, scan_elements, window
 from .keyspace import Keyspace

@@ -16,7 +16,8 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
-from ..errors import SnapshotError
+from raftfast.errors import SnapshotError
+
 from .collection import Collection
 from .hashes import Hash
 from .keyspace import Keyspace, StoredValue

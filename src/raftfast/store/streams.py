@@ -8,9 +8,10 @@ from contextlib import suppress
 from itertools import accumulate
 from typing import TypeAlias
 
-from ..commands.numbers import MAX_INT64, integer
-from ..commands.replies import NO_LIST, Named, ReplyError, Value
-from ..commands.table import Key, StreamKeys
+from raftfast.commands.numbers import MAX_INT64, integer
+from raftfast.commands.replies import NO_LIST, Named, ReplyError, Value
+from raftfast.commands.table import Key, StreamKeys
+
 from .collection import Collection
 from .common import options_of
 from .keyspace import Keyspace, Over

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from ..commands.numbers import MAX_INT64, as_text, floating, integer
-from ..commands.replies import OK, ReplyError, Value
-from ..commands.table import Key, Pair
+from raftfast.commands.numbers import MAX_INT64, as_text, floating, integer
+from raftfast.commands.replies import OK, ReplyError, Value
+from raftfast.commands.table import Key, Pair
+
 from .common import expiry_from_options, options_of
 from .keyspace import Keyspace
 from .table import commands

@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from ..commands.replies import ReplyError, Value
-from ..commands.table import Row, find, put
+from raftfast.commands.replies import ReplyError, Value
+from raftfast.commands.table import Row, find, put
+
 from .keyspace import Keyspace
 
 __all__ = ["COMMANDS", "commands", "execute"]

@@ -5,9 +5,10 @@ WATCH is a log entry, too. It makes all members record when the key changes. For
 
 from __future__ import annotations
 
-from ..commands.numbers import integer
-from ..commands.replies import MAX_REPLY_BYTES, NO_LIST, TOO_LARGE, ReplyError, Value, size_of
-from ..commands.table import Key
+from raftfast.commands.numbers import integer
+from raftfast.commands.replies import MAX_REPLY_BYTES, NO_LIST, TOO_LARGE, ReplyError, Value, size_of
+from raftfast.commands.table import Key
+
 from .keyspace import Keyspace
 from .table import COMMANDS, commands, execute
 

@@ -12,9 +12,10 @@ from collections import defaultdict
 from random import Random
 from typing import Any, cast
 
-from ..commands.replies import ReplyError, Value
-from ..commands.table import find
-from ..patterns import glob
+from raftfast.commands.replies import ReplyError, Value
+from raftfast.commands.table import find
+from raftfast.patterns import glob
+
 from .common import check_keys
 from .keyspace import BUCKETS, Buckets, Keyspace, StoredValue
 from .streams import with_id

@@ -13,13 +13,14 @@ from math import inf
 from random import Random
 from typing import TYPE_CHECKING, cast
 
-from ..cluster.entries import Failover, SlotChange, parse_entry
-from ..cluster.members import ClusterMember
-from ..errors import RaftError
-from ..member import Member
-from ..membership.roles import DataPlane
-from ..node.changes import MembershipCalls
-from ..runtime.engine import Engine
+from raftfast.cluster.entries import Failover, SlotChange, parse_entry
+from raftfast.cluster.members import ClusterMember
+from raftfast.errors import RaftError
+from raftfast.member import Member
+from raftfast.membership.roles import DataPlane
+from raftfast.node.changes import MembershipCalls
+from raftfast.runtime.engine import Engine
+
 from .change_history import ChangeCall, Goal, check_history
 from .faults import draw_config, draw_faults
 from .loop import NodeLoop

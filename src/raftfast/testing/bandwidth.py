@@ -7,8 +7,9 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import Generic, Protocol, TypeVar
 
-from ..hot import wire
-from ..messages import Message
+from raftfast.hot import wire
+from raftfast.messages import Message
+
 from .timeline import Timeline
 
 __all__ = ["SendBuffer", "SlowPath"]

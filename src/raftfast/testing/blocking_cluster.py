@@ -11,12 +11,13 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Self
 
-from .. import node as _node
-from ..blocking import Node
-from ..config import Config
-from ..node.loop_thread import LoopThread
-from ..statemachine import StateMachine
-from ..typed.state import State
+from raftfast import node as _node
+from raftfast.blocking import Node
+from raftfast.config import Config
+from raftfast.node.loop_thread import LoopThread
+from raftfast.statemachine import StateMachine
+from raftfast.typed.state import State
+
 from .cluster import DEFAULT_TIMEOUT, POLL_INTERVAL, Cluster
 
 __all__ = ["BlockingCluster"]

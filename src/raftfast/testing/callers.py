@@ -11,12 +11,13 @@ from contextlib import suppress
 from dataclasses import replace
 from random import Random
 
-from ..errors import RaftError
-from ..typed.containers import SharedDict
-from ..typed.locks import Lease, Lock, singleton
-from ..typed.router import TABLES
-from ..typed.tables import Tables
-from ..typed.workers import hand_back
+from raftfast.errors import RaftError
+from raftfast.typed.containers import SharedDict
+from raftfast.typed.locks import Lease, Lock, singleton
+from raftfast.typed.router import TABLES
+from raftfast.typed.tables import Tables
+from raftfast.typed.workers import hand_back
+
 from .faults import draw_config, draw_faults
 from .invariants import BrokenInvariant
 from .job_callers import QUEUES, JobCallers

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..cluster.snapshot import node_lines
-from ..consensus.voters import is_majority
-from ..member import Member
-from ..runtime.ready import is_ready
+from raftfast.cluster.snapshot import node_lines
+from raftfast.consensus.voters import is_majority
+from raftfast.member import Member
+from raftfast.runtime.ready import is_ready
 
 if TYPE_CHECKING:
     from .process import SimulatedNode

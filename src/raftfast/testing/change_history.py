@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
 
-from ..cluster.entries import (
+from raftfast.cluster.entries import (
     DelVoter,
     Entry,
     Failover,
@@ -31,8 +31,9 @@ from ..cluster.entries import (
     carries_commands,
     parse_entry,
 )
-from ..cluster.state import ClusterState, VerdictKind
-from ..errors import RaftError
+from raftfast.cluster.state import ClusterState, VerdictKind
+from raftfast.errors import RaftError
+
 from .oracles import BrokenInvariant
 
 __all__ = ["ChangeCall", "Goal", "check_history"]

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from ..member import FeedClient, Origin, PeerNames
-from ..runtime.client_driver import ClientDriver
+from raftfast.member import FeedClient, Origin, PeerNames
+from raftfast.runtime.client_driver import ClientDriver
+
 from .invariants import BrokenInvariant, MachineWatch
 from .machine import WatchedMachine
 from .process import SimulatedNode

@@ -13,12 +13,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from ..config import Config
-from ..errors import MeetError, NodeClosed
-from ..messages import Role
-from ..node import Node
-from ..statemachine import StateMachine
-from ..typed.state import State
+from raftfast.config import Config
+from raftfast.errors import MeetError, NodeClosed
+from raftfast.messages import Role
+from raftfast.node import Node
+from raftfast.statemachine import StateMachine
+from raftfast.typed.state import State
 
 __all__ = ["DEFAULT_TIMEOUT", "POLL_INTERVAL", "Cluster"]
 

@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ..hot import Offload, wire
-from ..messages import AppendEntries, Message
-from ..runtime.world import Done, Link, Worker
+from raftfast.hot import Offload, wire
+from raftfast.messages import AppendEntries, Message
+from raftfast.runtime.world import Done, Link, Worker
+
 from .simulated_disk import SimulatedDisk
 
 __all__ = ["DiskThread"]

@@ -16,8 +16,8 @@ from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from ..hot.codec_record import RecordShape
-from ..hot.codec_shapes import (
+from raftfast.hot.codec_record import RecordShape
+from raftfast.hot.codec_shapes import (
     ChoiceShape,
     CollectionShape,
     ConvertedShape,
@@ -30,10 +30,10 @@ from ..hot.codec_shapes import (
     TupleShape,
     UnionShape,
 )
-from ..typed.builtin_types import Flags
-from ..typed.encoding import MAX_DEPTH, Form, form_of
-from ..typed.hints import HOOKS
-from ..typed.state import State
+from raftfast.typed.builtin_types import Flags
+from raftfast.typed.encoding import MAX_DEPTH, Form, form_of
+from raftfast.typed.hints import HOOKS
+from raftfast.typed.state import State
 
 __all__ = ["commands_of", "value_of"]
 

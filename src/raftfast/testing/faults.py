@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, fields, replace
 from random import Random
 
-from ..config import Config
+from raftfast.config import Config
 
 __all__ = ["CALM", "Faults", "draw_config", "draw_faults"]
 

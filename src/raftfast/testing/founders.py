@@ -9,9 +9,9 @@ from collections.abc import Set
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from ..consensus import Standing
-from ..consensus.voters import VoterHistory, is_majority
-from ..hot import nodesconf
+from raftfast.consensus import Standing
+from raftfast.consensus.voters import VoterHistory, is_majority
+from raftfast.hot import nodesconf
 
 if TYPE_CHECKING:
     from .process import SimulatedNode

@@ -9,15 +9,15 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..cluster.entries import NodeForget, NodeJoin, carries_commands, parse_entry
-from ..cluster.snapshot import node_lines
-from ..cluster.state import ClusterState, VerdictKind
-from ..consensus import Progress, Standing
-from ..consensus.voters import founds_at, voter_change
-from ..errors import EntryError, Expired
-from ..hot import batch
-from ..member import Member, StoreJob
-from ..messages import (
+from raftfast.cluster.entries import NodeForget, NodeJoin, carries_commands, parse_entry
+from raftfast.cluster.snapshot import node_lines
+from raftfast.cluster.state import ClusterState, VerdictKind
+from raftfast.consensus import Progress, Standing
+from raftfast.consensus.voters import founds_at, voter_change
+from raftfast.errors import EntryError, Expired
+from raftfast.hot import batch
+from raftfast.member import Member, StoreJob
+from raftfast.messages import (
     AppendEntries,
     AppendEntriesAck,
     Hello,
@@ -28,6 +28,7 @@ from ..messages import (
     Vote,
     VoteRequest,
 )
+
 from .machine import Watch, split_command
 from .network import End
 from .oracles import BrokenInvariant, SessionOracle, ShardOracle

@@ -10,8 +10,9 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
-from ..errors import RaftError
-from ..typed.queues import Job, SharedQueue
+from raftfast.errors import RaftError
+from raftfast.typed.queues import Job, SharedQueue
+
 from .invariants import BrokenInvariant
 from .queue_model import Model
 from .service import Service

@@ -10,10 +10,11 @@ from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from itertools import chain
 
-from ..errors import InvariantViolation, RaftError, SnapshotError
-from ..statemachine import LeveledMachine, LiveSnapshot, StateMachine
-from ..typed.router import Router
-from ..typed.state import State
+from raftfast.errors import InvariantViolation, RaftError, SnapshotError
+from raftfast.statemachine import LeveledMachine, LiveSnapshot, StateMachine
+from raftfast.typed.router import Router
+from raftfast.typed.state import State
+
 from .states import MachineFault, excerpt
 
 __all__ = ["Registers", "Watch", "WatchedMachine", "split_command"]

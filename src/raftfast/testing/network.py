@@ -13,9 +13,10 @@ from math import inf
 from random import Random
 from typing import TYPE_CHECKING
 
-from ..hot import wire
-from ..messages import InstallSnapshot, Message, Reject
-from ..net.link import LINGER
+from raftfast.hot import wire
+from raftfast.messages import InstallSnapshot, Message, Reject
+from raftfast.net.link import LINGER
+
 from .bandwidth import SendBuffer, SlowPath
 from .timeline import Timeline
 

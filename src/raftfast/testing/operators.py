@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..cluster.entries import Entry, Failover, NodeForget, SlotChange
-from ..cluster.state import ClusterState
-from ..member import Phase
+from raftfast.cluster.entries import Entry, Failover, NodeForget, SlotChange
+from raftfast.cluster.state import ClusterState
+from raftfast.member import Phase
 
 if TYPE_CHECKING:
-    from ..member import Member
+    from raftfast.member import Member
+
     from .process import SimulatedNode
     from .simulation import Simulation
 

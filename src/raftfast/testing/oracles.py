@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from ..cluster.entries import Entry, Failover, NodeJoin, SetReplicaOf, SlotChange
-from ..cluster.state import ClusterState
+from raftfast.cluster.entries import Entry, Failover, NodeJoin, SetReplicaOf, SlotChange
+from raftfast.cluster.state import ClusterState
 
 __all__ = ["BrokenInvariant", "SessionOracle", "ShardOracle"]
 

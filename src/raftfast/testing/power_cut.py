@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ..hot import nodesconf
-from ..hot.nodesconf_filled import SECTOR_BYTES, write_sealed
+from raftfast.hot import nodesconf
+from raftfast.hot.nodesconf_filled import SECTOR_BYTES, write_sealed
 
 __all__ = ["FilledFile", "after_power_cut"]
 

@@ -10,21 +10,22 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
-from ..errors import NodeClosed, RaftError, Replaced
-from ..hot import Offload
-from ..member import Event, FeedClient, Identity, Member, Orders, Origin, Phase, StoreJob
-from ..messages import AppendEntries, Message
-from ..net.dialer import backoff_delay
-from ..records import Address
-from ..runtime import procedures
-from ..runtime.disk_space import DiskSpace
-from ..runtime.driver import Driver
-from ..runtime.group_commit import Rewrite
-from ..runtime.opening import restore_state
-from ..runtime.procedures import Procedure
-from ..runtime.world import Done, Link, Worker, answer_callers
-from ..statemachine import StateMachine
-from ..storage import Storage, app_of
+from raftfast.errors import NodeClosed, RaftError, Replaced
+from raftfast.hot import Offload
+from raftfast.member import Event, FeedClient, Identity, Member, Orders, Origin, Phase, StoreJob
+from raftfast.messages import AppendEntries, Message
+from raftfast.net.dialer import backoff_delay
+from raftfast.records import Address
+from raftfast.runtime import procedures
+from raftfast.runtime.disk_space import DiskSpace
+from raftfast.runtime.driver import Driver
+from raftfast.runtime.group_commit import Rewrite
+from raftfast.runtime.opening import restore_state
+from raftfast.runtime.procedures import Procedure
+from raftfast.runtime.world import Done, Link, Worker, answer_callers
+from raftfast.statemachine import StateMachine
+from raftfast.storage import Storage, app_of
+
 from .disk_thread import DiskThread
 from .invariants import MachineWatch
 from .machine import WatchedMachine

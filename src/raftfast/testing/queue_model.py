@@ -12,9 +12,10 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from ..typed.fifo import in_order
-from ..typed.router import TABLES, Router
-from ..typed.tables import Tables
+from raftfast.typed.fifo import in_order
+from raftfast.typed.router import TABLES, Router
+from raftfast.typed.tables import Tables
+
 from .invariants import BrokenInvariant
 
 __all__ = ["Model", "ModelledRouters"]

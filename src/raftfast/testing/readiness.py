@@ -6,9 +6,10 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..member import Member
-from ..messages import AppendEntries, Message, ReadIndexOk
-from ..runtime.ready import is_ready
+from raftfast.member import Member
+from raftfast.messages import AppendEntries, Message, ReadIndexOk
+from raftfast.runtime.ready import is_ready
+
 from .oracles import BrokenInvariant
 
 if TYPE_CHECKING:

@@ -17,7 +17,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import IO, Any, NamedTuple, TypeAlias, cast
 
-from ..statemachine import StateMachine
+from raftfast.statemachine import StateMachine
+
 from .carried import carried, received
 from .machine import Watch, WatchedMachine
 from .states import SECOND_PROCESS, MachineFault, MachineLife, different_answers, different_states, hash_of

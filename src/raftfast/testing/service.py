@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, cast
 
-from ..errors import NodeClosed
-from ..member import Member
-from ..runtime.engine import Engine
-from ..typed.containers import TableAccess
-from ..typed.router import TABLES, Router
+from raftfast.errors import NodeClosed
+from raftfast.member import Member
+from raftfast.runtime.engine import Engine
+from raftfast.typed.containers import TableAccess
+from raftfast.typed.router import TABLES, Router
+
 from .loop import NodeLoop
 
 if TYPE_CHECKING:

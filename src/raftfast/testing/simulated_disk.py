@@ -12,11 +12,12 @@ from dataclasses import replace
 from itertools import accumulate
 from random import Random
 
-from ..errors import InvariantViolation, ParseError, SnapshotError, StorageError
-from ..hot import nodesconf
-from ..records import AppFile, HardState, NodesConf, StoredState
-from ..storage.conffile import head_of, next_hard_state, rewritten_hard_state
-from ..storage.snapshot_files import SnapshotHead, app_line
+from raftfast.errors import InvariantViolation, ParseError, SnapshotError, StorageError
+from raftfast.hot import nodesconf
+from raftfast.records import AppFile, HardState, NodesConf, StoredState
+from raftfast.storage.conffile import head_of, next_hard_state, rewritten_hard_state
+from raftfast.storage.snapshot_files import SnapshotHead, app_line
+
 from .power_cut import FilledFile, after_power_cut
 
 __all__ = ["DiskFault", "SimulatedDisk"]

@@ -13,14 +13,15 @@ from random import Random
 from types import TracebackType
 from typing import NoReturn
 
-from ..cluster.entries import NodeForget
-from ..cluster.state import ClusterState
-from ..config import Config
-from ..consensus import Standing
-from ..member import Origin, PeerNames, Phase
-from ..runtime.ready import is_ready
-from ..statemachine import StateMachine
-from ..typed.state import State
+from raftfast.cluster.entries import NodeForget
+from raftfast.cluster.state import ClusterState
+from raftfast.config import Config
+from raftfast.consensus import Standing
+from raftfast.member import Origin, PeerNames, Phase
+from raftfast.runtime.ready import is_ready
+from raftfast.statemachine import StateMachine
+from raftfast.typed.state import State
+
 from . import catching_up, second_process
 from .drawing import commands_of
 from .faults import Faults, draw_config, draw_faults

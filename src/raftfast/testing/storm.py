@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..cluster.entries import AddVoter, DelVoter, NodeForget
-from ..consensus import Standing
+from raftfast.cluster.entries import AddVoter, DelVoter, NodeForget
+from raftfast.consensus import Standing
 
 if TYPE_CHECKING:
     from .process import SimulatedNode

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Any
 
-from ..messages import Message, describe
+from raftfast.messages import Message, describe
 
 __all__ = ["Timeline", "Trace"]
 

@@ -7,10 +7,11 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, cast
 
-from ..typed.program import Program, with_recorded_defaults
-from ..typed.router import AGREED, OWN, PROGRAM, TABLES, Router
-from ..typed.state import State
-from ..typed.tables import Tables
+from raftfast.typed.program import Program, with_recorded_defaults
+from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
+from raftfast.typed.state import State
+from raftfast.typed.tables import Tables
+
 from .drawing import commands_of
 
 if TYPE_CHECKING:

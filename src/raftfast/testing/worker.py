@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ..runtime.world import Done
+from raftfast.runtime.world import Done
 
 if TYPE_CHECKING:
     from .process import SimulatedNode

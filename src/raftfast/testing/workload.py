@@ -12,11 +12,12 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, cast
 
-from ..cluster.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
-from ..cluster.state import ClusterState, VerdictKind
-from ..errors import Busy, Dropped, Expired, NodeClosed, NotLinearizable, RaftError
-from ..member import Member
-from ..replica.proposals import ClientSession
+from raftfast.cluster.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
+from raftfast.cluster.state import ClusterState, VerdictKind
+from raftfast.errors import Busy, Dropped, Expired, NodeClosed, NotLinearizable, RaftError
+from raftfast.member import Member
+from raftfast.replica.proposals import ClientSession
+
 from .invariants import BrokenInvariant, ClusterTruth
 from .machine import Registers
 

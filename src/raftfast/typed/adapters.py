@@ -12,8 +12,8 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple, NotRequired, Required, get_origin, get_type_hints
 
-from ..hot.codec_record import MARK, Adapter
-from ..hot.codec_shapes import ABSENT
+from raftfast.hot.codec_record import MARK, Adapter
+from raftfast.hot.codec_shapes import ABSENT
 
 __all__ = ["Declared", "Description", "describe"]
 

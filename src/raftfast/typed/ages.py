@@ -12,10 +12,11 @@ from bisect import bisect_left
 from collections.abc import Callable
 from contextlib import suppress
 
-from ..errors import RaftError
-from ..member import Member
-from ..runtime.engine import Engine
-from ..runtime.ready import leads
+from raftfast.errors import RaftError
+from raftfast.member import Member
+from raftfast.runtime.engine import Engine
+from raftfast.runtime.ready import leads
+
 from .tables import Tables
 
 __all__ = ["Ages"]

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from ..hot.codec_shapes import (
+from raftfast.hot.codec_shapes import (
     ChoiceShape,
     CollectionShape,
     ConvertedShape,

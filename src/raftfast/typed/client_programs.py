@@ -9,8 +9,9 @@ from __future__ import annotations
 import hashlib
 from contextlib import suppress
 
-from ..errors import RaftError
-from ..runtime.engine import Engine
+from raftfast.errors import RaftError
+from raftfast.runtime.engine import Engine
+
 from .tables import Tables
 
 __all__ = ["ClientPrograms", "digest_of"]

@@ -7,9 +7,10 @@ import json
 from collections.abc import Callable
 from typing import Any, NamedTuple, get_type_hints
 
-from ..errors import InvariantViolation
-from ..hot import codec, typed
-from ..hot.codec_shapes import TupleShape
+from raftfast.errors import InvariantViolation
+from raftfast.hot import codec, typed
+from raftfast.hot.codec_shapes import TupleShape
+
 from .encoding import (
     EXACT_LEVEL,
     MAX_DEPTH,

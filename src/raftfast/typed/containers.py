@@ -14,9 +14,10 @@ from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, Self, TypeVar, overload
 from weakref import WeakKeyDictionary
 
-from ..errors import ClusterReset, Conflict
-from ..hot import typed
-from ..runtime.engine import Engine
+from raftfast.errors import ClusterReset, Conflict
+from raftfast.hot import typed
+from raftfast.runtime.engine import Engine
+
 from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH
 from .job_tables import JobTables
 from .tables import Item, Tables, Write

@@ -21,9 +21,20 @@ from functools import cached_property, lru_cache
 from types import ModuleType
 from typing import Any, TypeVar
 
-from ..hot import codec
-from ..hot.codec_record import RecordShape
-from ..hot.codec_shapes import Lacking, Malformed, OptionalShape, PathKey, Refused, TooDeep, Unreadable, packed, parsed
+from raftfast.hot import codec
+from raftfast.hot.codec_record import RecordShape
+from raftfast.hot.codec_shapes import (
+    Lacking,
+    Malformed,
+    OptionalShape,
+    PathKey,
+    Refused,
+    TooDeep,
+    Unreadable,
+    packed,
+    parsed,
+)
+
 from .builtin_types import SHAPES, Hook
 from .hints import HOOKS, MAX_DEPTH, MAX_STORED_DEPTH, Builder, Dialect, Tree, Unwritten
 from .pieces import PIECE_BYTES, PieceReader, PieceWriter

@@ -10,8 +10,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from ..hot.codec_record import RecordShape
-from ..hot.codec_shapes import CollectionShape, DictShape, JsonShape, OptionalShape, Shape, TupleShape, UnionShape
+from raftfast.hot.codec_record import RecordShape
+from raftfast.hot.codec_shapes import (
+    CollectionShape,
+    DictShape,
+    JsonShape,
+    OptionalShape,
+    Shape,
+    TupleShape,
+    UnionShape,
+)
+
 from .hints import MAX_STORED_DEPTH
 
 __all__ = ["clear_in_steps", "free"]

@@ -16,8 +16,8 @@ from enum import Enum, Flag
 from functools import lru_cache
 from typing import Any, Literal, NamedTuple, TypeAlias, TypeVar, get_args, get_origin
 
-from ..hot.codec_record import MARK, FieldRule, RecordField, RecordShape
-from ..hot.codec_shapes import (
+from raftfast.hot.codec_record import MARK, FieldRule, RecordField, RecordShape
+from raftfast.hot.codec_shapes import (
     ABSENT,
     ChoiceShape,
     CollectionShape,
@@ -34,6 +34,7 @@ from ..hot.codec_shapes import (
     Unreadable,
     parsed,
 )
+
 from .adapters import Declared, Description, describe
 from .builtin_types import OLD_SHAPES, SHAPES, Flags, Hook, deque_of
 

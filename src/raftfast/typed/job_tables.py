@@ -21,7 +21,8 @@ from threading import get_ident
 from typing import Any, NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
-from ..runtime.engine import Engine
+from raftfast.runtime.engine import Engine
+
 from .ages import Ages
 from .fifo import Fifo
 from .state import command

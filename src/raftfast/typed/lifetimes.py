@@ -12,7 +12,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import TypeVar
 
-from ..errors import RaftError
+from raftfast.errors import RaftError
 
 __all__ = ["Lifetimes", "sweep"]
 

@@ -16,8 +16,9 @@ from types import TracebackType
 from typing import Self
 from weakref import ref
 
-from ..errors import LeaseLost, NodeClosed, RaftError
-from ..runtime.engine import Engine
+from raftfast.errors import LeaseLost, NodeClosed, RaftError
+from raftfast.runtime.engine import Engine
+
 from .containers import TableAccess, checked_ttl
 
 __all__ = ["Held", "Lease", "Lock", "Once", "singleton"]

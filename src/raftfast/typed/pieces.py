@@ -12,8 +12,8 @@ from itertools import islice
 from types import ModuleType
 from typing import Any
 
-from ..hot.codec_record import RecordShape
-from ..hot.codec_shapes import (
+from raftfast.hot.codec_record import RecordShape
+from raftfast.hot.codec_shapes import (
     CollectionShape,
     ConvertedShape,
     DictShape,

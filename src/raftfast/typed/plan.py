@@ -9,9 +9,10 @@ from functools import partial
 from threading import Lock
 from typing import Any
 
-from ..errors import InvariantViolation, SnapshotError
-from ..hot import codec
-from ..hot.codec_shapes import Refused, TooLarge
+from raftfast.errors import InvariantViolation, SnapshotError
+from raftfast.hot import codec
+from raftfast.hot.codec_shapes import Refused, TooLarge
+
 from .commands import CommandSpec, Method, form_in
 from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH, Dialect, Form, Unreadable, Unwritten, form_of, packed
 from .freeing import free

@@ -15,7 +15,8 @@ from traceback import format_exception_only
 from types import TracebackType
 from typing import Generic, TypeVar
 
-from ..errors import LeaseLost, NodeClosed, RaftError, Rejected
+from raftfast.errors import LeaseLost, NodeClosed, RaftError, Rejected
+
 from .containers import TableAccess, Typed, checked_ttl
 from .fifo import in_order
 from .job_tables import FIRST, LAST, Policy

@@ -10,10 +10,11 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 
-from ..errors import ConfigError, InvariantViolation, SnapshotError
-from ..hot import typed
-from ..statemachine import LeveledMachine, LiveSnapshot
-from ..version import VERSION
+from raftfast.errors import ConfigError, InvariantViolation, SnapshotError
+from raftfast.hot import typed
+from raftfast.statemachine import LeveledMachine, LiveSnapshot
+from raftfast.version import VERSION
+
 from .job_tables import JobTables
 from .plan import Conversion
 from .program import Program, is_same

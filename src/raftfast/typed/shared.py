@@ -11,10 +11,11 @@ from functools import partial
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
-from ..config import Config
-from ..errors import ConfigError
-from ..runtime.engine import Engine
-from ..statemachine import StateMachine
+from raftfast.config import Config
+from raftfast.errors import ConfigError
+from raftfast.runtime.engine import Engine
+from raftfast.statemachine import StateMachine
+
 from . import stale
 from .client_programs import digest_of
 from .commands import CommandSpec

@@ -28,10 +28,11 @@ from typing import (
     overload,
 )
 
-from ..errors import CommandFailed, ConfigError, InvariantViolation, NodeClosed, RaftError
-from ..hot import batch, typed
-from ..hot.codec_shapes import Refused
-from ..statemachine import StateMachine
+from raftfast.errors import CommandFailed, ConfigError, InvariantViolation, NodeClosed, RaftError
+from raftfast.hot import batch, typed
+from raftfast.hot.codec_shapes import Refused
+from raftfast.statemachine import StateMachine
+
 from .commands import OTHER_VERSION, CommandSpec, Method
 from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH
 from .plan import Forms, Plan

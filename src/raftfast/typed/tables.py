@@ -10,9 +10,10 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeAlias
 
-from ..hot import codec, typed
-from ..runtime.engine import Engine
-from ..runtime.ready import leads
+from raftfast.hot import codec, typed
+from raftfast.runtime.engine import Engine
+from raftfast.runtime.ready import leads
+
 from .encoding import Tree, form_of, parsed
 from .fifo import Fifo, in_order
 from .freeing import clear_in_steps

@@ -16,9 +16,10 @@ import asyncio
 from collections.abc import Iterator
 from typing import Any
 
-from ..errors import Dropped, InvariantViolation, RaftError, Rejected
-from ..runtime.engine import Engine
-from ..runtime.ready import is_ready
+from raftfast.errors import Dropped, InvariantViolation, RaftError, Rejected
+from raftfast.runtime.engine import Engine
+from raftfast.runtime.ready import is_ready
+
 from .client_programs import ClientPrograms, digest_of
 from .commands import CommandSpec
 from .encoding import Lacking, Tree, Unwritten

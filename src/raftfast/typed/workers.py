@@ -11,7 +11,8 @@ from itertools import islice, takewhile
 from typing import Any, NamedTuple, Protocol, TypeAlias
 from weakref import WeakValueDictionary
 
-from ..errors import RaftError
+from raftfast.errors import RaftError
+
 from .containers import TableAccess
 from .job_tables import JobTables, Policy, names_of
 from .released_jobs import ReleasedJobs

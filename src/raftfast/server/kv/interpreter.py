@@ -12,7 +12,7 @@ from pathlib import Path
 from signal import SIGALRM
 from typing import cast
 
-from ...commands import Encoded, ReplyError, StatusReply, Value, double, encode_reply, read_reply, text
+from raftfast.commands import Encoded, ReplyError, StatusReply, Value, double, encode_reply, read_reply, text
 
 __all__ = ["CompileError", "Interpreter"]
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 
-from ...commands import Encoded, ReplyError, Value, encode_reply, find, pieces_of, size_of
-from ...messages import MAX_ENTRY_BYTES
-from ...store import COMMANDS as COMMANDS_OF_STORE
-from ...store import MAX_KEY_BYTES, KeyValueStore, Over, check_keys, check_pattern, now_ms, pack
-from ..command import Client, commands, result_of, retrieve_exception
-from ..resp import Parts, Reply, gathered
+from raftfast.commands import Encoded, ReplyError, Value, encode_reply, find, pieces_of, size_of
+from raftfast.messages import MAX_ENTRY_BYTES
+from raftfast.server.command import Client, commands, result_of, retrieve_exception
+from raftfast.server.resp import Parts, Reply, gathered
+from raftfast.store import COMMANDS as COMMANDS_OF_STORE
+from raftfast.store import MAX_KEY_BYTES, KeyValueStore, Over, check_keys, check_pattern, now_ms, pack
 
 __all__ = [
     "COMMANDS",

@@ -7,10 +7,10 @@ command that asks for another state is refused. FAILOVER hands over leadership.
 
 from __future__ import annotations
 
-from ...commands import OK, ReplyError, Value, text
-from ..command import Client, commands
-from ..slot_commands import failover_option, parse_node_id, parse_slot, parse_slot_ranges, parse_slots
-from ..state_checks import check_state
+from raftfast.commands import OK, ReplyError, Value, text
+from raftfast.server.command import Client, commands
+from raftfast.server.slot_commands import failover_option, parse_node_id, parse_slot, parse_slot_ranges, parse_slots
+from raftfast.server.state_checks import check_state
 
 __all__ = ["COMMANDS"]
 

@@ -19,12 +19,13 @@ from functools import cache, partial
 from importlib.util import find_spec
 from typing import cast
 
-from ...commands import OK, KeyCount, ReplyError, Row, Value, find, integer, size_of, text
-from ...messages import Publish
-from ...pubsub import CHANNELS, new_message
-from ...store import SCRIPTS, KeyValueStore, View, check_pattern, digest_of
-from ..command import Client, ClientCommand, PortState, commands, refusal_of, refuse_if_not_allowed
-from ..resp import Reply
+from raftfast.commands import OK, KeyCount, ReplyError, Row, Value, find, integer, size_of, text
+from raftfast.messages import Publish
+from raftfast.pubsub import CHANNELS, new_message
+from raftfast.server.command import Client, ClientCommand, PortState, commands, refusal_of, refuse_if_not_allowed
+from raftfast.server.resp import Reply
+from raftfast.store import SCRIPTS, KeyValueStore, View, check_pattern, digest_of
+
 from .interpreter import CompileError, Interpreter
 from .key_commands import as_transaction, propose_and_wait
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from ...cluster.members import ClusterMember
-from ...commands import NO_LIST, ReplyError, Value, text
-from ...errors import NodeClosed
-from ...messages import Publish
-from ..cluster_views import announced, endpoint
-from ..command import Client, PortState, commands
+from raftfast.cluster.members import ClusterMember
+from raftfast.commands import NO_LIST, ReplyError, Value, text
+from raftfast.errors import NodeClosed
+from raftfast.messages import Publish
+from raftfast.server.cluster_views import announced, endpoint
+from raftfast.server.command import Client, PortState, commands
 
 __all__ = ["COMMANDS", "announce_switches"]
 

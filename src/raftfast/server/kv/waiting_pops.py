@@ -13,12 +13,13 @@ import asyncio
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager, suppress
 
-from ...commands import NO_LIST, ReplyError, Row, Value
-from ...errors import ClusterReset
-from ...node.internals import read_index
-from ...store import KeyValueStore
-from ..command import Client
-from ..resp import Reply
+from raftfast.commands import NO_LIST, ReplyError, Row, Value
+from raftfast.errors import ClusterReset
+from raftfast.node.internals import read_index
+from raftfast.server.command import Client
+from raftfast.server.resp import Reply
+from raftfast.store import KeyValueStore
+
 from .key_commands import propose_and_wait, read_now, read_or_propose
 
 __all__ = ["run_blocking"]
