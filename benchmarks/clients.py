@@ -27,7 +27,7 @@ from cluster import HOST, LOOP, PATIENCE, loop_factory
 from raftfast import Node
 from raftfast.cli.node_process import poll, unused_ports
 from raftfast.cli.resp_client import RespClient
-from raftfast.store import KeyValueStore, now_ms, pack
+from raftfast.valkey.store import KeyValueStore, now_ms, pack
 from served_node import ServedNode
 
 TESTS = ("set", "incr", "get")

@@ -22,8 +22,8 @@ from crowd import Crowd, client_of
 
 from raftfast.cluster.entries import SetReplicaOf, SlotChange
 from raftfast.records import SLOTS
-from raftfast.server import cluster_views
-from raftfast.server.resp import Parts, Reply
+from raftfast.valkey.server import cluster_views
+from raftfast.valkey.server.request_parser import Parts, Reply
 
 ROUNDS = 20
 Row = tuple[str, float, float]

@@ -26,7 +26,7 @@ from typing import Any
 import raftfast
 from cluster import HOST, LOOP, Machine, loop_factory
 from raftfast import Config, Node, RaftError, StateMachine, nodesconf
-from raftfast.store import KeyValueStore, encode_command
+from raftfast.valkey.store import KeyValueStore, encode_command
 
 Maker = Callable[[], StateMachine]
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from raftfast.cli.node_process import HOST, NodeProcess, ProcessFailed, poll
 from raftfast.cli.resp_client import Argument, RespClient
-from raftfast.commands import Value
+from raftfast.valkey.resp import Value
 
 __all__ = ["ServedNode"]
 

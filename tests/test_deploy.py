@@ -19,9 +19,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from raftfast import Node
 from raftfast.cli.governed_metrics import GovernedCollector
-from raftfast.governor import Group
 from raftfast.metrics import NodeCollector
 from raftfast.testing import Cluster
+from raftfast.valkey.governor import Group
 
 DEPLOY = Path(__file__).parents[1] / "deploy"
 

@@ -19,9 +19,9 @@ import pytest
 
 import raftfast
 from raftfast import ConfigError, InvariantViolation, Node, NodeClosed, SnapshotError, State, blocking
-from raftfast.store import KeyValueStore
 from raftfast.typed.router import TABLES, Router
 from raftfast.typed.tables import Tables
+from raftfast.valkey.store import KeyValueStore
 
 
 @dataclass

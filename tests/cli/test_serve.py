@@ -17,13 +17,14 @@ from typing import Any
 import click
 import pytest
 
-from raftfast import Node, server
+from raftfast import Node
 from raftfast.cli import client_port, run, serve
 from raftfast.cli.foreground import stop_on_signals
 from raftfast.cli.node_process import unused_ports
 from raftfast.cli.serve import load_config
 from raftfast.config import Config
 from raftfast.node.arguments import NodeOptions
+from raftfast.valkey import server
 
 
 @pytest.fixture(autouse=True)
@@ -327,7 +328,7 @@ def test_client_port_can_listen_on_a_name_that_only_has_an_ipv6_address(monkeypa
         asked.append(host)
         return [(socket.AF_INET6, socket.SOCK_STREAM, 6, "", ("::1", port, 0, 0))]
 
-    monkeypatch.setattr("raftfast.server.client_listener.socket.getaddrinfo", resolve)
+    monkeypatch.setattr("raftfast.valkey.server.client_listener.socket.getaddrinfo", resolve)
     with server.bind("six.example", 0) as sock:
         assert (sock.family, sock.getsockname()[0]) == (socket.AF_INET6, "::1")
     assert asked == ["six.example"]

@@ -20,7 +20,7 @@ import valkey
 from redis.sentinel import Sentinel
 
 from raftfast.cli.node_process import HOST, unused_ports
-from raftfast.governor.reports import MAX_LAG, NOWHERE
+from raftfast.valkey.governor.reports import MAX_LAG, NOWHERE
 
 PATIENCE = 60.0
 _PAGE = Path(__file__).parents[2] / "docs" / "failover.md"

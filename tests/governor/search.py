@@ -31,7 +31,7 @@ from typing import NamedTuple
 from simulated_group import World, simulate
 from simulated_server import SimulatedServer
 
-from raftfast.governor.advice import concerns
+from raftfast.valkey.governor.advice import concerns
 
 SIZES = (2, 3, 5)
 FILES = ("nothing", "snapshot", "everysec", "always")

@@ -16,12 +16,12 @@ from unittest import mock
 
 from simulated_server import SimulatedServer
 
-from raftfast.commands import ReplyError
 from raftfast.errors import RaftError
-from raftfast.governor import Governor, Group
-from raftfast.governor.orders import Order
-from raftfast.governor.reports import ServerInfo
 from raftfast.typed.state import Command
+from raftfast.valkey.governor import Governor, Group
+from raftfast.valkey.governor.orders import Order
+from raftfast.valkey.governor.reports import ServerInfo
+from raftfast.valkey.resp import ReplyError
 
 TICK = 0.05
 
@@ -316,8 +316,8 @@ def simulate(
         await story(world)
         return world
 
-    clock = mock.patch("raftfast.governor.governor.time", SimpleNamespace(monotonic=loop.time))
-    comparison = mock.patch("raftfast.governor.comparison.find_difference", find_difference)
+    clock = mock.patch("raftfast.valkey.governor.governor.time", SimpleNamespace(monotonic=loop.time))
+    comparison = mock.patch("raftfast.valkey.governor.comparison.find_difference", find_difference)
     with clock, comparison, asyncio.Runner(loop_factory=lambda: loop) as runner:
         world = runner.run(run())
     assert not world.overwritten, f"confirmed writes were overwritten: {world.overwritten}"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftfast.governor.orders import Order
-from raftfast.governor.reports import MAX_LAG, NOWHERE, ServerInfo
+from raftfast.valkey.governor.orders import Order
+from raftfast.valkey.governor.reports import MAX_LAG, NOWHERE, ServerInfo
 
 if TYPE_CHECKING:
     from simulated_group import World

@@ -11,8 +11,8 @@ import redis
 from real_group import HOST, Process, documented_user, server_binary, until
 
 from raftfast.cli.node_process import unused_ports
-from raftfast.commands import ReplyError
-from raftfast.governor import ServerConnection, contents
+from raftfast.valkey.governor import ServerConnection, contents
+from raftfast.valkey.resp import ReplyError
 
 pytestmark = pytest.mark.processes
 

@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from raftfast.governor.advice import awaited
-from raftfast.governor.decisions import LEASE, PendingDecision, next_decision, unattended
-from raftfast.governor.election import choose, choose_first, objection
-from raftfast.governor.group import Group
-from raftfast.governor.lineage import Lineage
-from raftfast.governor.orders import orders
-from raftfast.governor.reports import NOWHERE, Report, ServerInfo, decode_report
+from raftfast.valkey.governor.advice import awaited
+from raftfast.valkey.governor.decisions import LEASE, PendingDecision, next_decision, unattended
+from raftfast.valkey.governor.election import choose, choose_first, objection
+from raftfast.valkey.governor.group import Group
+from raftfast.valkey.governor.lineage import Lineage
+from raftfast.valkey.governor.orders import orders
+from raftfast.valkey.governor.reports import NOWHERE, Report, ServerInfo, decode_report
 
 A, B, C = "10.0.0.1:6379", "10.0.0.2:6379", "10.0.0.3:6379"
 MEMBERS = {"a": A, "b": B, "c": C}

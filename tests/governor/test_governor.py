@@ -15,11 +15,11 @@ from real_group import HOST, Process, server_binary, until
 
 from raftfast.cli import run
 from raftfast.cli.node_process import unused_ports
-from raftfast.commands import ReplyError
-from raftfast.governor import Group, ServerConnection
-from raftfast.governor.keeper import Keeper
-from raftfast.governor.orders import Order
-from raftfast.governor.reports import ServerInfo
+from raftfast.valkey.governor import Group, ServerConnection
+from raftfast.valkey.governor.keeper import Keeper
+from raftfast.valkey.governor.orders import Order
+from raftfast.valkey.governor.reports import ServerInfo
+from raftfast.valkey.resp import ReplyError
 
 
 class FakeServer:

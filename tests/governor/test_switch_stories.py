@@ -9,8 +9,8 @@ from simulated_group import World, simulate
 from simulated_server import SimulatedServer, Snapshot
 
 from raftfast.errors import Rejected
-from raftfast.governor import Group
-from raftfast.governor.reports import NOWHERE
+from raftfast.valkey.governor import Group
+from raftfast.valkey.governor.reports import NOWHERE
 
 
 async def is_replaced(world: World, old: SimulatedServer, seconds: float = 10) -> bool:

@@ -10,13 +10,13 @@ from typing import Any
 
 from wiring import End, Host, Wiring
 
-from raftfast import server
 from raftfast.cluster.view import ClusterView
 from raftfast.hot import nodesconf
 from raftfast.messages import AddMe, AppendEntries, AppendEntriesAck, Hello, Hi, Meet, Message
 from raftfast.node.observe import unjoined_at
 from raftfast.records import Address, NodeRecord
-from raftfast.server.command import Client, PortState
+from raftfast.valkey import server
+from raftfast.valkey.server.command import Client, PortState
 
 _STEPS = ("link_opened", "link_closed", "link_messages", "tick", "guard", "_on_appended", "_turn")
 """The methods of a driver that its world calls."""

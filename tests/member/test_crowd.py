@@ -10,8 +10,8 @@ from crowd import Crowd, client_of
 
 from raftfast.cluster.entries import NodeInfo, SlotChange
 from raftfast.runtime.ready import waits_for
-from raftfast.server import cluster_views
-from raftfast.server.resp import Parts
+from raftfast.valkey.server import cluster_views
+from raftfast.valkey.server.request_parser import Parts
 
 
 def calls_of(work: Callable[[], object]) -> int:

@@ -12,8 +12,8 @@ import pytest
 
 import raftfast
 from raftfast.runtime import comparison
-from raftfast.store import KeyValueStore, encode_command
 from raftfast.testing import Cluster
+from raftfast.valkey.store import KeyValueStore, encode_command
 
 numbers = itertools.count()
 

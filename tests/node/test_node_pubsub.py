@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 from node_cluster import PATIENCE, cluster_of
 
-from raftfast import Message, Node, NodeClosed, ProtocolError, blocking, server
+from raftfast import Message, Node, NodeClosed, ProtocolError, blocking
+from raftfast.valkey import server
 
 
 def lost(node: Node) -> int:

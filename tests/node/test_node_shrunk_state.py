@@ -11,7 +11,7 @@ import pytest
 from node_cluster import CONFIG, until
 
 from raftfast import Node
-from raftfast.store import KeyValueStore, encode_command
+from raftfast.valkey.store import KeyValueStore, encode_command
 from real_nodes import settled
 
 

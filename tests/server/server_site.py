@@ -9,7 +9,7 @@ from dataclasses import replace
 from ssl import SSLContext
 from typing import Any
 
-from raftfast import pubsub, server
+from raftfast import pubsub
 from raftfast.cluster.state import ClusterState
 from raftfast.config import Config
 from raftfast.messages import Role
@@ -17,7 +17,8 @@ from raftfast.node.arguments import labelled
 from raftfast.node.subscribers import Subscribers
 from raftfast.records import Address, NodeRecord, OpenSlots
 from raftfast.status import LinkStatus, PeerStatus, Status
-from raftfast.store import KeyValueStore
+from raftfast.valkey import server
+from raftfast.valkey.store import KeyValueStore
 
 PATIENCE = 60.0
 """How many seconds a test waits for anything before it fails."""

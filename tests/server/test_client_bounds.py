@@ -15,8 +15,8 @@ from loop_turns import turns
 from raftfast.errors import ClusterReset
 from raftfast.messages import Publish
 from raftfast.net import accepting
-from raftfast.server import Limits, client_listener, connection
-from raftfast.store import encode_command
+from raftfast.valkey.server import Limits, client_listener, connection
+from raftfast.valkey.store import encode_command
 
 MIB = 1 << 20
 TOO_MUCH = b"-ERR all clients together hold too much of this node's memory, and this one holds the most\r\n"

@@ -14,7 +14,7 @@ import valkey.cluster
 from server_site import ME, PATIENCE, Site, open_site, record, run
 
 from raftfast.errors import Busy
-from raftfast.server import Limits
+from raftfast.valkey.server import Limits
 
 ALL_SLOTS = ((0, 16383),)
 PLAIN = {"redis": redis.Redis, "valkey": valkey.Valkey}

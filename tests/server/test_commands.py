@@ -11,9 +11,9 @@ import pytest
 from server_site import ME, Site, run
 
 from raftfast.errors import ConfigError
-from raftfast.server import Limits, info
-from raftfast.server.command import ClientCommand
-from raftfast.store import KeyValueStore, decode_command
+from raftfast.valkey.server import Limits, info
+from raftfast.valkey.server.command import ClientCommand
+from raftfast.valkey.store import KeyValueStore, decode_command
 
 SYNTAX = b"-ERR syntax error\r\n"
 NUMBER = b"-ERR value is not an integer or out of range\r\n"
@@ -362,7 +362,7 @@ def test_transaction_that_is_too_large_is_refused():
 
 
 def test_writing_transaction_with_too_many_arguments_is_refused(monkeypatch):
-    monkeypatch.setattr("raftfast.server.kv.key_commands._MAX_TRANSACTION_ARGUMENTS", 8)
+    monkeypatch.setattr("raftfast.valkey.server.kv.key_commands._MAX_TRANSACTION_ARGUMENTS", 8)
 
     async def body(site: Site) -> None:
         raw = await site.connect()
@@ -492,7 +492,7 @@ def test_command_lists_docs_and_help_are_complete():
 
 
 def test_command_table_has_valid_functions_and_arities():
-    from raftfast.server.client_listener import command_table
+    from raftfast.valkey.server.client_listener import command_table
 
     for with_store in (True, False):
         rows = list(command_table(with_store=with_store).values())
@@ -509,8 +509,8 @@ def test_command_table_has_valid_functions_and_arities():
 def test_expired_key_is_hidden_and_removed_by_a_log_entry(monkeypatch):
     """A local read can't remove a key. If it finds an expired one, it goes through the log."""
     now = [1_000_000]
-    monkeypatch.setattr("raftfast.store.key_value_machine.now_ms", lambda: now[0])
-    monkeypatch.setattr("raftfast.server.kv.key_commands.now_ms", lambda: now[0])
+    monkeypatch.setattr("raftfast.valkey.store.key_value_machine.now_ms", lambda: now[0])
+    monkeypatch.setattr("raftfast.valkey.server.kv.key_commands.now_ms", lambda: now[0])
     monkeypatch.setattr("raftfast.typed.lifetimes._PAUSE", 1000)
 
     async def body(site: Site) -> None:

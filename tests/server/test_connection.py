@@ -16,7 +16,6 @@ import uvloop
 from server_site import PATIENCE, FakeNode, Site, run
 
 from loop_turns import cancelled_after, turns
-from raftfast import server
 from raftfast.errors import (
     Busy,
     ConfigError,
@@ -30,8 +29,9 @@ from raftfast.errors import (
     StorageError,
     UnknownOutcome,
 )
-from raftfast.server import Limits, client_listener
-from raftfast.store import KeyValueStore, decode_command, encode_command
+from raftfast.valkey import server
+from raftfast.valkey.server import Limits, client_listener
+from raftfast.valkey.store import KeyValueStore, decode_command, encode_command
 
 
 async def until(condition) -> None:

@@ -8,7 +8,7 @@ from server_site import PATIENCE, Site, run
 
 def test_client_that_is_still_sending_a_too_long_value_gets_the_error(monkeypatch):
     """If the port closes a socket with unread bytes, the client sees a reset instead of the error."""
-    monkeypatch.setattr("raftfast.server.connection._LINGER_SECONDS", PATIENCE)
+    monkeypatch.setattr("raftfast.valkey.server.connection._LINGER_SECONDS", PATIENCE)
 
     async def body(site: Site) -> None:
         raw = await site.connect()
@@ -23,7 +23,7 @@ def test_client_that_is_still_sending_a_too_long_value_gets_the_error(monkeypatc
 
 
 def test_client_that_keeps_sending_after_a_protocol_error_is_disconnected(monkeypatch):
-    monkeypatch.setattr("raftfast.server.connection._LINGER_SECONDS", 0.01)
+    monkeypatch.setattr("raftfast.valkey.server.connection._LINGER_SECONDS", 0.01)
 
     async def body(site: Site) -> None:
         raw = await site.connect()

@@ -14,7 +14,7 @@ from server_site import Raw, Site, run
 from raftfast import pubsub
 from raftfast.messages import Publish
 from raftfast.patterns import glob
-from raftfast.server import Limits, users_of
+from raftfast.valkey.server import Limits, users_of
 
 
 def frame(*parts: bytes, resp3: bool = False) -> bytes:
@@ -62,7 +62,7 @@ def test_subscriber_that_does_not_read_is_disconnected_and_others_get_all_messag
 
 
 def test_number_of_subscriptions_and_size_of_patterns_are_limited(monkeypatch):
-    monkeypatch.setattr("raftfast.server.pubsub_commands.MAX_TOTAL_PATTERN_BYTES", 10)
+    monkeypatch.setattr("raftfast.valkey.server.pubsub_commands.MAX_TOTAL_PATTERN_BYTES", 10)
 
     async def body(site: Site) -> None:
         raw = await site.connect()
@@ -95,7 +95,7 @@ def test_new_patterns_are_compiled_one_in_each_loop_turn(monkeypatch):
         made.append(pattern)
         return glob(pattern)
 
-    monkeypatch.setattr("raftfast.server.pubsub_commands.glob", counted)
+    monkeypatch.setattr("raftfast.valkey.server.pubsub_commands.glob", counted)
     monkeypatch.setattr("raftfast.pubsub.glob", None)
 
     async def body(site: Site) -> None:

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftfast.commands import Encoded, Members, Push, ReplyError, Text, encode_reply, parse_int, pieces_of
-from raftfast.server.resp import Limits, RequestParser
+from raftfast.valkey.resp import Encoded, Members, Push, ReplyError, Text, encode_reply, parse_int, pieces_of
+from raftfast.valkey.server.request_parser import Limits, RequestParser
 
 
 def parse(data: bytes, cuts: tuple[int, ...] = (), limits: Limits | None = None):

@@ -9,7 +9,7 @@ import importlib.util
 import pytest
 from server_site import Site, run
 
-from raftfast.store import decode_command, encode_command
+from raftfast.valkey.store import decode_command, encode_command
 
 needs_lupa = pytest.mark.skipif(importlib.util.find_spec("lupa") is None, reason="lupa is not installed")
 
@@ -153,7 +153,7 @@ def test_script_that_exceeds_a_limit_fails_and_other_clients_go_on(script, fault
 
 
 def test_error_without_lua_says_what_to_install(monkeypatch):
-    monkeypatch.setattr("raftfast.server.kv.scripts._has_lua", lambda: False)
+    monkeypatch.setattr("raftfast.valkey.server.kv.scripts._has_lua", lambda: False)
 
     async def body(site: Site) -> None:
         raw = await site.connect()

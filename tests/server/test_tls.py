@@ -19,7 +19,7 @@ from raftfast import ConfigError, cli
 from raftfast.cli import client_port, serve
 from raftfast.cli.node_process import unused_ports
 from raftfast.node import watched
-from raftfast.server import Limits
+from raftfast.valkey.server import Limits
 
 
 @pytest.fixture(scope="module")

@@ -6,8 +6,8 @@ import math
 
 import pytest
 
-from raftfast.server import usage
-from raftfast.server.client_listener import command_table
+from raftfast.valkey.server import usage
+from raftfast.valkey.server.client_listener import command_table
 
 TABLE = command_table(with_store=True)
 TAKE_ANYTHING = {"quit", "cluster|bumpepoch", "cluster|set-config-epoch", "cluster|slot-stats"}

@@ -13,10 +13,10 @@ import valkey.cluster
 from server_site import PATIENCE, Site, record, run
 
 from raftfast.errors import ConfigError
-from raftfast.server import Limits, acl_commands, connection, users_of
-from raftfast.server.client_listener import command_table
-from raftfast.server.command import CATEGORIES, selectable
-from raftfast.server.users import AclError, User, Users
+from raftfast.valkey.server import Limits, acl_commands, connection, users_of
+from raftfast.valkey.server.client_listener import command_table
+from raftfast.valkey.server.command import CATEGORIES, selectable
+from raftfast.valkey.server.users import AclError, User, Users
 
 TABLE = command_table(with_store=True)
 LIBRARIES = {"redis": redis, "valkey": valkey}
@@ -134,7 +134,7 @@ def test_passwords_are_added_and_removed():
 
 def test_login_of_an_unknown_user_compares_as_many_passwords_as_a_known_one(monkeypatch):
     compared = []
-    monkeypatch.setattr("raftfast.server.users.hmac.compare_digest", lambda a, b: compared.append(b) or a == b)
+    monkeypatch.setattr("raftfast.valkey.server.users.hmac.compare_digest", lambda a, b: compared.append(b) or a == b)
     made = users(al="on >one")
     assert made.find("al", b"wrong") is None
     assert made.find("nobody", b"wrong") is None

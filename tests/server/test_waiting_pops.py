@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from server_site import Site, run
 
-from raftfast.store import encode_command
+from raftfast.valkey.store import encode_command
 
 
 async def until(condition) -> None:

@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from raftfast.cluster.keyslot import key_slot
-from raftfast.commands import Value
 from raftfast.errors import RaftError, SnapshotError
-from raftfast.store import (
+from raftfast.valkey.resp import Value
+from raftfast.valkey.store import (
     COMMANDS,
     KeyValueStore,
     Over,
@@ -395,7 +395,7 @@ def test_interrupted_restore_keeps_the_old_state():
 
 
 def test_size_of_a_value_is_limited(monkeypatch):
-    monkeypatch.setattr("raftfast.store.strings.MAX_VALUE_BYTES", 5)
+    monkeypatch.setattr("raftfast.valkey.store.strings.MAX_VALUE_BYTES", 5)
     store = store_of(a=b"1234")
     assert decode_result(store.apply(1, encode_command("APPEND", "a", "5"))) == 5
     with pytest.raises(ReplyError, match="exceeds maximum allowed size"):

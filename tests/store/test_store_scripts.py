@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftfast.store import MAX_KEY_BYTES, SCRIPTS, KeyValueStore, ReplyError, decode_result, encode_command
+from raftfast.valkey.store import MAX_KEY_BYTES, SCRIPTS, KeyValueStore, ReplyError, decode_result, encode_command
 
 NOW = 1_700_000_000_000
 TALKS = {

@@ -13,8 +13,8 @@ from random import Random
 import pytest
 
 from raftfast.errors import SnapshotError
-from raftfast.store import COMMANDS, KeyValueStore, decode_result, encode_command, pack
-from raftfast.store.sets import Set
+from raftfast.valkey.store import COMMANDS, KeyValueStore, decode_result, encode_command, pack
+from raftfast.valkey.store.sets import Set
 
 
 def run(store: KeyValueStore, *lines: str, index: int = 1) -> list:
@@ -155,7 +155,7 @@ def test_snapshot_with_a_damaged_value_is_refused(kind):
 
 SCRIPT = """
 import hashlib
-from raftfast.store import KeyValueStore, encode_command
+from raftfast.valkey.store import KeyValueStore, encode_command
 store, replies = KeyValueStore(), hashlib.sha1()
 lines = ["SADD s " + " ".join(f"m{n}" for n in range(50)), "SADD t " + " ".join(f"m{n}" for n in range(25, 75))]
 lines += ["SUNIONSTORE u s t", "SINTERSTORE i s t", "SDIFFSTORE d s t", "SREM u m3 m4 m5 x", "SMEMBERS u", "SINTER t s"]

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import click
 
-from raftfast.commands import ReplyError, Value
 from raftfast.errors import SnapshotError, StorageError
 from raftfast.node.access import Access
 from raftfast.storage import BackupHead, BackupWriter
+from raftfast.valkey.resp import ReplyError, Value
 
 from . import client_port
 from .bus import Bus, Unanswered, access_options, endpoint, open_bus

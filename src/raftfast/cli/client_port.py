@@ -13,10 +13,10 @@ from typing import Any, TypeVar
 
 import click
 
-from raftfast import server
 from raftfast.net import load_certificates
 from raftfast.node.text_files import as_utf8, secret_lines
 from raftfast.node.watched import Watched
+from raftfast.valkey import server
 
 from .flag_types import Size
 

@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftfast import Node, server
+from raftfast import Node
+from raftfast.valkey import server
 
 if TYPE_CHECKING:
-    from raftfast.governor import Governor
+    from raftfast.valkey.governor import Governor
 
 __all__ = ["open_http", "run_until", "stop_on_signals"]
 

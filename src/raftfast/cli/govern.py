@@ -12,13 +12,14 @@ from pathlib import Path
 
 import click
 
-from raftfast import Config, Node, server
+from raftfast import Config, Node
 from raftfast.config import BUS_PORT_OFFSET
-from raftfast.governor import Governor, Group, ServerConnection, announce_switches, sentinel_commands
-from raftfast.governor.decisions import DOWN_AFTER
 from raftfast.node.environment import check_names, variables
 from raftfast.pubsub import PubSub
 from raftfast.records import is_loopback
+from raftfast.valkey import server
+from raftfast.valkey.governor import Governor, Group, ServerConnection, announce_switches, sentinel_commands
+from raftfast.valkey.governor.decisions import DOWN_AFTER
 
 from . import logs
 from .bus import endpoint

@@ -8,8 +8,8 @@ from prometheus_client import Metric
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from raftfast.governor import Governor
-from raftfast.governor.reports import ServerInfo
+from raftfast.valkey.governor import Governor
+from raftfast.valkey.governor.reports import ServerInfo
 
 __all__ = ["GovernedCollector"]
 

@@ -16,9 +16,9 @@ from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 from prometheus_client import CollectorRegistry, make_wsgi_app
 
 from raftfast.errors import NodeClosed
-from raftfast.governor import Governor
 from raftfast.metrics import NodeCollector, look_at
 from raftfast.node import Node
+from raftfast.valkey.governor import Governor
 
 from .governed_metrics import GovernedCollector
 

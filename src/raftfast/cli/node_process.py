@@ -16,7 +16,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from raftfast.commands import ReplyError
+from raftfast.valkey.resp import ReplyError
 
 __all__ = ["HOST", "NodeProcess", "ProcessFailed", "poll", "serve_command", "unused_ports"]
 

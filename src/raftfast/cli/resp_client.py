@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from ssl import SSLContext
 from types import TracebackType
 
-from raftfast.commands import ReplyError, StatusReply, Value, encode_reply, read_reply
+from raftfast.valkey.resp import ReplyError, StatusReply, Value, encode_reply, read_reply
 
 __all__ = ["ReplyError", "RespClient", "encode_command"]
 

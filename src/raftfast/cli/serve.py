@@ -18,13 +18,14 @@ from typing import Any, cast
 
 import click
 
-from raftfast import Node, server
+from raftfast import Node
 from raftfast.config import BUS_PORT_OFFSET, Config
 from raftfast.errors import ConfigError, RaftError, StorageError
 from raftfast.node.arguments import NodeOptions
 from raftfast.node.environment import SETTINGS, arguments_in_environment, check_names, parse_setting, variables
 from raftfast.node.text_files import as_utf8
-from raftfast.store import KeyValueStore
+from raftfast.valkey import server
+from raftfast.valkey.store import KeyValueStore
 
 from . import client_port, logs
 from .client_port import ClientPort

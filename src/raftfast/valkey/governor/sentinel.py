@@ -1,0 +1,186 @@
+"""The commands of a Sentinel for a governed group: clients ask any member for the primary."""
+
+from __future__ import annotations
+
+from raftfast.errors import RaftError
+from raftfast.valkey.resp import NO_LIST, OK, ReplyError, StatusReply, Text, Value, text
+from raftfast.valkey.server.command import Client, ClientCommand, commands
+from raftfast.valkey.server.info import info_of
+
+from .advice import awaited
+from .election import choose_heir
+from .governor import Governor
+
+__all__ = ["sentinel_commands"]
+
+
+def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
+    """Returns the commands that answer for the group of `governor`, which clients call `name`."""
+    found, command = commands("sentinel")
+    group = governor.group
+
+    def check_name(master: bytes) -> None:
+        if text(master) != name:
+            raise ReplyError(f"ERR No such master with that name: use {name}")
+
+    def check(master: bytes) -> None:
+        check_name(master)
+        if not governor.announced:
+            raise ReplyError("ERR the group has no primary yet")
+
+    def state(called: str, address: str, flags: str, **more: object) -> dict[str, str]:
+        host, _, port = address.rpartition(":")
+        server = governor.servers.get(address)
+        fields = {
+            "name": called,
+            "ip": host,
+            "port": port,
+            "runid": "" if server is None else server.run_id,
+            "flags": flags,
+            "down_after_milliseconds": round(governor.down_after * 1000),
+            "role_reported": flags.partition(",")[0] if server is None else "slave" if server.follows else "master",
+            **more,
+        }
+        return {field.replace("_", "-"): str(value) for field, value in fields.items()}
+
+    def replica_state(address: str) -> dict[str, str]:
+        server = governor.servers.get(address)
+        host, _, port = (server.follows if server is not None and server.follows else "?:0").rpartition(":")
+        return state(
+            address,
+            address,
+            "slave,s_down" if server is None else "slave",
+            master_link_status="ok" if server is not None and server.is_linked else "err",
+            master_host=host,
+            master_port=port,
+            slave_priority=100 if server is None else server.priority,
+            slave_repl_offset=0 if server is None else server.offset,
+        )
+
+    @command("connection")
+    def sentinel_master(client: Client, master: bytes) -> Value:
+        """Returns information about the primary."""
+        check(master)
+        members = len(group.members)
+        return state(
+            name,
+            group.announced,
+            "master" if group.is_serving else "master,s_down,o_down",
+            config_epoch=group.epoch,
+            num_slaves=len(group.replicas),
+            num_other_sentinels=members - 1,
+            quorum=members // 2 + 1,
+        )
+
+    @command("connection")
+    def sentinel_primary(client: Client, master: bytes) -> Value:
+        """Returns information about the primary."""
+        return sentinel_master(client, master)
+
+    @command("connection")
+    def sentinel_masters(client: Client) -> Value:
+        """Returns a list with information about the primary."""
+        return [sentinel_master(client, name.encode())] if governor.announced else []
+
+    @command("connection")
+    def sentinel_primaries(client: Client) -> Value:
+        """Returns a list with information about the primary."""
+        return sentinel_masters(client)
+
+    @command("connection")
+    def sentinel_get_master_addr_by_name(client: Client, master: bytes) -> Value:
+        """Returns the address of the primary, or null for another name, as Sentinels do."""
+        if text(master) != name or not governor.announced:
+            return NO_LIST
+        host, _, port = group.announced.rpartition(":")
+        return [host, port]
+
+    @command("connection")
+    def sentinel_get_primary_addr_by_name(client: Client, master: bytes) -> Value:
+        """Returns the address of the primary, or null for another name, as Sentinels do."""
+        return sentinel_get_master_addr_by_name(client, master)
+
+    @command("connection")
+    def sentinel_replicas(client: Client, master: bytes) -> Value:
+        """Returns information about the replicas."""
+        check(master)
+        return [replica_state(address) for address in group.replicas]
+
+    @command("connection")
+    def sentinel_slaves(client: Client, master: bytes) -> Value:
+        """Returns information about the replicas."""
+        return sentinel_replicas(client, master)
+
+    @command("connection")
+    def sentinel_sentinels(client: Client, master: bytes) -> Value:
+        """Returns the other members, because every member answers SENTINEL."""
+        check(master)
+        others = [each for each in client.node.cluster.nodes.values() if each.id != client.node.node_id]
+        return [
+            {
+                "name": each.id,
+                "ip": each.address.ip,
+                "port": str(each.address.port),
+                "runid": each.id,
+                "flags": "sentinel,s_down" if each.failed else "sentinel",
+            }
+            for each in others
+        ]
+
+    @command("connection")
+    def sentinel_myid(client: Client) -> Value:
+        """Returns the id of this member."""
+        return client.node.node_id
+
+    @command("connection")
+    async def sentinel_ckquorum(client: Client, master: bytes) -> Value:
+        """Checks that enough members are up to replace the primary."""
+        check(master)
+        try:
+            await client.node.barrier()
+        except (RaftError, TimeoutError):
+            raise ReplyError("NOQUORUM Not enough available Sentinels to reach the majority") from None
+        usable = sum(not each.failed for each in client.node.cluster.nodes.values())
+        return StatusReply(b"OK %d usable Sentinels. Quorum and failover authorization can be reached" % usable)
+
+    @command("admin")
+    async def sentinel_failover(client: Client, master: bytes) -> Value:
+        """Moves the primary to the replica with the best priority, without losing a write."""
+        check(master)
+        if reason := awaited(group, governor.reports, client.node.cluster.nodes):
+            raise ReplyError(f"NOGOODSLAVE No suitable replica to promote: waiting for {reason}")
+        if not group.is_serving:
+            raise ReplyError("INPROG Failover already in progress")
+        heir = choose_heir(group, governor.reports)
+        if not heir:
+            raise ReplyError("NOGOODSLAVE No suitable replica to promote")
+        if not await group.depose(group.epoch, heir):
+            raise ReplyError("INPROG Failover already in progress")
+        return OK
+
+    @command("admin")
+    async def sentinel_promote(client: Client, master: bytes, address: bytes) -> Value:
+        """Makes the server at HOST:PORT the primary of a group that waits. The others lose the writes that it lacks."""
+        check_name(master)
+        try:
+            await governor.promote(text(address))
+        except ValueError as error:
+            raise ReplyError(f"ERR not promoted: {error}") from None
+        return OK
+
+    @command("connection", "fast")
+    def role(client: Client) -> Value:
+        """Returns `sentinel` and the name of the group."""
+        return ["sentinel", [name]]
+
+    @command("connection")
+    def info(client: Client, *sections: bytes) -> Text:
+        """Returns information about this member and the group: [section ...]."""
+        lines: list[tuple[str, object]] = [("sentinel_masters", int(bool(governor.announced))), ("sentinel_tilt", 0)]
+        if governor.announced:
+            status = "ok" if group.is_serving else "odown"
+            counts = f"slaves={len(group.replicas)},sentinels={len(group.members)}"
+            lines.append(("master0", f"name={name},status={status},address={group.announced},{counts}"))
+        return info_of(client, sections, sentinel=lines)
+
+    return found

@@ -1,0 +1,21 @@
+"""The client port: serves a node, and optionally the built-in store, to Redis clients over RESP2 and RESP3.
+
+This file only exports the public names.
+"""
+
+from __future__ import annotations
+
+from .client_listener import ClientListener, bind, serve, users_of
+from .command import ENDPOINT_TYPES
+from .request_parser import Limits
+from .users import Users
+
+__all__ = [
+    "ENDPOINT_TYPES",
+    "ClientListener",
+    "Limits",
+    "Users",
+    "bind",
+    "serve",
+    "users_of",
+]

@@ -1,0 +1,156 @@
+"""The CONFIG command: the settings that clients can see, and the ones that they can change."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from raftfast.errors import ConfigError
+from raftfast.node.arguments import checked_label, labels_of
+from raftfast.patterns import glob
+from raftfast.records import Address
+from raftfast.valkey.resp import OK, ReplyError, Value, parse_int, text
+from raftfast.valkey.store import check_pattern
+
+from .acl_commands import replace_file
+from .command import ENDPOINT_TYPES, Client, commands
+
+__all__ = ["COMMANDS"]
+
+COMMANDS, command = commands("server")
+
+_ANNOUNCED = {
+    "cluster-announce-hostname": "hostname",
+    "cluster-announce-human-nodename": "human_nodename",
+    "availability-zone": "availability_zone",
+    "cluster-announce-client-ipv4": "client_ipv4",
+    "cluster-announce-client-ipv6": "client_ipv6",
+}
+"""Parameters that are announced to the cluster, each with the name of its argument in `Node.announce`."""
+_NO_FAILOVER = "cluster-replica-no-failover"
+_ENDPOINT_TYPE = "cluster-preferred-endpoint-type"
+_NODE_TIMEOUT = "cluster-node-timeout"
+_MIN_TIMEOUT_MS = 100
+
+
+def _parameters(client: Client) -> dict[str, str]:
+    """Returns all parameters with their current values."""
+    config = client.node.config
+    myself = client.node.cluster.nodes.get(client.node.node_id)
+    labels = labels_of(Address("", 0, 0) if myself is None else myself.address)
+    return {
+        "appendonly": "yes",
+        "bind": client.port.host,
+        **{name: labels[label] for name, label in _ANNOUNCED.items()},
+        "cluster-enabled": "yes",
+        _NODE_TIMEOUT: str(round(config.node_timeout * 1000)),
+        _ENDPOINT_TYPE: client.port.endpoint_type,
+        _NO_FAILOVER: "yes" if myself is not None and myself.nofailover else "no",
+        "cluster-require-full-coverage": "yes" if config.require_full_coverage else "no",
+        "databases": "1",
+        "maxclients": str(client.port.limits.max_clients),
+        "port": str(client.port.port),
+        "proto-max-bulk-len": str(client.port.limits.max_bulk_bytes),
+        "save": "",
+        "timeout": "0",
+    }
+
+
+@command("admin")
+def config_get(client: Client, pattern: bytes, *patterns: bytes) -> Value:
+    """Returns the parameters that match a pattern."""
+    for each in (pattern, *patterns):
+        check_pattern(each)
+    wanted = [glob(each.lower()) for each in (pattern, *patterns)]
+    return {
+        name: value for name, value in _parameters(client).items() if any(matches(name.encode()) for matches in wanted)
+    }
+
+
+def _label_fault(name: str, raw: bytes) -> str | None:
+    """Returns what is wrong with a value to announce, or None. An empty value is valid and removes the label."""
+    try:
+        checked_label(_ANNOUNCED[name], text(raw))
+    except ConfigError as fault:
+        return str(fault)
+    return None
+
+
+def _yes_no_fault(raw: bytes) -> str | None:
+    return None if raw.lower() in (b"yes", b"no") else "argument must be 'yes' or 'no'"
+
+
+def _endpoint_type_fault(raw: bytes) -> str | None:
+    if text(raw).lower() in ENDPOINT_TYPES:
+        return None
+    return f"argument(s) must be one of the following: {', '.join(ENDPOINT_TYPES)}"
+
+
+def _node_timeout_fault(raw: bytes) -> str | None:
+    """Returns what is wrong with a node timeout in milliseconds, or None."""
+    timeout = parse_int(raw)
+    if timeout is None:
+        return "argument couldn't be parsed into an integer"
+    if not _MIN_TIMEOUT_MS <= timeout < 1 << 31:
+        return f"argument must be between {_MIN_TIMEOUT_MS} and {(1 << 31) - 1} inclusive"
+    return None
+
+
+_SETTABLE: dict[str, Callable[[bytes], str | None]] = {
+    **{name: partial(_label_fault, name) for name in _ANNOUNCED},
+    _ENDPOINT_TYPE: _endpoint_type_fault,
+    _NO_FAILOVER: _yes_no_fault,
+    _NODE_TIMEOUT: _node_timeout_fault,
+}
+
+
+@command("admin")
+async def config_set(client: Client, directive: bytes, value: bytes, *pairs: bytes) -> Value:
+    """Sets parameters; if one is wrong, none is changed: directive value [directive value ...]."""
+    if len(pairs) % 2:
+        raise ReplyError("ERR wrong number of arguments for 'config|set' command")
+    known = _parameters(client)
+    wanted = dict[str, bytes]()
+    for raw, setting in zip((directive, *pairs[::2]), (value, *pairs[1::2]), strict=True):
+        name = text(raw)
+        if name.lower() not in known:
+            raise ReplyError(f"ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
+        if name.lower() in wanted:
+            fault: str | None = "duplicate parameter"
+        elif name.lower() not in _SETTABLE:
+            fault = "can't set immutable config"
+        else:
+            fault = _SETTABLE[name.lower()](setting)
+        if fault is not None:
+            raise ReplyError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {fault}")
+        wanted[name.lower()] = setting
+    announced: dict[str, Any] = {label: text(wanted[name]) for name, label in _ANNOUNCED.items() if name in wanted}
+    if _NO_FAILOVER in wanted:
+        announced["nofailover"] = wanted[_NO_FAILOVER].lower() == b"yes"
+    if announced:
+        await client.node.valkey.announce(**announced)
+    if _ENDPOINT_TYPE in wanted:
+        client.port.endpoint_type = text(wanted[_ENDPOINT_TYPE]).lower()
+    if _NODE_TIMEOUT in wanted:
+        client.node.set_node_timeout(int(wanted[_NODE_TIMEOUT]) / 1000)
+    return OK
+
+
+@command("admin")
+async def config_rewrite(client: Client) -> Value:
+    """Saves the node timeout for the next start.
+
+    The announced parameters are already in the cluster's log. `cluster-preferred-endpoint-type` is not saved.
+    """
+    if not client.port.settings_file:
+        raise ReplyError("ERR The server is running without a config file")
+    await replace_file(client.port.settings_file, f"node_timeout = {client.node.config.node_timeout}\n")
+    return OK
+
+
+@command("admin")
+def config_resetstat(client: Client) -> Value:
+    """Resets the totals in the section `Stats` of INFO."""
+    client.port.reset_totals()
+    return OK

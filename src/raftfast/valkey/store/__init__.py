@@ -1,0 +1,35 @@
+"""The built-in replicated store: Redis keys and values as an ordinary `StateMachine`. It also serves as an example.
+
+The store does no I/O and knows nothing about nodes or sockets. Applying a command must not use a clock, randomness or
+anything else that could make two members differ. `table.py` explains how to add a command.
+"""
+
+from __future__ import annotations
+
+from raftfast.valkey.resp import ReplyError, decode_result
+
+from .builtin_scripts import SCRIPTS, digest_of
+from .command_encoding import decode_command, encode_command, now_ms, pack
+from .common import MAX_KEY_BYTES, check_keys, check_pattern
+from .key_value_machine import KeyValueStore
+from .keyspace import Over
+from .table import COMMANDS
+from .view import View
+
+__all__ = [
+    "COMMANDS",
+    "MAX_KEY_BYTES",
+    "SCRIPTS",
+    "KeyValueStore",
+    "Over",
+    "ReplyError",
+    "View",
+    "check_keys",
+    "check_pattern",
+    "decode_command",
+    "decode_result",
+    "digest_of",
+    "encode_command",
+    "now_ms",
+    "pack",
+]

@@ -1,0 +1,148 @@
+"""The state machine around the keyspace: it takes commands as bytes and returns results as bytes.
+
+It knows nothing about nodes or sockets. The commands themselves are in other modules.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+from collections.abc import Iterable, Iterator
+
+from raftfast.statemachine import LeveledMachine
+from raftfast.valkey.resp.replies import ReplyError, Value, bounded, encode_reply
+from raftfast.version import VERSION
+
+from . import (
+    builtin_scripts,
+    generic,
+    hashes,
+    lists,
+    sets,
+    snapshot_encoding,
+    sorted_sets,
+    streams,
+    strings,
+    transactions,
+)
+from .command_encoding import decode_command, now_ms, verb_of
+from .keyspace import Keyspace
+from .table import COMMANDS, execute
+
+__all__ = ["KeyValueStore"]
+
+_FREES = frozenset(name for name, row in COMMANDS.items() if row.frees or not row.writes)
+_TYPES = (generic, hashes, lists, builtin_scripts, sets, sorted_sets, streams, strings, transactions)
+"""The modules whose commands fill the table."""
+
+
+class KeyValueStore(Keyspace, LeveledMachine):
+    """Redis keys and values as a `StateMachine`.
+
+    It takes the commands of `table.COMMANDS`: `await node.propose(encode_command("SET", "key", "value"))`. Pass what
+    that returns to `decode_result`. The other methods read this member's state. After `await node.barrier()`, such a
+    read is linearizable.
+    """
+
+    # -- state machine -------------------------------------------------------------------------------------------------
+
+    def apply(self, index: int, command: bytes) -> bytes:
+        """Applies one command and returns its encoded reply. An invalid command gets an error reply."""
+        try:
+            clock, resp3, arguments = decode_command(command)
+        except ValueError as error:
+            return encode_reply(ReplyError(f"ERR not a valid command of the key-value store: {error}"))
+        self.index = index
+        self.now = self.time_at(clock)
+        self.time = self.now
+        result = encode_reply(bounded(execute(self, arguments)), resp3)
+        if self.readers:
+            self._serve_readers(index)
+        return result
+
+    def makes_room(self, command: bytes) -> bool:
+        """Returns whether a command can only remove keys, or only reads. Such reads may remove expired keys."""
+        return verb_of(command) in _FREES
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Returns the state in pieces of about 256 KiB. Equal states have equal bytes.
+
+        Beginning a snapshot takes a few microseconds. Afterwards, the first change in each of 1,024 parts copies that
+        part, and the first change of a collection copies the collection.
+        """
+        return snapshot_encoding.pieces(self.time, *self.freeze(), self.watched.copy(), self.scripts.copy())
+
+    def snapshot_bytes(self) -> int:
+        """Returns the approximate size of a snapshot: the keys and values without their lengths."""
+        return self._nbytes
+
+    def restore(self, pieces: Iterable[bytes]) -> None:
+        """Replaces the state by that of a snapshot. Without any bytes, the store becomes empty.
+
+        Raises SnapshotError if the snapshot is invalid, and then keeps the old state.
+        """
+        self.replace_by(snapshot_encoding.parse(iter(pieces))).let_go()
+        for line in list(self.lines.values()):
+            for wake in list(line):
+                wake()
+        self._serve_readers(0)
+
+    def _serve_readers(self, index: int) -> None:
+        """Lets waiting reads look at the state right after the entry that changed it, before the next one.
+
+        `index` is that of the entry, or 0 if a snapshot was installed.
+        """
+        self.index = None
+        readers = list(self.readers)
+        self.readers.clear()
+        for look in readers:
+            look(index)
+
+    def compared_state(self) -> tuple[str, Iterable[bytes]]:
+        """Returns the state for the comparison of members; see docs/runbook.md."""
+        return VERSION, self.snapshot()
+
+    def digest(self) -> str:
+        """Returns 40 hex digits that are equal for equal states. Reads the whole state."""
+        checksum = hashlib.sha1(usedforsecurity=False)
+        for piece in self.snapshot():
+            checksum.update(piece)
+        return checksum.hexdigest()
+
+    # -- local reads ---------------------------------------------------------------------------------------------------
+
+    def clock(self) -> int:
+        """Returns the current time for reads."""
+        return self.time_at(now_ms())
+
+    def read(self, arguments: list[bytes]) -> Value:
+        """Runs a command that only reads, on this member's state. Returns its reply, which may be a ReplyError.
+
+        Raises Over if it finds a key that has expired by this process's clock. The caller must then propose the
+        command.
+        """
+        self.index = None
+        self.now = self.clock()
+        return execute(self, arguments)
+
+    def arrived(self, line: list[bytes]) -> Value:
+        """Returns the reply to an XREAD command that waits, or NO_LIST if it must go on waiting."""
+        return streams.arrived(self, line)
+
+    def settled(self, line: list[bytes]) -> tuple[list[bytes], int | None]:
+        """Returns an XREAD command for waiting, with the current last id in place of each `$`, and its timeout.
+
+        The timeout is in milliseconds: 0 means forever, None that the client does not wait. Raises ReplyError.
+        """
+        self.index = None
+        self.now = self.clock()
+        return streams.settled(self, line)
+
+    def get(self, key: bytes) -> bytes | None:
+        """Returns the value of `key`, or None if it does not exist or is no string."""
+        value = self.read([b"GET", key])
+        return value if isinstance(value, bytes) else None
+
+    def keys(self, pattern: bytes = b"*") -> list[bytes]:
+        """Returns the keys that match a glob pattern: `*`, `?`, `[a-z]`, `[^a]`. A backslash escapes a character."""
+        return list(itertools.chain.from_iterable(self.keys_in_parts(pattern, self.clock())))

@@ -1,0 +1,48 @@
+"""The table of the store's commands. To add one, write a function with `@command(...)` in the module of its type.
+
+A function takes the keyspace and its arguments. It returns a value for `commands.replies`, or raises ReplyError before
+it has changed anything. The time of the command is `db.now`. A function must not use a clock, randomness (except
+`db.random`) or anything else that could make two members differ. While it runs, it blocks the event loop of every
+member.
+
+`commands.table` says how the function's name, parameters and docstring become a row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from raftfast.valkey.resp.replies import ReplyError, Value
+from raftfast.valkey.resp.table import Row, find, put
+
+from .keyspace import Keyspace
+
+__all__ = ["COMMANDS", "commands", "execute"]
+
+_Run = TypeVar("_Run", bound=Callable[..., Value])
+
+COMMANDS: dict[bytes, Row] = {}
+"""All commands of the store by name, in capitals."""
+
+
+def commands(group: str) -> Callable[..., Callable[[_Run], _Run]]:
+    """Returns a decorator that adds functions to the table, in one group such as `string` or `generic`."""
+
+    def command(*marks: str, frees: bool = False) -> Callable[[_Run], _Run]:
+        def add(run: _Run) -> _Run:
+            put(COMMANDS, Row.of(run, marks, group=group, frees=frees))
+            return run
+
+        return add
+
+    return command
+
+
+def execute(db: Keyspace, line: list[bytes]) -> Value:
+    """Runs a command. Returns its value, or the ReplyError if it was refused."""
+    try:
+        value: Value = find(COMMANDS, line).call(db, line)
+        return value
+    except ReplyError as refusal:
+        return refusal
