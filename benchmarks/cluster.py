@@ -35,8 +35,8 @@ from unittest import mock
 import raftfast
 from raftfast import Config, Node, StateMachine
 from raftfast.messages import Message
-from raftfast.net import Link
 from raftfast.runtime.driver import Driver
+from raftfast.runtime.net import Link
 
 FOLDER = os.path.dirname(raftfast.__file__) + os.sep
 HOST = "127.0.0.1"

@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "member"))
 
 from crowd import Crowd, client_of
 
-from raftfast.cluster.entries import SetReplicaOf, SlotChange
+from raftfast.core.metadata.entries import SetReplicaOf, SlotChange
 from raftfast.records import SLOTS
 from raftfast.valkey.server import cluster_views
 from raftfast.valkey.server.request_parser import Parts, Reply

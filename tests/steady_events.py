@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftfast.member import FollowerPath, LeaderPath
+from raftfast.core.member import FollowerPath, LeaderPath
 
 __all__ = ["count_steady_events"]
 

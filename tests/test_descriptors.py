@@ -10,7 +10,7 @@ import pytest
 
 START = """
 import errno, os, resource
-from raftfast import descriptors
+from raftfast.runtime import descriptors
 
 resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
 

@@ -198,7 +198,11 @@ def test_compiled_wheel_has_binaries_and_stubs_but_no_cython_sources(wheel, sour
     for module in MODULES:
         assert any(name.startswith(f"raftfast/hot/{module}.") and name.endswith(".so") for name in names)
         assert f"raftfast/hot/{module}.pyi" in names
-    assert {"raftfast/py.typed", "raftfast/net/not-a-secret.pem", "raftfast/valkey/server/kv/sandbox.lua"} <= set(names)
+    assert {
+        "raftfast/py.typed",
+        "raftfast/runtime/net/not-a-secret.pem",
+        "raftfast/valkey/server/kv/sandbox.lua",
+    } <= set(names)
     assert [name for name in names if name.endswith((".pyx", ".pxi", *BUILT)) and not name.endswith(BINARY)] == []
     assert len([name for name in names if name.endswith(BINARY)]) == len(MODULES)
     assert [path for path in (source / "src").rglob("*") if path.name.endswith(BUILT)] == []

@@ -10,15 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from raftfast.cluster.entries import AddVoter, DelVoter, Failover, NodeForget, NodeJoin, SlotChange, parse_entry
-from raftfast.cluster.snapshot import node_lines
-from raftfast.cluster.state import ClusterState
+from raftfast.core.member import Origin
+from raftfast.core.metadata.entries import AddVoter, DelVoter, Failover, NodeForget, NodeJoin, SlotChange, parse_entry
+from raftfast.core.metadata.snapshot_format import node_lines
+from raftfast.core.metadata.state import ClusterState
 from raftfast.errors import RaftError, SnapshotError, StorageError
 from raftfast.hot import nodesconf
-from raftfast.member import Origin
 from raftfast.node.restore import plan_of_folder, plan_recovery, recover, restore
 from raftfast.records import Address, HardState, NodeRecord, NodesConf, StoredState
-from raftfast.storage import BackupFile, BackupHead, BackupWriter, Disk, Storage, inspect, repair_tail
+from raftfast.runtime.storage import BackupFile, BackupHead, BackupWriter, Disk, Storage, inspect, repair_tail
 
 ME, B, C, D = "a" * 40, "b" * 40, "c" * 40, "d" * 40
 OLD = "0" * 40

@@ -1,7 +1,7 @@
 """Changes the code in one place at a time, and reports the changes that no test notices.
 
-    python tools/mutations.py                              src/raftfast/consensus against tests/consensus
-    python tools/mutations.py consensus/elections.py       one file or folder of the package
+    python tools/mutations.py                              src/raftfast/core/consensus against tests/consensus
+    python tools/mutations.py core/consensus/elections.py       one file or folder of the package
     python tools/mutations.py --only _on_vote#7            the mutants whose name contains this text
     python tools/mutations.py --every 20                   every 20th mutant
     python tools/mutations.py --tests 'tests/testing/test_worlds.py --raft-seed-count 40'
@@ -169,7 +169,7 @@ def survivors(mutants: Iterable[Mutant], tests: list[str], jobs: int) -> Iterato
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="reports changes of the code that no test notices")
-    parser.add_argument("part", nargs="?", default="consensus", help="a file or folder in src/raftfast")
+    parser.add_argument("part", nargs="?", default="core/consensus", help="a file or folder in src/raftfast")
     parser.add_argument("--tests", help="arguments for pytest (default: the folder of the same name in tests/)")
     parser.add_argument("--only", default="", help="only mutants whose name contains this text")
     parser.add_argument("--every", type=int, default=1, help="run only every Nth mutant")

@@ -10,9 +10,10 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from .cluster.members import ClusterMember
-from .cluster.view import ClusterView
 from .config import Config
+from .core.member import DataPlane, Event
+from .core.metadata.members import ClusterMember
+from .core.metadata.view import ClusterView
 from .errors import (
     Busy,
     ClusterReset,
@@ -42,10 +43,9 @@ from .errors import (
     UnknownOutcome,
 )
 from .hot import COMPILED, RaftLog, nodesconf, wire
-from .member import DataPlane, Event
 from .messages import Role
 from .node import Node, Session
-from .pubsub import Message
+from .runtime.pubsub import Message
 from .statemachine import StateMachine
 from .status import LinkStatus, PeerStatus, Status
 from .typed.containers import Change, SharedCounter, SharedDict, SharedSet, Transaction, TransactionDict

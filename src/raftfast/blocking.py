@@ -21,14 +21,14 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, Unpack, overload
 
 from . import node as _node
-from .cluster.view import ClusterView
 from .config import Config
+from .core.metadata.view import ClusterView
 from .errors import LeaseLost, NodeClosed, ProposalTimeout, RaftError, TimedOut
 from .node import changes, session, signals
 from .node.arguments import NodeOptions
 from .node.environment import with_environment
 from .node.loop_thread import LoopThread, timeout
-from .pubsub import Message
+from .runtime.pubsub import Message
 from .status import Status
 from .typed import containers, locks, queues
 from .typed.containers import D, T, Transaction, TransactionDict

@@ -13,7 +13,7 @@ from raftfast.cli.backup import fetch
 from raftfast.cli.resp_client import ReplyError
 from raftfast.errors import RaftError, SnapshotError, StorageError
 from raftfast.hot import nodesconf
-from raftfast.storage import BackupFile, BackupHead, BackupWriter
+from raftfast.runtime.storage import BackupFile, BackupHead, BackupWriter
 
 APP = b"state" * 300_000
 NODES = b"a node line\n"

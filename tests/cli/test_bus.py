@@ -15,8 +15,8 @@ from raftfast import Config, State, blocking, command
 from raftfast.cli import bus, run
 from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.cli.view import ClusterReport, table
-from raftfast.net import PeerAuth, key_of, listen
-from raftfast.storage import BackupFile
+from raftfast.runtime.net import PeerAuth, key_of, listen
+from raftfast.runtime.storage import BackupFile
 
 SECRET = "a secret of all members"
 

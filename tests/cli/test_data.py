@@ -12,13 +12,14 @@ from typing import Any
 import pytest
 
 import raftfast
-from raftfast import blocking, storage
+from raftfast import blocking
 from raftfast.cli import govern, run
 from raftfast.cli.node_process import HOST, NodeProcess, unused_ports
 from raftfast.cli.stored import Stored
-from raftfast.member import Origin
+from raftfast.core.member import Origin
 from raftfast.node.desk import AdminRequests
 from raftfast.records import Address
+from raftfast.runtime import storage
 
 NASTY = "\x1b]0;title\x07\x9b2J\u202e\n\x7f\udcff\U000e0001é"
 

@@ -10,7 +10,7 @@ import pytest
 
 from raftfast.cli import run
 from raftfast.hot import nodesconf
-from raftfast.storage.folder import Folder
+from raftfast.runtime.storage.folder import Folder
 
 VECTORS = Path(__file__).resolve().parents[1] / "vectors" / "nodesconf"
 SOUND = VECTORS / "05_raft_full.conf"

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from raftfast.cluster.entries import AddVoter, Entry, NodeJoin, SetReplicaOf, SlotChange
-from raftfast.cluster.state import ClusterState, VerdictKind
+from raftfast.core.metadata.entries import AddVoter, Entry, NodeJoin, SetReplicaOf, SlotChange
+from raftfast.core.metadata.state import ClusterState, VerdictKind
 
 A, B, C, D, E = (letter * 40 for letter in "abcde")
 """Node ids."""

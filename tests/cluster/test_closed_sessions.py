@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftfast.cluster.sessions import EntryStatus, Sessions, stamped_id
+from raftfast.core.metadata.sessions import EntryStatus, Sessions, stamped_id
 
 OLD_ID = "f" * 40
 """A random id, as raftfast 0.2 makes them."""

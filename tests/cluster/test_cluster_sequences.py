@@ -11,7 +11,7 @@ from cluster_cases import FREE, SA, SB, SC, A, B, C, join, three
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftfast.cluster.entries import (
+from raftfast.core.metadata.entries import (
     AddVoter,
     DelVoter,
     Entry,
@@ -26,8 +26,8 @@ from raftfast.cluster.entries import (
     SlotChange,
     parse_entry,
 )
-from raftfast.cluster.snapshot import node_lines, parse_nodes
-from raftfast.cluster.state import ClusterState, Verdict, VerdictKind
+from raftfast.core.metadata.snapshot_format import node_lines, parse_nodes
+from raftfast.core.metadata.state import ClusterState, Verdict, VerdictKind
 from raftfast.hot import nodesconf
 
 T = TypeVar("T")

@@ -9,15 +9,15 @@ from cluster_cases import A, B, C, D, E, three
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftfast.cluster.entries import Level
-from raftfast.cluster.sessions import Sessions
-from raftfast.cluster.snapshot import (
+from raftfast.core.metadata.entries import Level
+from raftfast.core.metadata.sessions import Sessions
+from raftfast.core.metadata.snapshot_format import (
     node_lines,
     parse_nodes,
     session_part,
     split_sessions,
 )
-from raftfast.cluster.state import ClusterState
+from raftfast.core.metadata.state import ClusterState
 from raftfast.errors import SnapshotError
 
 NODES = node_lines(three())

@@ -11,7 +11,8 @@ from cluster_cases import FREE, SA, SB, SC, SD, SE, A, B, C, D, E, applied, join
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftfast.cluster.entries import (
+from raftfast.core.consensus.voters import VoterHistory
+from raftfast.core.metadata.entries import (
     AddVoter,
     DelVoter,
     Entry,
@@ -27,10 +28,9 @@ from raftfast.cluster.entries import (
     SlotChange,
     parse_entry,
 )
-from raftfast.cluster.members import bits_of, ranges_of
-from raftfast.cluster.snapshot import node_lines, parse_nodes
-from raftfast.cluster.state import HOLDS, VALID, ClusterState, VerdictKind
-from raftfast.consensus.voters import VoterHistory
+from raftfast.core.metadata.members import bits_of, ranges_of
+from raftfast.core.metadata.snapshot_format import node_lines, parse_nodes
+from raftfast.core.metadata.state import HOLDS, VALID, ClusterState, VerdictKind
 from raftfast.errors import EntryError, InvariantViolation
 from raftfast.hot import nodesconf
 from raftfast.records import Address, NodeRecord

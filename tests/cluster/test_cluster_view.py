@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from cluster_cases import SA, SB, SD, A, B, C, D, E, applied, join, three
 
-from raftfast.cluster.entries import NodeForget, SlotChange
-from raftfast.cluster.state import ClusterState
-from raftfast.cluster.view import ClusterView
+from raftfast.core.metadata.entries import NodeForget, SlotChange
+from raftfast.core.metadata.state import ClusterState
+from raftfast.core.metadata.view import ClusterView
 
 
 def test_view_has_all_nodes_slots_and_shards() -> None:

@@ -7,7 +7,7 @@ from cluster_cases import SA, SB, A, B
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftfast.cluster.entries import (
+from raftfast.core.metadata.entries import (
     MAX_TERMLESS_BYTES,
     AddVoter,
     DelVoter,

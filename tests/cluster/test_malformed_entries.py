@@ -7,12 +7,12 @@ from cluster_cases import FREE, SA, A, B, D, three
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftfast.cluster.entries import (
+from raftfast.core.consensus.voters import voter_change
+from raftfast.core.metadata.entries import (
     parse_entry,
 )
-from raftfast.cluster.snapshot import node_lines
-from raftfast.cluster.state import VerdictKind
-from raftfast.consensus.voters import voter_change
+from raftfast.core.metadata.snapshot_format import node_lines
+from raftfast.core.metadata.state import VerdictKind
 from raftfast.errors import EntryError
 from raftfast.hot import batch, wire
 from raftfast.messages import ENTRY_TYPES, AppendEntries

@@ -13,7 +13,7 @@ from cluster_cases import A, B, C, D
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftfast.cluster.sessions import Duplicate, EntryStatus, Sessions
+from raftfast.core.metadata.sessions import Duplicate, EntryStatus, Sessions
 from raftfast.errors import InvariantViolation, SnapshotError
 
 

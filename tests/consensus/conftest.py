@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftfast.consensus import leading
+from raftfast.core.consensus import leading
 from twins import IMPLEMENTATIONS, load_twin
 
 

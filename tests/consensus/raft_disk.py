@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field, replace
 
-from raftfast.consensus import InstalledSnapshot
+from raftfast.core.consensus import InstalledSnapshot
 from raftfast.records import HardState
 
 

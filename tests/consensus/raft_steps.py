@@ -7,8 +7,8 @@ from typing import Any
 from raft_world import Same, World
 
 from raftfast.config import Config
-from raftfast.consensus import Raft, RaftUpdate, Standing
-from raftfast.consensus.leading import Leadership, Progress
+from raftfast.core.consensus import Raft, RaftUpdate, Standing
+from raftfast.core.consensus.leading import Leadership, Progress
 from raftfast.messages import AppendEntries, AppendEntriesAck, Message, Role
 from raftfast.records import HardState
 

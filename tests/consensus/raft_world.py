@@ -14,7 +14,7 @@ from raft_disk import Broken, Disk, Job, State
 from raft_words import brief
 
 from raftfast.config import Config
-from raftfast.consensus import Raft, Standing
+from raftfast.core.consensus import Raft, Standing
 from raftfast.errors import InvariantViolation
 from raftfast.messages import AppendEntriesAck, InstallSnapshot, Message, Role, Vote, VoteRequest
 from raftfast.records import HardState

@@ -16,7 +16,7 @@ from raft_words import short
 from raft_world import World
 
 from raftfast import messages
-from raftfast.consensus import Standing
+from raftfast.core.consensus import Standing
 from raftfast.errors import RaftError
 
 MARK = "----"

@@ -20,7 +20,7 @@ from raft_steps import (
 )
 from raft_world import World
 
-from raftfast.consensus import InstalledSnapshot, ProgressState
+from raftfast.core.consensus import InstalledSnapshot, ProgressState
 from raftfast.errors import InvariantViolation
 from raftfast.messages import (
     AppendEntries,

@@ -10,7 +10,7 @@ import pytest
 from raft_steps import append, ask, behind, led, lines, messages
 from raft_world import World
 
-from raftfast.consensus import ProgressState
+from raftfast.core.consensus import ProgressState
 from raftfast.messages import (
     AppendEntries,
     AppendEntriesAck,

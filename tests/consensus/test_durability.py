@@ -17,7 +17,7 @@ from raft_steps import (
 from raft_world import Same, World
 
 from raftfast.config import Config
-from raftfast.consensus import Raft, Standing
+from raftfast.core.consensus import Raft, Standing
 from raftfast.messages import (
     AppendEntries,
     AppendEntriesAck,

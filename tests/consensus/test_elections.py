@@ -19,7 +19,7 @@ from raft_steps import (
 )
 from raft_world import World
 
-from raftfast.consensus import Raft, Standing
+from raftfast.core.consensus import Raft, Standing
 from raftfast.errors import Dropped
 from raftfast.messages import (
     AppendEntries,

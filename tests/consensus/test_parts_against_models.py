@@ -10,13 +10,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftfast.config import Config
-from raftfast.consensus import Progress, ProgressState
-from raftfast.consensus.durability import Durability
-from raftfast.consensus.leading import majority_value
-from raftfast.consensus.reads import ReadRounds
-from raftfast.consensus.trimming import Trimming
-from raftfast.consensus.update import Send
-from raftfast.consensus.voters import VoterHistory, is_majority, voter_change
+from raftfast.core.consensus import Progress, ProgressState
+from raftfast.core.consensus.durability import Durability
+from raftfast.core.consensus.leading import majority_value
+from raftfast.core.consensus.log_trimming import Trimming
+from raftfast.core.consensus.reads import ReadRounds
+from raftfast.core.consensus.update import Send
+from raftfast.core.consensus.voters import VoterHistory, is_majority, voter_change
 from raftfast.errors import InvariantViolation
 from raftfast.hot.log_py import RaftLog
 from raftfast.messages import Vote

@@ -21,8 +21,8 @@ from raft_steps import (
 )
 from raft_world import World
 
-from raftfast.consensus import ProgressState
-from raftfast.consensus.leading import Leadership, Progress
+from raftfast.core.consensus import ProgressState
+from raftfast.core.consensus.leading import Leadership, Progress
 from raftfast.errors import Dropped, InvariantViolation
 from raftfast.messages import AppendEntries, AppendEntriesAck
 from raftfast.records import HardState

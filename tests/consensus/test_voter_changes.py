@@ -10,8 +10,8 @@ from raft_steps import acks, append, ask, follower, leadership_of, led, taken_ou
 from raft_world import World
 
 from raftfast.config import Config
-from raftfast.consensus import Raft, Standing
-from raftfast.consensus.leading import Leadership
+from raftfast.core.consensus import Raft, Standing
+from raftfast.core.consensus.leading import Leadership
 from raftfast.errors import Rejected
 from raftfast.hot import RaftLog
 from raftfast.messages import (

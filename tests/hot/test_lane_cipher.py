@@ -22,8 +22,8 @@ from test_lane import LEADER, OTHERS, TERM, commands, needs_thread
 
 from raftfast.hot import wire
 from raftfast.messages import AppendEntriesAck, Message
-from raftfast.net import PeerAuth, key_of
-from raftfast.net.cipher import Cipher
+from raftfast.runtime.net import PeerAuth, key_of
+from raftfast.runtime.net.cipher import Cipher
 from twins import load_twin
 
 pytestmark = needs_thread

@@ -9,7 +9,7 @@ import pytest
 
 from raftfast.errors import ProtocolError
 from raftfast.messages import AppendEntriesAck, Message, Publish, ReadIndex
-from raftfast.net import LinkStats
+from raftfast.runtime.net import LinkStats
 from twins import load_twin
 
 

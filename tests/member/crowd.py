@@ -10,7 +10,7 @@ from typing import Any
 
 from wiring import End, Host, Wiring
 
-from raftfast.cluster.view import ClusterView
+from raftfast.core.metadata.view import ClusterView
 from raftfast.hot import nodesconf
 from raftfast.messages import AddMe, AppendEntries, AppendEntriesAck, Hello, Hi, Meet, Message
 from raftfast.node.observe import unjoined_at

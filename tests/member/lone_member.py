@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from raftfast.config import Config
-from raftfast.member import Identity, Member, Origin
+from raftfast.core.member import Identity, Member, Origin
 from raftfast.records import Address
 from raftfast.testing import Registers
 

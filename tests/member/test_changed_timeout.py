@@ -8,10 +8,10 @@ import pytest
 from wiring import Wiring
 
 from raftfast import Config
-from raftfast.cluster.entries import SlotChange
+from raftfast.core.metadata.entries import SlotChange
 from raftfast.errors import Expired
-from raftfast.net import LinkStats, PeerAuth
-from raftfast.net.strangers import Strangers
+from raftfast.runtime.net import LinkStats, PeerAuth
+from raftfast.runtime.net.strangers import Strangers
 
 
 @pytest.mark.parametrize("steady", [True, False])

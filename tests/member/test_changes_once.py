@@ -6,10 +6,10 @@ import pytest
 from test_failover import Data, owner, shard
 from wiring import Host, Token, Wiring
 
-from raftfast.cluster.entries import Failover, NodeInfo, SlotChange
+from raftfast.core.metadata.entries import Failover, NodeInfo, SlotChange
+from raftfast.core.replication.cluster_changes import GUARDED, Guarded
 from raftfast.errors import Conflict, Dropped, Expired, Rejected, UnknownOutcome
 from raftfast.messages import AppendEntries, Message, Module, Propose, ReadIndex
-from raftfast.replica.changes import GUARDED, Guarded
 
 PROPOSALS = (Module, Propose)
 

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator
 import pytest
 from wiring import End, Host, Wiring
 
-from raftfast.cluster.entries import NodeForget
+from raftfast.core.member import FeedClient, PeerNames
+from raftfast.core.metadata.entries import NodeForget
 from raftfast.errors import SnapshotError
-from raftfast.member import FeedClient, PeerNames
 from raftfast.messages import Message, Module, Propose
 from raftfast.runtime.client_driver import ClientDriver
 

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from wiring import Commands, Host, Token, Wiring
 
-from raftfast.cluster.entries import AddVoter, NodeForget
-from raftfast.consensus import Standing
+from raftfast.core.consensus import Standing
+from raftfast.core.member import Phase
+from raftfast.core.metadata.entries import AddVoter, NodeForget
 from raftfast.errors import Busy, ClusterReset, CommandFailed, Dropped, Forgotten, NodeClosed, RaftError, Rejected
-from raftfast.member import Phase
 from raftfast.messages import AppendEntries, Reject
 
 CLIENT = b"c" * 40

@@ -8,7 +8,7 @@ from types import FrameType
 
 from crowd import Crowd, client_of
 
-from raftfast.cluster.entries import NodeInfo, SlotChange
+from raftfast.core.metadata.entries import NodeInfo, SlotChange
 from raftfast.runtime.ready import waits_for
 from raftfast.valkey.server import cluster_views
 from raftfast.valkey.server.request_parser import Parts

@@ -5,8 +5,8 @@ from __future__ import annotations
 from wiring import Host, Wiring
 
 from raftfast import DataPlane
-from raftfast.cluster.entries import NodeInfo, SetReplicaOf, SlotChange
-from raftfast.cluster.members import ClusterMember
+from raftfast.core.metadata.entries import NodeInfo, SetReplicaOf, SlotChange
+from raftfast.core.metadata.members import ClusterMember
 from raftfast.messages import AppendEntries, Message
 
 

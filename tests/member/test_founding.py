@@ -8,10 +8,10 @@ from dataclasses import replace
 import pytest
 from wiring import Host, Wiring
 
-from raftfast.cluster.entries import SlotChange
-from raftfast.consensus import Standing
+from raftfast.core.consensus import Standing
+from raftfast.core.member import PeerNames
+from raftfast.core.metadata.entries import SlotChange
 from raftfast.errors import Rejected
-from raftfast.member import PeerNames
 from raftfast.messages import AppendEntries, AppendEntriesAck, Hello, Message, PreVoteRequest
 from raftfast.runtime.ready import is_ready, waits_for
 

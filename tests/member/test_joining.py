@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 from wiring import Host, Token, Wiring
 
-from raftfast.cluster.entries import NodeForget, NodeJoin, SlotChange
-from raftfast.consensus import Standing
+from raftfast.core.consensus import Standing
+from raftfast.core.member import Identity, Origin, Phase
+from raftfast.core.metadata.entries import NodeForget, NodeJoin, SlotChange
 from raftfast.errors import MeetError
-from raftfast.member import Identity, Origin, Phase
 from raftfast.messages import AppendEntries, Hi, Meet, Propose, Removed
 
 

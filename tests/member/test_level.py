@@ -8,9 +8,9 @@ from functools import partial
 import pytest
 from wiring import Host, Token, Wiring
 
-from raftfast.cluster.entries import DelVoter, Entry, Level, NodeForget, NodeJoin, SetReplicaOf, SlotChange
 from raftfast.config import Config
-from raftfast.consensus import Standing
+from raftfast.core.consensus import Standing
+from raftfast.core.metadata.entries import DelVoter, Entry, Level, NodeForget, NodeJoin, SetReplicaOf, SlotChange
 from raftfast.errors import MeetError, Rejected
 from raftfast.messages import AppendEntries, InstallSnapshot, Propose, SnapshotPiece
 from raftfast.node.observe import holding_back

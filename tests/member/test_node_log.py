@@ -5,7 +5,7 @@ from __future__ import annotations
 from test_founding import begun, is_one
 from wiring import Host, Wiring
 
-from raftfast.cluster.entries import NodeForget
+from raftfast.core.metadata.entries import NodeForget
 
 
 def lines(host: Host, part: str) -> list[str]:

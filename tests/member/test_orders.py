@@ -7,7 +7,7 @@ from typing import Any
 
 from wiring import Wiring
 
-from raftfast.member import Orders
+from raftfast.core.member import Orders
 
 AFTER_THE_TURN = ["busy", "wake_at"]
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 import pytest
 from wiring import Commands, Host, Wiring
 
-from raftfast.consensus import Standing
+from raftfast.core.consensus import Standing
 from raftfast.errors import SnapshotError
 from raftfast.messages import AppendEntries
 from raftfast.runtime.ready import is_ready

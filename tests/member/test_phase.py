@@ -7,11 +7,11 @@ from collections.abc import Callable
 import pytest
 from wiring import Host, Token, Wiring
 
-from raftfast.cluster.entries import NodeForget, NodeJoin
-from raftfast.cluster.state import VerdictKind
+from raftfast.core.member import Phase
+from raftfast.core.membership.steps import Trigger
+from raftfast.core.metadata.entries import NodeForget, NodeJoin
+from raftfast.core.metadata.state import VerdictKind
 from raftfast.hot import nodesconf
-from raftfast.member import Phase
-from raftfast.membership.steps import Trigger
 from raftfast.messages import AddMe, AppendEntriesAck, Hello, Hi, Meet, Message, Removed, Welcome
 from raftfast.records import Address
 from raftfast.runtime.ready import waits_for

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from raftfast.cluster.entries import AddVoter, DelVoter
-from raftfast.cluster.members import ClusterMember
-from raftfast.membership.policy import LeaderView, failovers, nodes_to_forget, voter_entry
+from raftfast.core.membership.policy import LeaderView, failovers, nodes_to_forget, voter_entry
+from raftfast.core.metadata.entries import AddVoter, DelVoter
+from raftfast.core.metadata.members import ClusterMember
 from raftfast.records import Address
 
 LONG = 10.0

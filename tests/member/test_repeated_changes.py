@@ -5,7 +5,15 @@ from __future__ import annotations
 import pytest
 from valkey_member import Mixed
 
-from raftfast.cluster.entries import AddVoter, DelVoter, NodeForget, NodeJoin, NodeRecover, SetReplicaOf, SlotChange
+from raftfast.core.metadata.entries import (
+    AddVoter,
+    DelVoter,
+    NodeForget,
+    NodeJoin,
+    NodeRecover,
+    SetReplicaOf,
+    SlotChange,
+)
 from raftfast.messages import AppendEntries, Unchanged
 
 

@@ -6,7 +6,7 @@ import pytest
 from test_founding import begun, ids_of, is_one
 from wiring import Host, Wiring
 
-from raftfast.consensus import Standing
+from raftfast.core.consensus import Standing
 from raftfast.messages import AppendEntries, Hello
 
 TYPES = (b"NODE_JOIN", b"ADD_VOTER", b"DEL_VOTER", b"NODE_FORGET")

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from lone_member import CLUSTER, FOUNDER, ME, SETTINGS, SHARD, T, address, alone, new_id
 
-from raftfast.cluster.entries import AddVoter, NodeJoin
-from raftfast.consensus import Standing
+from raftfast.core.consensus import Standing
+from raftfast.core.member import Member, Origin, Phase
+from raftfast.core.metadata.entries import AddVoter, NodeJoin
 from raftfast.errors import ClusterReset
 from raftfast.hot import nodesconf
-from raftfast.member import Member, Origin, Phase
 from raftfast.messages import Vote, VoteRequest
 from raftfast.records import Address, HardState, NodeRecord, NodesConf
 from raftfast.runtime.world import answer_callers

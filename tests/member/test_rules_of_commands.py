@@ -11,9 +11,11 @@ import pytest
 from lone_member import FOUNDER, alone
 from wiring import Token
 
-from raftfast.cluster.entries import NodeFail
-from raftfast.cluster.sessions import Sessions
 from raftfast.config import Config
+from raftfast.core.metadata.entries import NodeFail
+from raftfast.core.metadata.sessions import Sessions
+from raftfast.core.orders import Answer
+from raftfast.core.replication.proposals import ClientSession, Proposals
 from raftfast.errors import (
     Busy,
     CommandFailed,
@@ -25,8 +27,6 @@ from raftfast.errors import (
     UnknownOutcome,
 )
 from raftfast.hot import batch
-from raftfast.replica.orders import Answer
-from raftfast.replica.proposals import ClientSession, Proposals
 
 
 class Table:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 from wiring import Token, Wiring, handing_over, new_disk
 
-from raftfast.cluster.entries import MAX_TERMLESS_BYTES, DelVoter, NodeForget, NodeJoin, SetReplicaOf, SlotChange
-from raftfast.cluster.sessions import Sessions
-from raftfast.cluster.snapshot import session_part
-from raftfast.consensus import Standing
+from raftfast.core.consensus import Standing
+from raftfast.core.member import Phase
+from raftfast.core.metadata.entries import MAX_TERMLESS_BYTES, DelVoter, NodeForget, NodeJoin, SetReplicaOf, SlotChange
+from raftfast.core.metadata.sessions import Sessions
+from raftfast.core.metadata.snapshot_format import session_part
 from raftfast.errors import Busy, ClusterReset, Expired, NodeClosed, Rejected, UnknownOutcome
-from raftfast.member import Phase
 from raftfast.messages import (
     AddMe,
     AppendEntries,

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 from wiring import Host, Token, Wiring, handing_over
 
-from raftfast.cluster.entries import NodeForget, SlotChange, parse_entry
 from raftfast.config import Config
+from raftfast.core.membership import leader
+from raftfast.core.metadata.entries import NodeForget, SlotChange, parse_entry
+from raftfast.core.replication.read_barriers import Barriers
 from raftfast.errors import Rejected
-from raftfast.membership import leader
 from raftfast.messages import AppendEntriesAck, Message, Propose, ReadIndex, ReadIndexOk
-from raftfast.replica.barriers import Barriers
 
 
 def in_log(host: Host, text: bytes) -> int:

@@ -9,10 +9,10 @@ import pytest
 from lone_member import ME, SHARD, address, alone
 from wiring import Wiring
 
-from raftfast.cluster.entries import NodeJoin
-from raftfast.cluster.sessions import Sessions
-from raftfast.cluster.snapshot import node_lines
-from raftfast.cluster.state import ClusterState
+from raftfast.core.metadata.entries import NodeJoin
+from raftfast.core.metadata.sessions import Sessions
+from raftfast.core.metadata.snapshot_format import node_lines
+from raftfast.core.metadata.state import ClusterState
 from raftfast.messages import (
     AppendEntries,
     AppendEntriesAck,

@@ -7,10 +7,10 @@ from typing import Any
 
 from wiring import Token, Wiring, new_disk
 
-from raftfast.cluster.entries import SlotChange
+from raftfast.core.metadata.entries import SlotChange
+from raftfast.core.orders import StoreJob
 from raftfast.messages import AppendEntries
 from raftfast.records import HardState
-from raftfast.replica.orders import StoreJob
 from raftfast.runtime.group_commit import join_jobs
 
 

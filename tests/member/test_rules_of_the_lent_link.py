@@ -11,9 +11,9 @@ import pytest
 from test_rules_of_the_steady_path import steady
 from wiring import Host, Token, Wiring
 
+from raftfast.core.member import FollowerPath
 from raftfast.errors import InvariantViolation, NodeClosed
 from raftfast.hot import Offload
-from raftfast.member import FollowerPath
 from raftfast.messages import AppendEntries, AppendEntriesAck, Role, Vote, VoteRequest
 from raftfast.runtime.group_commit import Rewrite
 

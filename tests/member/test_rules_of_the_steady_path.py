@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from wiring import Host, Token, Wiring
 
-from raftfast.cluster.entries import NodeForget, SlotChange
+from raftfast.core.member import Phase
+from raftfast.core.metadata.entries import NodeForget, SlotChange
 from raftfast.errors import Busy, Dropped, NodeClosed, StorageError
-from raftfast.member import Phase
 from raftfast.messages import AppendEntries, AppendEntriesAck, Message, Role, VoteRequest
 
 

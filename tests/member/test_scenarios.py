@@ -6,7 +6,7 @@ import itertools
 
 from wiring import Host, Wiring
 
-from raftfast.cluster.entries import AddVoter, DelVoter, SetReplicaOf
+from raftfast.core.metadata.entries import AddVoter, DelVoter, SetReplicaOf
 
 
 def voters(world: Wiring) -> str:

@@ -9,8 +9,8 @@ from lone_member import CLUSTER, FOUNDER, ME, address, alone
 from wiring import Host, Wiring
 
 from raftfast.config import Config
+from raftfast.core.replication.install_snapshot_sender import OutgoingSnapshot, SnapshotTransfer
 from raftfast.messages import AppendEntries, Hi, PreVoteRequest, ReadIndexNo, Vote
-from raftfast.replica.snapshot_sender import OutgoingSnapshot, SnapshotTransfer
 
 T = 1.0
 LONG = b"x" * 100_000

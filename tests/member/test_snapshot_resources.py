@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from wiring import Host, Wiring
 
-from raftfast.consensus import Standing
-from raftfast.member import Capture, Orders, PieceRead
+from raftfast.core.consensus import Standing
+from raftfast.core.member import Capture, Orders, PieceRead
 from raftfast.messages import AppendEntries, Message, SnapshotPiece
 from raftfast.runtime.transfers import Transfers
 

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 from wiring import Host, Token, Wiring
 
-from raftfast.cluster.entries import SlotChange
+from raftfast.core.metadata.entries import SlotChange
 from raftfast.errors import RaftError
 from raftfast.messages import AppendEntries
 from steady_events import count_steady_events

@@ -8,8 +8,8 @@ import pytest
 from wiring import Wiring
 
 from raftfast.config import Config
+from raftfast.core.replication.install_snapshot_sender import OutgoingSnapshot, SnapshotTransfer
 from raftfast.messages import Message, SnapshotAck, SnapshotPiece
-from raftfast.replica.snapshot_sender import OutgoingSnapshot, SnapshotTransfer
 
 
 @pytest.mark.parametrize("inflight", [1, 3])

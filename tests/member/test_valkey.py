@@ -12,8 +12,8 @@ import pytest
 from valkey_member import Mixed, Valkey
 from wiring import Commands
 
-from raftfast.cluster.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
-from raftfast.consensus import Standing
+from raftfast.core.consensus import Standing
+from raftfast.core.metadata.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
 from raftfast.errors import Conflict, MeetError, NotLinearizable, Rejected
 from raftfast.messages import AppendEntries, InstallSnapshot, Module, Propose, Unchanged
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from wiring import Wiring
 
-from raftfast.cluster.entries import DelVoter, NodeForget, SlotChange
+from raftfast.core.metadata.entries import DelVoter, NodeForget, SlotChange
 from raftfast.errors import Rejected
 from raftfast.messages import AppendEntries, AppendEntriesAck
 from raftfast.runtime.ready import waits_for

@@ -8,9 +8,9 @@ import pytest
 from test_founding import begun, is_one
 from wiring import Wiring
 
-from raftfast.cluster.entries import NodeJoin
-from raftfast.cluster.members import ClusterMember
-from raftfast.membership import founding, leader
+from raftfast.core.membership import founding, leader
+from raftfast.core.metadata.entries import NodeJoin
+from raftfast.core.metadata.members import ClusterMember
 
 
 def admit(monkeypatch: pytest.MonkeyPatch, *ids: str) -> None:

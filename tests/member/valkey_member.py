@@ -13,7 +13,7 @@ from typing import Any
 
 from wiring import End, Host, Token, Wiring
 
-from raftfast.cluster.state import ClusterState
+from raftfast.core.metadata.state import ClusterState
 from raftfast.errors import Rejected
 from raftfast.hot import wire
 from raftfast.messages import Message

@@ -16,17 +16,17 @@ from typing import Any, cast
 
 from raftfast import StateMachine
 from raftfast.config import Config
-from raftfast.consensus import RandomSource
+from raftfast.core.consensus import RandomSource
+from raftfast.core.member import Event, Identity, Member, Origin, PeerNames
 from raftfast.errors import Replaced
 from raftfast.hot import Offload
-from raftfast.member import Event, Identity, Member, Origin, PeerNames
 from raftfast.messages import AppendEntries, Message, TimeoutNow
 from raftfast.records import Address
 from raftfast.runtime.disk_space import DiskSpace
 from raftfast.runtime.driver import Driver
 from raftfast.runtime.opening import restore_state
+from raftfast.runtime.storage import Storage, app_of
 from raftfast.runtime.world import Done, Worker
-from raftfast.storage import Storage, app_of
 from raftfast.testing.disk_thread import DiskThread
 from raftfast.testing.simulated_disk import SimulatedDisk
 

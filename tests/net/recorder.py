@@ -8,7 +8,7 @@ from typing import Any
 
 from raftfast.config import Config
 from raftfast.messages import AppendEntries, Hello, Message
-from raftfast.net import Link
+from raftfast.runtime.net import Link
 
 ID = "a" * 40
 HELLO = Hello(ID, "127.0.0.1:7000@17000", "-")

@@ -13,7 +13,7 @@ import trustme
 from cryptography.hazmat.primitives import serialization
 from recorder import CONFIG, HELLO, Recorder
 
-from raftfast.net import Dialer, PeerAuth, listen
+from raftfast.runtime.net import Dialer, PeerAuth, listen
 
 HOST = "127.0.0.1"
 

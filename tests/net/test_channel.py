@@ -17,8 +17,8 @@ from recorder import CONFIG, HELLO, PATIENCE, Recorder, entries
 
 from raftfast.hot import wire
 from raftfast.messages import Message
-from raftfast.net import Dialer, Listener, PeerAuth, key_of, listen
-from raftfast.net.trust import proof, proof_frame
+from raftfast.runtime.net import Dialer, Listener, PeerAuth, key_of, listen
+from raftfast.runtime.net.peer_auth import proof, proof_frame
 
 HOST = "127.0.0.1"
 OLD, NEW = key_of(b"the secret of before"), key_of(b"the secret of today")

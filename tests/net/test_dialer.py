@@ -17,9 +17,9 @@ from recorder import CONFIG, HELLO, PATIENCE, Recorder, entries
 from loop_turns import cancelled_after, turns
 from raftfast.config import Config
 from raftfast.errors import NodeClosed
-from raftfast.net import Dialer, Listener, PeerAuth, listen
-from raftfast.net import link as link_module
-from raftfast.net.dialer import backoff_delay
+from raftfast.runtime.net import Dialer, Listener, PeerAuth, listen
+from raftfast.runtime.net import link as link_module
+from raftfast.runtime.net.dialer import backoff_delay
 
 HOST = "127.0.0.1"
 SECRET = PeerAuth.by_secrets((b"k" * 32,))

@@ -17,9 +17,9 @@ from loop_turns import turns
 from raftfast.errors import ProtocolError
 from raftfast.hot import wire
 from raftfast.messages import AppendEntriesAck, Hello, Hi, Message, Publish, ReadIndex, Unknown, Welcome
-from raftfast.net import Link, LinkStats, Listener, listen
-from raftfast.net import link as link_module
-from raftfast.net.stats import FaultLog
+from raftfast.runtime.net import Link, LinkStats, Listener, listen
+from raftfast.runtime.net import link as link_module
+from raftfast.runtime.net.stats import FaultLog
 
 BAD = b"GET / HTTP/1.1\r\n"
 

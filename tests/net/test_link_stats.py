@@ -12,7 +12,7 @@ from recorder import HELLO, Recorder, open_link
 
 from raftfast.hot import wire
 from raftfast.messages import Hello, Module, Publish, Unknown, Welcome
-from raftfast.net.stats import _MAX_PEERS, FaultLog
+from raftfast.runtime.net.stats import _MAX_PEERS, FaultLog
 
 
 def test_link_counts_messages_by_type_and_payloads_in_bytes(run: Any) -> None:

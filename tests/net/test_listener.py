@@ -12,11 +12,11 @@ import pytest
 from recorder import CONFIG, HELLO, PATIENCE, NoSocket, Recorder, entries, new_link
 
 from loop_turns import cancelled_after, turns
-from raftfast import descriptors
 from raftfast.errors import ConfigError
 from raftfast.hot import wire
-from raftfast.net import LinkStats, accepting, listen
-from raftfast.net import link as link_module
+from raftfast.runtime import descriptors
+from raftfast.runtime.net import LinkStats, accepting, listen
+from raftfast.runtime.net import link as link_module
 
 
 def test_error_for_a_port_in_use_is_one_clear_line(run: Any) -> None:

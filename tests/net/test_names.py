@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from recorder import PATIENCE
 
-from raftfast.net import names
+from raftfast.runtime.net import names
 
 GONE = "gone.example"
 
@@ -92,7 +92,7 @@ def test_full_thread_pool_does_not_delay_a_look_up(run: Any) -> None:
 def test_process_can_end_while_an_abandoned_look_up_still_runs() -> None:
     program = """
 import asyncio, socket, time
-from raftfast.net import names
+from raftfast.runtime.net import names
 socket.getaddrinfo = lambda *some, **more: time.sleep(1000)
 async def main():
     try:

@@ -14,9 +14,9 @@ import pytest
 from recorder import CONFIG, NoSocket, Recorder, new_link
 
 from loop_turns import turns
-from raftfast.eviction import choose_victim, source_of
-from raftfast.net import Dialer, LinkStats, PeerAuth, listen, strangers
-from raftfast.net.strangers import Stranger, Strangers
+from raftfast.core.eviction import choose_victim, source_of
+from raftfast.runtime.net import Dialer, LinkStats, PeerAuth, listen, strangers
+from raftfast.runtime.net.strangers import Stranger, Strangers
 
 HOST = "127.0.0.1"
 

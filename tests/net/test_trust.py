@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from raftfast.errors import ConfigError
-from raftfast.net import PeerAuth, key_of
-from raftfast.net.trust import Side, binding_of, proof, proof_frame
+from raftfast.runtime.net import PeerAuth, key_of
+from raftfast.runtime.net.peer_auth import Side, binding_of, proof, proof_frame
 
 BINDING = bytes(range(48))
 OLD, NEW = b"an example of a secret", b"new secret 0123456789"

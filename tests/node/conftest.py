@@ -11,7 +11,7 @@ import pytest
 import uvloop
 
 from raftfast.hot import disk_py
-from raftfast.storage import Disk
+from raftfast.runtime.storage import Disk
 from real_nodes import no_thread_left
 
 MAX_TEST_SECONDS = 300.0

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from hanging_disk import path_of
 
-from raftfast.storage import Disk, folder
+from raftfast.runtime.storage import Disk, folder
 
 __all__ = ["CALLS", "FAULTS", "HARMLESS", "FailingDisk", "failing_disks"]
 

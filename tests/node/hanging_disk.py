@@ -13,7 +13,7 @@ from collections.abc import Iterator
 import pytest
 
 from raftfast import Node
-from raftfast.storage import Disk
+from raftfast.runtime.storage import Disk
 
 __all__ = ["Hang", "hanging", "path_of"]
 

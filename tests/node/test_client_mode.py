@@ -11,8 +11,8 @@ from node_cluster import Journal
 
 import raftfast
 from raftfast import ConfigError, Node, Rejected, TimedOut, blocking
+from raftfast.core.replication.feed_messages import WINDOW_BYTES
 from raftfast.metrics import NodeCollector
-from raftfast.replica.feed_messages import WINDOW_BYTES
 
 SECRET = "0123456789abcdef0123"
 

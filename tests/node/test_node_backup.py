@@ -12,11 +12,11 @@ import pytest
 from node_cluster import PATIENCE, Cluster, Journal, cluster_of, error_of, kill, propose_apart, running
 
 from raftfast import Node, NodeClosed, StorageError
-from raftfast.cluster.snapshot import split_sessions
+from raftfast.core.metadata.snapshot_format import split_sessions
 from raftfast.errors import SnapshotError
 from raftfast.node.backup import Backup
 from raftfast.node.restore import restore
-from raftfast.storage import BackupFile, BackupHead, BackupWriter
+from raftfast.runtime.storage import BackupFile, BackupHead, BackupWriter
 from real_nodes import settled
 
 

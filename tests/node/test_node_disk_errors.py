@@ -20,8 +20,8 @@ from failing_disk import CALLS, FAULTS, FailingDisk, failing_disks  # noqa: F401
 from node_cluster import CONFIG, ELECTIONS, PATIENCE, Journal, cluster_of, error_of, running
 
 from raftfast import Config, Node, NodeClosed, StorageError
-from raftfast.storage import Storage
-from raftfast.storage.snapshot_files import SnapshotFile
+from raftfast.runtime.storage import Storage
+from raftfast.runtime.storage.snapshot_files import SnapshotFile
 from real_nodes import settled
 
 ROUNDS = 3

@@ -15,7 +15,7 @@ from node_cluster import CONFIG, ELECTIONS, PATIENCE, Journal, cluster_of, error
 from raftfast import Node, NodeClosed, StorageError
 from raftfast.errors import CommandFailed
 from raftfast.messages import Role
-from raftfast.storage import Disk
+from raftfast.runtime.storage import Disk
 
 
 class Breaker:

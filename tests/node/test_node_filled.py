@@ -9,7 +9,7 @@ from node_cluster import Cluster, cluster_of
 
 from raftfast import Config, Node
 from raftfast.node.restore import recover
-from raftfast.storage import CONF_NAME, inspect
+from raftfast.runtime.storage import CONF_NAME, inspect
 from raftfast.testing import CALM, Simulation
 from raftfast.testing.machine import Registers
 from real_nodes import settled

@@ -19,9 +19,9 @@ import pytest
 from node_cluster import CONFIG, PATIENCE, Cluster, cluster_of
 
 from raftfast import Node, nodesconf
-from raftfast.net.cipher import Cipher
 from raftfast.runtime.engine import Engine
-from raftfast.storage import Disk
+from raftfast.runtime.net.cipher import Cipher
+from raftfast.runtime.storage import Disk
 from real_nodes import settled
 from twins import IMPLEMENTATIONS, load_twin
 

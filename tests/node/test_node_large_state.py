@@ -126,7 +126,7 @@ def test_large_states_are_compared_with_one_member_at_a_time(run, tmp_path: Path
     monkeypatch.setattr("raftfast.runtime.comparison._PAUSE", 0.02)
     monkeypatch.setattr("raftfast.runtime.comparison._PAUSE_FACTOR", 0)
     monkeypatch.setattr("raftfast.runtime.comparison._PAUSE_AFTER_DIFFERENCE", 0)
-    monkeypatch.setattr("raftfast.replica.pause._NOTICE_HEARTBEATS", 0)
+    monkeypatch.setattr("raftfast.core.apply_pause._NOTICE_HEARTBEATS", 0)
 
     async def main() -> None:
         async with Cluster(3, state=Users, directory=tmp_path, config=CONFIG) as cluster:

@@ -13,7 +13,7 @@ from hanging_disk import Hang, hanging
 from node_cluster import Cluster, Journal, cluster_of, meet, propose_apart
 
 from raftfast import Node
-from raftfast.storage import Disk
+from raftfast.runtime.storage import Disk
 from real_nodes import next_turn, settled
 
 CALLS = sorted(name for name in vars(Disk) if not name.startswith("_") and name != "writer")  # it starts a thread

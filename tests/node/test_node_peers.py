@@ -20,15 +20,15 @@ from node_cluster import CONFIG, ELECTIONS, HOST, Cluster, Journal, error_of, un
 
 from raftfast import ConfigError, Node, NodeClosed, Rejected, StorageError, TimedOut, blocking
 from raftfast.cli.node_process import unused_ports
+from raftfast.core.member import PeerNames
 from raftfast.errors import Replaced
 from raftfast.hot import nodesconf, wire
-from raftfast.member import PeerNames
 from raftfast.messages import Hello
-from raftfast.net import Dialer, dialer, names
 from raftfast.node.arguments import NodeOptions, check_length, checked_peers
 from raftfast.records import Address
 from raftfast.runtime import node_log, opening
 from raftfast.runtime.engine import Engine
+from raftfast.runtime.net import Dialer, dialer, names
 
 
 class Peers(Cluster):

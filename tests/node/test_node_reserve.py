@@ -12,7 +12,7 @@ import pytest
 from node_cluster import Journal, cluster_of, error_of, meet, propose_apart, running
 
 from raftfast import Node, Rejected, StorageError
-from raftfast.storage import Disk, Storage
+from raftfast.runtime.storage import Disk, Storage
 from real_nodes import settled
 
 PLENTY = 1 << 30

@@ -14,7 +14,7 @@ from node_cluster import CONFIG, PATIENCE, Journal
 
 from raftfast import Node
 from raftfast.node import watched
-from raftfast.storage import Storage
+from raftfast.runtime.storage import Storage
 from real_nodes import settled
 
 

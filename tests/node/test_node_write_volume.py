@@ -12,7 +12,7 @@ from hanging_disk import path_of
 from node_cluster import CONFIG, PATIENCE, Journal, cluster_of, propose_apart
 
 from raftfast import Node, StateMachine
-from raftfast.storage import Disk, folder
+from raftfast.runtime.storage import Disk, folder
 from real_nodes import settled
 
 MAX_AMPLIFICATION = 3.0

@@ -9,7 +9,7 @@ import pytest
 
 from raftfast import Node
 from raftfast.cli.node_process import unused_ports
-from raftfast.net import dialer, listener, names
+from raftfast.runtime.net import dialer, listener, names
 
 IPS = ["127.0.0.1", "127.0.0.2"]
 

@@ -17,7 +17,7 @@ import pytest
 from real_cluster import PATIENCE
 
 from raftfast.cli.node_process import poll
-from raftfast.storage import Disk
+from raftfast.runtime.storage import Disk
 from served_node import ServedNode
 
 NODE_TIMEOUT = ["--node-timeout", "15000"]

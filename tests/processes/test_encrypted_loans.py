@@ -19,7 +19,7 @@ if patch:
     monkey.patch_all(thread=patch == "all", queue=patch == "all")
 import asyncio, threading
 import raftfast
-from raftfast.net.cipher import Cipher
+from raftfast.runtime.net.cipher import Cipher
 
 class Counter(raftfast.StateMachine):
     def apply(self, index, command): return None

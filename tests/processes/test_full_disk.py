@@ -18,7 +18,7 @@ from real_cluster import PATIENCE
 
 from raftfast.cli.node_process import HOST, poll
 from raftfast.cli.resp_client import ReplyError
-from raftfast.storage import inspect
+from raftfast.runtime.storage import inspect
 from served_node import ServedNode
 
 STORAGE_FAILED = 3

@@ -10,7 +10,7 @@ import pytest
 from real_cluster import PATIENCE
 
 from raftfast.cli.node_process import poll
-from raftfast.storage import app_of, inspect
+from raftfast.runtime.storage import app_of, inspect
 from served_node import ServedNode
 
 NODE_TIMEOUT = ["--node-timeout", "15000"]

@@ -9,13 +9,13 @@ from dataclasses import replace
 from ssl import SSLContext
 from typing import Any
 
-from raftfast import pubsub
-from raftfast.cluster.state import ClusterState
 from raftfast.config import Config
+from raftfast.core.metadata.state import ClusterState
 from raftfast.messages import Role
 from raftfast.node.arguments import labelled
 from raftfast.node.subscribers import Subscribers
 from raftfast.records import Address, NodeRecord, OpenSlots
+from raftfast.runtime import pubsub
 from raftfast.status import LinkStatus, PeerStatus, Status
 from raftfast.valkey import server
 from raftfast.valkey.store import KeyValueStore

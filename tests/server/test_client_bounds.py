@@ -14,7 +14,7 @@ from server_site import Raw, Site, record, run
 from loop_turns import turns
 from raftfast.errors import ClusterReset
 from raftfast.messages import Publish
-from raftfast.net import accepting
+from raftfast.runtime.net import accepting
 from raftfast.valkey.server import Limits, client_listener, connection
 from raftfast.valkey.store import encode_command
 

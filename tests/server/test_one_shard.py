@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from server_site import ME, Site, record, run
 
-from raftfast.member import Event
+from raftfast.core.member import Event
 from raftfast.status import PeerStatus
 
 LEADER, OTHER, NEW, CLUSTER = "b" * 40, "e" * 40, "d" * 40, "c" * 40

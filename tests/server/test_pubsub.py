@@ -11,9 +11,9 @@ from collections.abc import Callable
 
 from server_site import Raw, Site, run
 
-from raftfast import pubsub
 from raftfast.messages import Publish
-from raftfast.patterns import glob
+from raftfast.runtime import pubsub
+from raftfast.runtime.patterns import glob
 from raftfast.valkey.server import Limits, users_of
 
 
@@ -96,7 +96,7 @@ def test_new_patterns_are_compiled_one_in_each_loop_turn(monkeypatch):
         return glob(pattern)
 
     monkeypatch.setattr("raftfast.valkey.server.pubsub_commands.glob", counted)
-    monkeypatch.setattr("raftfast.pubsub.glob", None)
+    monkeypatch.setattr("raftfast.runtime.pubsub.glob", None)
 
     async def body(site: Site) -> None:
         raw, patterns, most = await site.connect(), [b"%d" % number + b"*a" * 120 for number in range(50)], 0

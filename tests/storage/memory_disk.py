@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 
-from raftfast.storage import Disk
+from raftfast.runtime.storage import Disk
 
 __all__ = ["MemoryDisk"]
 

@@ -19,7 +19,7 @@ from memory_disk import MemoryDisk
 
 from raftfast.hot import disk_py
 from raftfast.records import HardState, NodeRecord, StoredState
-from raftfast.storage import Disk, Storage
+from raftfast.runtime.storage import Disk, Storage
 
 LOCK = "raftfast.lock"
 MY_ID, OTHER_ID, THIRD_ID = "a" * 40, "b" * 40, "c" * 40

@@ -15,11 +15,11 @@ import pytest
 from memory_disk import MemoryDisk
 from storage_disks import MY_ID, OTHER_ID, QuickDisk, line, state_of
 
-from raftfast.cluster.snapshot import node_lines
+from raftfast.core.member import Origin
+from raftfast.core.metadata.snapshot_format import node_lines
 from raftfast.errors import StorageError
-from raftfast.member import Origin
 from raftfast.records import Address, HardState
-from raftfast.storage import Storage
+from raftfast.runtime.storage import Storage
 
 Found = tuple[object, ...]
 

@@ -32,7 +32,7 @@ from storage_disks import (
 from raftfast.errors import StorageError
 from raftfast.hot import nodesconf
 from raftfast.records import AppFile, HardState
-from raftfast.storage import Storage
+from raftfast.runtime.storage import Storage
 
 
 @dataclass

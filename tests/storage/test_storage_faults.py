@@ -13,7 +13,7 @@ from storage_disks import MY_ID, OTHER_ID, Facts, FaultyDisk, QuickDisk, facts_o
 
 from raftfast.errors import StorageError
 from raftfast.records import HardState
-from raftfast.storage import Disk, Storage
+from raftfast.runtime.storage import Disk, Storage
 
 OLD_VOTE, NEW_VOTE = HardState(2, MY_ID), HardState(3, OTHER_ID)
 OLD_LINES = (line(1, "a"), line(2, "b"), line(2, "c"))

@@ -23,7 +23,7 @@ from raftfast.errors import ParseError, StorageError
 from raftfast.hot import nodesconf
 from raftfast.hot.nodesconf_filled import MAX_FILLER_BYTES, SEAL_BYTES, SECTOR_BYTES, seal
 from raftfast.records import HardState
-from raftfast.storage import CONF_NAME, Storage, inspect, repair_tail
+from raftfast.runtime.storage import CONF_NAME, Storage, inspect, repair_tail
 from raftfast.testing.power_cut import after_power_cut
 from twins import IMPLEMENTATIONS, load_twin
 
@@ -412,7 +412,7 @@ def test_filling_a_file_keeps_its_content_and_makes_older_releases_refuse_it(tmp
 
 
 def test_rewrite_copies_a_log_of_several_pieces(log, monkeypatch):
-    monkeypatch.setattr("raftfast.storage.log_file.PIECE_BYTES", 1000)
+    monkeypatch.setattr("raftfast.runtime.storage.log_file.PIECE_BYTES", 1000)
     for number in range(5):
         log.append(b"a" * 400, b"b", votes=number == 2)
     log.append(b"c" * 1200)

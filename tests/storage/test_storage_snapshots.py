@@ -14,8 +14,8 @@ from storage_disks import NODES, FaultyDisk, QuickDisk, facts_of, line, state_of
 from raftfast.errors import SnapshotError, StorageError
 from raftfast.hot import nodesconf
 from raftfast.records import HardState
-from raftfast.storage import IncomingSnapshot, SnapshotFile, Storage
-from raftfast.storage.snapshot_files import SnapshotHead
+from raftfast.runtime.storage import IncomingSnapshot, SnapshotFile, Storage
+from raftfast.runtime.storage.snapshot_files import SnapshotHead
 
 HEAD = b"".join(nodesconf.format_node_line(node) + b"\n" for node in NODES)
 

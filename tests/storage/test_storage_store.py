@@ -33,9 +33,9 @@ from storage_disks import (
 from raftfast.errors import InvariantViolation, ParseError, SnapshotError, StorageError
 from raftfast.hot import disk_py, nodesconf
 from raftfast.records import AppFile, HardState, NodeRecord, NodesConf, StoredState
-from raftfast.storage import Storage, app_of, copy_aside, inspect
-from raftfast.storage.disk import Disk
-from raftfast.storage.folder import Folder, refuse_if_in_use
+from raftfast.runtime.storage import Storage, app_of, copy_aside, inspect
+from raftfast.runtime.storage.disk import Disk
+from raftfast.runtime.storage.folder import Folder, refuse_if_in_use
 
 VECTORS = Path(__file__).resolve().parents[1] / "vectors" / "nodesconf"
 FIRST = HardState(1, MY_ID)
@@ -796,7 +796,7 @@ def test_complete_file_of_a_valkey_server_can_be_opened(tmp_path):
 
 HOLDER = """
 import sys
-from raftfast.storage import Storage
+from raftfast.runtime.storage import Storage
 storage, _ = Storage.open(sys.argv[1])
 print("locked", flush=True)
 sys.stdin.read()

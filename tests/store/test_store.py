@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from raftfast.cluster.keyslot import key_slot
+from raftfast.core.metadata.keyslot import key_slot
 from raftfast.errors import RaftError, SnapshotError
 from raftfast.valkey.resp import Value
 from raftfast.valkey.store import (

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from raftfast.config import Config
-from raftfast.consensus.core import Core
-from raftfast.member import Member
-from raftfast.replica import snapshot_sender
-from raftfast.replica.pause import ApplyPause
+from raftfast.core.apply_pause import ApplyPause
+from raftfast.core.consensus.base import Core
+from raftfast.core.member import Member
+from raftfast.core.replication import install_snapshot_sender
 from raftfast.runtime.ready import is_ready
 from raftfast.testing import CALM, SimulatedNode, Simulation, SimulationFailure
 
@@ -66,7 +66,7 @@ def search_seeds() -> None:
 def slow_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only whole frames show that a link is alive, and snapshots are sent in the largest pieces."""
     monkeypatch.setattr(Member, "on_partial_frames", lambda member, partial_bytes, now: None)
-    monkeypatch.setattr(snapshot_sender, "_MIN_WINDOW_BYTES", 1 << 40)
+    monkeypatch.setattr(install_snapshot_sender, "_MIN_WINDOW_BYTES", 1 << 40)
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from worlds import FEW_SESSIONS, LATE, SETTINGS
 
-from raftfast.cluster.sessions import Sessions
-from raftfast.replica.proposals import Proposals
+from raftfast.core.metadata.sessions import Sessions
+from raftfast.core.replication.proposals import Proposals
 from raftfast.testing import CALM, SimulationFailure
 from raftfast.testing.client_runs import ClientSimulation
 

@@ -7,13 +7,13 @@ import random
 import pytest
 from worlds import SETTINGS
 
-from raftfast.cluster.entries import DelVoter, NodeJoin, NodeRecover
-from raftfast.cluster.members import ClusterMember
 from raftfast.config import Config
-from raftfast.consensus import Raft, Standing
+from raftfast.core.consensus import Raft, Standing
+from raftfast.core.member import PeerNames
+from raftfast.core.membership.policy import LeaderView, failure_entries, nodes_to_forget, voter_entry
+from raftfast.core.metadata.entries import DelVoter, NodeJoin, NodeRecover
+from raftfast.core.metadata.members import ClusterMember
 from raftfast.hot import RaftLog
-from raftfast.member import PeerNames
-from raftfast.membership.policy import LeaderView, failure_entries, nodes_to_forget, voter_entry
 from raftfast.messages import AppendEntries
 from raftfast.records import Address, HardState
 from raftfast.testing import CALM, SimulatedNode, Simulation, founders

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from raftfast.cluster.entries import NodeForget, NodeJoin, SetReplicaOf
-from raftfast.cluster.state import ClusterState
+from raftfast.core.metadata.entries import NodeForget, NodeJoin, SetReplicaOf
+from raftfast.core.metadata.state import ClusterState
 from raftfast.testing.invariants import ClusterTruth
 from raftfast.testing.oracles import ShardOracle
 

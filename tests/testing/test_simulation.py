@@ -13,7 +13,7 @@ import pytest
 
 from raftfast import StateMachine
 from raftfast.config import Config
-from raftfast.member import Phase
+from raftfast.core.member import Phase
 from raftfast.testing import CALM, Faults, Registers, Simulation, SimulationFailure
 from raftfast.testing.__main__ import base_seed, main, run_seed
 from raftfast.testing.simulation import drawn_machine

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from raftfast.config import Config
+from raftfast.core.member import Phase
+from raftfast.core.replication.proposals import Proposals
 from raftfast.errors import NodeClosed, StorageError
-from raftfast.member import Phase
 from raftfast.records import StoredState
-from raftfast.replica.proposals import Proposals
 from raftfast.testing import CALM, Faults, SimulatedNode, Simulation, SimulationFailure
 from raftfast.testing.simulated_disk import SimulatedDisk
 from raftfast.testing.workload import Operation

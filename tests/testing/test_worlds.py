@@ -23,10 +23,10 @@ from worlds import (
     SMALL_STEPS,
 )
 
-from raftfast.cluster.sessions import EntryStatus, Sessions
 from raftfast.config import Config
-from raftfast.consensus.leading import Leadership
-from raftfast.consensus.voters import VoterHistory
+from raftfast.core.consensus.leading import Leadership
+from raftfast.core.consensus.voters import VoterHistory
+from raftfast.core.metadata.sessions import EntryStatus, Sessions
 from raftfast.testing import CALM, Faults, Simulation, SimulationFailure
 
 PAUSES = replace(CALM, pause=0.5, clock_drift=0.2)

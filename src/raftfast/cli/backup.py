@@ -14,7 +14,7 @@ import click
 
 from raftfast.errors import SnapshotError, StorageError
 from raftfast.node.access import Access
-from raftfast.storage import BackupHead, BackupWriter
+from raftfast.runtime.storage import BackupHead, BackupWriter
 from raftfast.valkey.resp import ReplyError, Value
 
 from . import client_port

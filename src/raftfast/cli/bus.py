@@ -17,13 +17,13 @@ from typing import Any
 import click
 
 from raftfast.config import Config
+from raftfast.core.replication.links import TOOLS
 from raftfast.messages import Message, Module
-from raftfast.net import Dialer, Link, PeerAuth
-from raftfast.net.link import BEFORE_HI
 from raftfast.node.access import Access
 from raftfast.node.desk import ANSWER, PIECE, QUESTION
 from raftfast.node.environment import arguments_in_environment
-from raftfast.replica.links import TOOLS
+from raftfast.runtime.net import Dialer, Link, PeerAuth
+from raftfast.runtime.net.link import BEFORE_HI
 
 __all__ = ["Bus", "RequestRefused", "Unanswered", "access_options", "at_most_one", "endpoint", "open_bus", "path_of"]
 

@@ -13,9 +13,9 @@ from typing import Any, TypeVar
 
 import click
 
-from raftfast.net import load_certificates
 from raftfast.node.text_files import as_utf8, secret_lines
 from raftfast.node.watched import Watched
+from raftfast.runtime.net import load_certificates
 from raftfast.valkey import server
 
 from .flag_types import Size

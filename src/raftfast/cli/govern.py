@@ -15,8 +15,8 @@ import click
 from raftfast import Config, Node
 from raftfast.config import BUS_PORT_OFFSET
 from raftfast.node.environment import check_names, variables
-from raftfast.pubsub import PubSub
 from raftfast.records import is_loopback
+from raftfast.runtime.pubsub import PubSub
 from raftfast.valkey import server
 from raftfast.valkey.governor import Governor, Group, ServerConnection, announce_switches, sentinel_commands
 from raftfast.valkey.governor.decisions import DOWN_AFTER

@@ -16,11 +16,11 @@ from typing import Any
 
 import click
 
-from raftfast import storage
-from raftfast.cluster.snapshot import split_level
+from raftfast.core.metadata.snapshot_format import split_level
 from raftfast.errors import EntryError, ParseError, StorageError
 from raftfast.hot import batch
 from raftfast.records import SLOTS, NodeRecord, NodesConf
+from raftfast.runtime import storage
 from raftfast.typed.router import state_command
 from raftfast.version import LEVELS
 

@@ -9,16 +9,16 @@ from typing import Any
 
 import click
 
-from raftfast import storage
-from raftfast.cluster.entries import parse_entry
-from raftfast.cluster.sessions import CLOSING, CLOSING_LEVEL, Sessions
-from raftfast.cluster.snapshot import split_sessions
 from raftfast.config import Config
+from raftfast.core.member import Origin
+from raftfast.core.metadata.entries import parse_entry
+from raftfast.core.metadata.sessions import CLOSING, CLOSING_LEVEL, Sessions
+from raftfast.core.metadata.snapshot_format import split_sessions
 from raftfast.errors import EntryError, ParseError, StorageError
 from raftfast.hot import batch
-from raftfast.member import Origin
 from raftfast.node.environment import arguments_in_environment
 from raftfast.records import Address, NodesConf
+from raftfast.runtime import storage
 from raftfast.typed.encoding import parsed
 from raftfast.typed.job_tables import JobTables
 from raftfast.typed.program import Program

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import TypeAlias
 
 from raftfast.errors import ConfigError
-from raftfast.net import PeerAuth, key_of
-from raftfast.net.threads import in_own_thread
 from raftfast.records import is_loopback
+from raftfast.runtime.net import PeerAuth, key_of
+from raftfast.runtime.net.threads import in_own_thread
 from raftfast.spelling import parse_bool
 
 from .text_files import as_utf8, is_comment, secret_lines

@@ -15,11 +15,11 @@ from itertools import pairwise
 from numbers import Real
 from typing import TypedDict
 
-from raftfast.cluster.members import canonical_address
 from raftfast.config import BUS_PORT_OFFSET, Config
+from raftfast.core.member import DataPlane, PeerNames
+from raftfast.core.metadata.members import canonical_address
 from raftfast.errors import ConfigError, ParseError
 from raftfast.hot import nodesconf
-from raftfast.member import DataPlane, PeerNames
 from raftfast.messages import MAX_ADDRESS_BYTES
 from raftfast.records import SLOTS, Address, is_loopback
 from raftfast.statemachine import StateMachine

@@ -10,8 +10,8 @@ from typing import Self
 
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.procedures import lend_snapshot
+from raftfast.runtime.storage import BackupHead, BackupWriter, SnapshotFile
 from raftfast.runtime.wait_uncancelled import wait_uncancelled
-from raftfast.storage import BackupHead, BackupWriter, SnapshotFile
 
 __all__ = ["Backup"]
 

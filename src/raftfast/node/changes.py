@@ -14,8 +14,17 @@ from dataclasses import replace
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec
 
-from raftfast.cluster.entries import AddVoter, DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
-from raftfast.cluster.members import ClusterMember, ranges_of
+from raftfast.core.metadata.entries import (
+    AddVoter,
+    DelVoter,
+    Entry,
+    Failover,
+    NodeForget,
+    NodeInfo,
+    SetReplicaOf,
+    SlotChange,
+)
+from raftfast.core.metadata.members import ClusterMember, ranges_of
 from raftfast.errors import ClusterReset, Conflict, Dropped, NotLinearizable, RaftError, Rejected
 from raftfast.runtime.engine import Engine
 

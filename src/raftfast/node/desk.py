@@ -9,9 +9,9 @@ import asyncio
 import json
 from typing import Any, Protocol
 
+from raftfast.core.replication.links import TOOLS
 from raftfast.errors import Conflict, RaftError, Rejected
 from raftfast.messages import Module
-from raftfast.replica.links import TOOLS
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import is_ready
 from raftfast.typed.containers import TableAccess

@@ -21,25 +21,25 @@ from pathlib import Path
 from types import EllipsisType, TracebackType
 from typing import Any, Self, Unpack
 
-from raftfast.cluster.view import ClusterView
 from raftfast.config import BUS_PORT_OFFSET, Config
+from raftfast.core.member import DataPlane, Event, FeedClient, Member
+from raftfast.core.metadata.view import ClusterView
 from raftfast.errors import ClusterReset, ConfigError, NodeClosed, NotLinearizable, StorageError
 from raftfast.hot import COMPILED
-from raftfast.member import DataPlane, Event, FeedClient, Member
-from raftfast.net import Listener, PeerAuth, check_free, listen
-from raftfast.pubsub import Messages, PubSub, encoded, new_message
 from raftfast.records import NodeRecord, OpenSlots
 from raftfast.runtime import procedures
 from raftfast.runtime.clocks import ClockWatch
 from raftfast.runtime.comparison import Comparison
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.modules import Modules
+from raftfast.runtime.net import Listener, PeerAuth, check_free, listen
 from raftfast.runtime.opening import Opened, give_up, new_id, open_member
+from raftfast.runtime.pubsub import Messages, PubSub, encoded, new_message
 from raftfast.runtime.ready import is_ready, leads
+from raftfast.runtime.storage import refuse_if_in_use
 from raftfast.runtime.wait_uncancelled import wait_uncancelled
 from raftfast.statemachine import StateMachine
 from raftfast.status import Status
-from raftfast.storage import refuse_if_in_use
 from raftfast.typed.shared import Machine, N, NodeCalls, S, Shared
 
 from . import forked

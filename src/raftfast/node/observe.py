@@ -5,9 +5,9 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 
-from raftfast.cluster.snapshot import node_lines
-from raftfast.consensus import Standing
-from raftfast.member import Member
+from raftfast.core.consensus import Standing
+from raftfast.core.member import Member
+from raftfast.core.metadata.snapshot_format import node_lines
 from raftfast.messages import Role
 from raftfast.records import NodeRecord
 from raftfast.runtime.engine import Engine

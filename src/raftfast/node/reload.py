@@ -11,7 +11,7 @@ import logging
 import os
 from pathlib import Path
 
-from raftfast.storage import FolderInUse, refuse_if_in_use
+from raftfast.runtime.storage import FolderInUse, refuse_if_in_use
 
 __all__ = ["wait_for_former_worker"]
 

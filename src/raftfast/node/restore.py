@@ -12,7 +12,10 @@ from collections.abc import Iterable, Set
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from raftfast.cluster.entries import (
+from raftfast.core.consensus import Standing
+from raftfast.core.consensus.voters import VoterHistory
+from raftfast.core.member import Identity, Origin
+from raftfast.core.metadata.entries import (
     AddVoter,
     DelVoter,
     Entry,
@@ -22,16 +25,13 @@ from raftfast.cluster.entries import (
     carries_commands,
     parse_entry,
 )
-from raftfast.cluster.members import ranges_of
-from raftfast.cluster.snapshot import state_of
-from raftfast.cluster.state import ClusterState, VerdictKind
-from raftfast.consensus import Standing
-from raftfast.consensus.voters import VoterHistory
+from raftfast.core.metadata.members import ranges_of
+from raftfast.core.metadata.snapshot_format import state_of
+from raftfast.core.metadata.state import ClusterState, VerdictKind
 from raftfast.errors import ParseError, SnapshotError, StorageError
-from raftfast.member import Identity, Origin
 from raftfast.records import Address, HardState, NodesConf, StoredState
-from raftfast.storage import CONF_NAME, LOCK_NAME, BackupFile, Disk, Storage, copy_aside, inspect, refusal_of
-from raftfast.storage.disk import error_at
+from raftfast.runtime.storage import CONF_NAME, LOCK_NAME, BackupFile, Disk, Storage, copy_aside, inspect, refusal_of
+from raftfast.runtime.storage.disk import error_at
 
 __all__ = ["Recovery", "Restored", "plan_of_folder", "plan_recovery", "recover", "restore"]
 

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import Any, Self
 
+from raftfast.core.replication.proposals import ClientSession, Proposals, SessionOver
 from raftfast.errors import Busy, Dropped, Expired, ProposalTimeout, RaftError, TimedOut
 from raftfast.hot import batch
-from raftfast.replica.proposals import ClientSession, Proposals, SessionOver
 from raftfast.runtime.engine import Engine
 
 __all__ = ["Session", "gave_up"]

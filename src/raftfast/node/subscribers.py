@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
-from raftfast.member import Event
+from raftfast.core.member import Event
 
 __all__ = ["Subscribers"]
 

@@ -16,11 +16,11 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
-from raftfast.member import FeedClient
+from raftfast.core.member import FeedClient
 from raftfast.records import Address
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.opening import Loading, give_up, load_folder, restore_member
-from raftfast.storage import FolderInUse, Storage, refuse_if_in_use
+from raftfast.runtime.storage import FolderInUse, Storage, refuse_if_in_use
 from raftfast.typed.router import Router
 
 __all__ = ["Takeover"]

@@ -6,18 +6,18 @@ from collections import deque
 from collections.abc import Iterator
 from typing import cast
 
-from raftfast.cluster.sessions import Sessions
-from raftfast.cluster.snapshot import state_of
-from raftfast.cluster.state import ClusterState
+from raftfast.core.member import FeedClient, Orders
+from raftfast.core.metadata.sessions import Sessions
+from raftfast.core.metadata.snapshot_format import state_of
+from raftfast.core.metadata.state import ClusterState
 from raftfast.errors import SnapshotError
 from raftfast.hot import nodesconf
-from raftfast.member import FeedClient, Orders
-from raftfast.storage import SnapshotHead, Storage
 
 from .compaction import Compaction
 from .disk_space import DiskSpace
 from .driver import Driver
 from .opening import restore_pieces
+from .storage import SnapshotHead, Storage
 from .world import World
 
 __all__ = ["ClientDriver"]

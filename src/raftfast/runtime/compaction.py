@@ -11,16 +11,16 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from raftfast.core.member import Capture, Member
 from raftfast.errors import SnapshotError, StorageError
 from raftfast.hot.nodesconf_filled import FILL_LEVEL
-from raftfast.member import Capture, Member
 from raftfast.records import AppFile, StoredState
 from raftfast.statemachine import LeveledMachine, StateMachine
-from raftfast.storage import Storage
 
 from .disk_space import DiskSpace
 from .group_commit import Rewrite
 from .node_log import NodeLog
+from .storage import Storage
 from .world import Jobs, World
 
 __all__ = ["Compaction", "try_storing"]

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from raftfast.core.member import Member
 from raftfast.errors import StorageError
-from raftfast.member import Member
-from raftfast.storage import Storage
 
+from .storage import Storage
 from .world import Jobs, World
 
 __all__ = ["DiskMonitor", "DiskSpace"]

@@ -12,9 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, cast
 
-from raftfast.errors import NodeClosed, StorageError
-from raftfast.hot import Offload, batch, lead
-from raftfast.member import (
+from raftfast.core.member import (
     FollowerPath,
     LeaderPath,
     Member,
@@ -23,9 +21,10 @@ from raftfast.member import (
     StoreJob,
     steady_path,
 )
+from raftfast.errors import NodeClosed, StorageError
+from raftfast.hot import Offload, batch, lead
 from raftfast.messages import AppendEntries, Message, Module
 from raftfast.statemachine import LeveledMachine, LiveSnapshot
-from raftfast.storage import Storage
 
 from .command_context import new_command_context
 from .compaction import Compaction
@@ -33,6 +32,7 @@ from .disk_space import DiskMonitor, DiskSpace
 from .feeds import Feeds
 from .group_commit import Rewrite, join_jobs
 from .node_log import NodeLog
+from .storage import Storage
 from .transfers import Transfers
 from .world import Link, Worker, World
 

@@ -17,17 +17,17 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar, cast
 
 from raftfast import portable
+from raftfast.core.member import Event, FeedClient, Member
 from raftfast.errors import NodeClosed, RaftError, StorageError, TimedOut
 from raftfast.hot import Offload, batch, wire
-from raftfast.member import Event, FeedClient, Member
 from raftfast.messages import AppendEntries, Publish
-from raftfast.net import Dialer, Link, PeerAuth
-from raftfast.pubsub import PubSub
 
 from .client_driver import ClientDriver
 from .driver import Driver
+from .net import Dialer, Link, PeerAuth
 from .opening import Opened
 from .procedures import Procedure
+from .pubsub import PubSub
 from .ready import is_ready, waits_for
 from .wait_uncancelled import wait_uncancelled
 from .world import Done, Worker, answer_callers

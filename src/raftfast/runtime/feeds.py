@@ -11,10 +11,22 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Protocol
 
-from raftfast.cluster.sessions import CLOSING_LEVEL
+from raftfast.core.member import Member
+from raftfast.core.metadata.sessions import CLOSING_LEVEL
+from raftfast.core.replication.feed_messages import (
+    BEGIN,
+    BYE,
+    PIECE,
+    POLL,
+    REFUSAL,
+    WINDOW_BYTES,
+    FeedOffer,
+    FeedPoll,
+    module,
+)
+from raftfast.core.replication.links import TOOLS
 from raftfast.errors import EntryError, NodeClosed, RaftError, Rejected, StorageError
 from raftfast.hot import batch
-from raftfast.member import Member
 from raftfast.messages import (
     AppendEntries,
     Message,
@@ -27,11 +39,9 @@ from raftfast.messages import (
     Reject,
 )
 from raftfast.records import AppFile
-from raftfast.replica.feed_messages import BEGIN, BYE, PIECE, POLL, REFUSAL, WINDOW_BYTES, FeedOffer, FeedPoll, module
-from raftfast.replica.links import TOOLS
-from raftfast.storage import SnapshotFile, Storage
 
 from .ready import is_ready, waits_for
+from .storage import SnapshotFile, Storage
 from .transfers import Transfers
 from .world import Jobs, Link, World
 

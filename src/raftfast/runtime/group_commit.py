@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import NamedTuple
 
-from raftfast.member import StoreJob
+from raftfast.core.member import StoreJob
 from raftfast.records import StoredState
 
 __all__ = ["Rewrite", "join_jobs"]

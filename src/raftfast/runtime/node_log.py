@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from raftfast.member import Event, Member
+from raftfast.core.member import Event, Member
 
 from .ready import CATCHING_UP, is_ready, waits_for
 

@@ -12,17 +12,17 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import NamedTuple
 
-from raftfast.cluster.sessions import Sessions
-from raftfast.cluster.snapshot import split_sessions
 from raftfast.config import Config
+from raftfast.core.member import FeedClient, Identity, Member, Origin, PeerNames
+from raftfast.core.metadata.sessions import Sessions
+from raftfast.core.metadata.snapshot_format import split_sessions
 from raftfast.errors import SnapshotError, StorageError
-from raftfast.member import FeedClient, Identity, Member, Origin, PeerNames
-from raftfast.net import is_ours
 from raftfast.records import Address, AppFile, NodesConf
 from raftfast.statemachine import StateMachine
-from raftfast.storage import Loaded, Storage
 
 from .disk_space import DiskSpace
+from .net import is_ours
+from .storage import Loaded, Storage
 
 __all__ = [
     "Loading",

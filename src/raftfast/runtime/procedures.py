@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import TypeVar
 
+from raftfast.core.member import Capture
 from raftfast.errors import Dropped, Rejected, StorageError
-from raftfast.member import Capture
-from raftfast.storage import SnapshotFile
 
 from .driver import Driver
+from .storage import SnapshotFile
 
 __all__ = ["Procedure", "end", "lend_snapshot", "reset", "settle", "start", "transfer_leadership"]
 

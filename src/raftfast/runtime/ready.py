@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from raftfast.member import FeedClient, Member, Phase
-from raftfast.membership.lifecycle import FORGOTTEN
+from raftfast.core.member import FeedClient, Member, Phase
+from raftfast.core.membership.lifecycle import FORGOTTEN
 
 __all__ = ["CATCHING_UP", "is_ready", "leads", "waits_for"]
 

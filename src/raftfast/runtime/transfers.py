@@ -7,18 +7,18 @@ from __future__ import annotations
 
 import contextlib
 
-from raftfast.cluster.sessions import Sessions
-from raftfast.cluster.snapshot import UNNAMED_LEVEL, node_lines
-from raftfast.cluster.state import ClusterState
+from raftfast.core.member import Capture, Member, Orders, PieceRead, PieceWrite
+from raftfast.core.metadata.sessions import Sessions
+from raftfast.core.metadata.snapshot_format import UNNAMED_LEVEL, node_lines
+from raftfast.core.metadata.state import ClusterState
+from raftfast.core.orders import SnapshotName
 from raftfast.errors import SnapshotError, StorageError
-from raftfast.member import Capture, Member, Orders, PieceRead, PieceWrite
 from raftfast.records import AppFile, StoredState
-from raftfast.replica.orders import SnapshotName
-from raftfast.storage import IncomingSnapshot, SnapshotFile, Storage
 
 from .compaction import Compaction, try_storing
 from .disk_space import DiskSpace
 from .opening import restore_state
+from .storage import IncomingSnapshot, SnapshotFile, Storage
 from .world import Jobs, World
 
 __all__ = ["Transfers"]

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, Protocol
 
+from raftfast.core.member import Event
 from raftfast.hot import Offload
-from raftfast.member import Event
 from raftfast.messages import AppendEntries, Message
 from raftfast.statemachine import LiveSnapshot
 

@@ -13,11 +13,11 @@ from math import inf
 from random import Random
 from typing import TYPE_CHECKING, cast
 
-from raftfast.cluster.entries import Failover, SlotChange, parse_entry
-from raftfast.cluster.members import ClusterMember
+from raftfast.core.member import Member
+from raftfast.core.membership.roles import DataPlane
+from raftfast.core.metadata.entries import Failover, SlotChange, parse_entry
+from raftfast.core.metadata.members import ClusterMember
 from raftfast.errors import RaftError
-from raftfast.member import Member
-from raftfast.membership.roles import DataPlane
 from raftfast.node.changes import MembershipCalls
 from raftfast.runtime.engine import Engine
 

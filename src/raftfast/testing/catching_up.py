@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftfast.cluster.snapshot import node_lines
-from raftfast.consensus.voters import is_majority
-from raftfast.member import Member
+from raftfast.core.consensus.voters import is_majority
+from raftfast.core.member import Member
+from raftfast.core.metadata.snapshot_format import node_lines
 from raftfast.runtime.ready import is_ready
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
 
-from raftfast.cluster.entries import (
+from raftfast.core.metadata.entries import (
     DelVoter,
     Entry,
     Failover,
@@ -31,7 +31,7 @@ from raftfast.cluster.entries import (
     carries_commands,
     parse_entry,
 )
-from raftfast.cluster.state import ClusterState, VerdictKind
+from raftfast.core.metadata.state import ClusterState, VerdictKind
 from raftfast.errors import RaftError
 
 from .oracles import BrokenInvariant

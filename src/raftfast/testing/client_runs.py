@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from raftfast.member import FeedClient, Origin, PeerNames
+from raftfast.core.member import FeedClient, Origin, PeerNames
 from raftfast.runtime.client_driver import ClientDriver
 
 from .invariants import BrokenInvariant, MachineWatch

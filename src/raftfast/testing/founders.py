@@ -9,8 +9,8 @@ from collections.abc import Set
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from raftfast.consensus import Standing
-from raftfast.consensus.voters import VoterHistory, is_majority
+from raftfast.core.consensus import Standing
+from raftfast.core.consensus.voters import VoterHistory, is_majority
 from raftfast.hot import nodesconf
 
 if TYPE_CHECKING:

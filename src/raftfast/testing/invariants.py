@@ -9,14 +9,14 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftfast.cluster.entries import NodeForget, NodeJoin, carries_commands, parse_entry
-from raftfast.cluster.snapshot import node_lines
-from raftfast.cluster.state import ClusterState, VerdictKind
-from raftfast.consensus import Progress, Standing
-from raftfast.consensus.voters import founds_at, voter_change
+from raftfast.core.consensus import Progress, Standing
+from raftfast.core.consensus.voters import founds_at, voter_change
+from raftfast.core.member import Member, StoreJob
+from raftfast.core.metadata.entries import NodeForget, NodeJoin, carries_commands, parse_entry
+from raftfast.core.metadata.snapshot_format import node_lines
+from raftfast.core.metadata.state import ClusterState, VerdictKind
 from raftfast.errors import EntryError, Expired
 from raftfast.hot import batch
-from raftfast.member import Member, StoreJob
 from raftfast.messages import (
     AppendEntries,
     AppendEntriesAck,

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from raftfast.hot import wire
 from raftfast.messages import InstallSnapshot, Message, Reject
-from raftfast.net.link import LINGER
+from raftfast.runtime.net.link import LINGER
 
 from .bandwidth import SendBuffer, SlowPath
 from .timeline import Timeline

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raftfast.cluster.entries import Entry, Failover, NodeForget, SlotChange
-from raftfast.cluster.state import ClusterState
-from raftfast.member import Phase
+from raftfast.core.member import Phase
+from raftfast.core.metadata.entries import Entry, Failover, NodeForget, SlotChange
+from raftfast.core.metadata.state import ClusterState
 
 if TYPE_CHECKING:
-    from raftfast.member import Member
+    from raftfast.core.member import Member
 
     from .process import SimulatedNode
     from .simulation import Simulation

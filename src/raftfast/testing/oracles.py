@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from raftfast.cluster.entries import Entry, Failover, NodeJoin, SetReplicaOf, SlotChange
-from raftfast.cluster.state import ClusterState
+from raftfast.core.metadata.entries import Entry, Failover, NodeJoin, SetReplicaOf, SlotChange
+from raftfast.core.metadata.state import ClusterState
 
 __all__ = ["BrokenInvariant", "SessionOracle", "ShardOracle"]
 

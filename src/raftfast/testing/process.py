@@ -10,21 +10,21 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
+from raftfast.core.member import Event, FeedClient, Identity, Member, Orders, Origin, Phase, StoreJob
 from raftfast.errors import NodeClosed, RaftError, Replaced
 from raftfast.hot import Offload
-from raftfast.member import Event, FeedClient, Identity, Member, Orders, Origin, Phase, StoreJob
 from raftfast.messages import AppendEntries, Message
-from raftfast.net.dialer import backoff_delay
 from raftfast.records import Address
 from raftfast.runtime import procedures
 from raftfast.runtime.disk_space import DiskSpace
 from raftfast.runtime.driver import Driver
 from raftfast.runtime.group_commit import Rewrite
+from raftfast.runtime.net.dialer import backoff_delay
 from raftfast.runtime.opening import restore_state
 from raftfast.runtime.procedures import Procedure
+from raftfast.runtime.storage import Storage, app_of
 from raftfast.runtime.world import Done, Link, Worker, answer_callers
 from raftfast.statemachine import StateMachine
-from raftfast.storage import Storage, app_of
 
 from .disk_thread import DiskThread
 from .invariants import MachineWatch

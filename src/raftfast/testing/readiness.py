@@ -6,7 +6,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftfast.member import Member
+from raftfast.core.member import Member
 from raftfast.messages import AppendEntries, Message, ReadIndexOk
 from raftfast.runtime.ready import is_ready
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, cast
 
+from raftfast.core.member import Member
 from raftfast.errors import NodeClosed
-from raftfast.member import Member
 from raftfast.runtime.engine import Engine
 from raftfast.typed.containers import TableAccess
 from raftfast.typed.router import TABLES, Router

@@ -15,8 +15,8 @@ from random import Random
 from raftfast.errors import InvariantViolation, ParseError, SnapshotError, StorageError
 from raftfast.hot import nodesconf
 from raftfast.records import AppFile, HardState, NodesConf, StoredState
-from raftfast.storage.conffile import head_of, next_hard_state, rewritten_hard_state
-from raftfast.storage.snapshot_files import SnapshotHead, app_line
+from raftfast.runtime.storage.conffile import head_of, next_hard_state, rewritten_hard_state
+from raftfast.runtime.storage.snapshot_files import SnapshotHead, app_line
 
 from .power_cut import FilledFile, after_power_cut
 

@@ -13,11 +13,11 @@ from random import Random
 from types import TracebackType
 from typing import NoReturn
 
-from raftfast.cluster.entries import NodeForget
-from raftfast.cluster.state import ClusterState
 from raftfast.config import Config
-from raftfast.consensus import Standing
-from raftfast.member import Origin, PeerNames, Phase
+from raftfast.core.consensus import Standing
+from raftfast.core.member import Origin, PeerNames, Phase
+from raftfast.core.metadata.entries import NodeForget
+from raftfast.core.metadata.state import ClusterState
 from raftfast.runtime.ready import is_ready
 from raftfast.statemachine import StateMachine
 from raftfast.typed.state import State

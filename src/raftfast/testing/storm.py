@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raftfast.cluster.entries import AddVoter, DelVoter, NodeForget
-from raftfast.consensus import Standing
+from raftfast.core.consensus import Standing
+from raftfast.core.metadata.entries import AddVoter, DelVoter, NodeForget
 
 if TYPE_CHECKING:
     from .process import SimulatedNode

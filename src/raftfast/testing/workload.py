@@ -12,11 +12,11 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, cast
 
-from raftfast.cluster.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
-from raftfast.cluster.state import ClusterState, VerdictKind
+from raftfast.core.member import Member
+from raftfast.core.metadata.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
+from raftfast.core.metadata.state import ClusterState, VerdictKind
+from raftfast.core.replication.proposals import ClientSession
 from raftfast.errors import Busy, Dropped, Expired, NodeClosed, NotLinearizable, RaftError
-from raftfast.member import Member
-from raftfast.replica.proposals import ClientSession
 
 from .invariants import BrokenInvariant, ClusterTruth
 from .machine import Registers

@@ -12,8 +12,8 @@ from bisect import bisect_left
 from collections.abc import Callable
 from contextlib import suppress
 
+from raftfast.core.member import Member
 from raftfast.errors import RaftError
-from raftfast.member import Member
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import leads
 

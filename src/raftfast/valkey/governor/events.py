@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from raftfast.messages import Publish
-from raftfast.pubsub import PubSub
+from raftfast.runtime.pubsub import PubSub
 
 from .governor import Governor
 

@@ -12,7 +12,7 @@ import secrets
 from pathlib import Path
 
 from raftfast.node.text_files import as_utf8
-from raftfast.storage.disk import Disk
+from raftfast.runtime.storage.disk import Disk
 from raftfast.valkey.resp import OK, Members, ReplyError, Value, integer, text
 
 from .command import CATEGORIES, Client, commands

@@ -19,9 +19,9 @@ from typing import Any
 
 from raftfast import portable
 from raftfast.errors import ConfigError
-from raftfast.net import Acceptor
 from raftfast.node import Node
-from raftfast.pubsub import PubSub
+from raftfast.runtime.net import Acceptor
+from raftfast.runtime.pubsub import PubSub
 from raftfast.typed.lifetimes import sweep
 from raftfast.valkey.resp import Row, put
 from raftfast.valkey.store import COMMANDS, KeyValueStore, encode_command

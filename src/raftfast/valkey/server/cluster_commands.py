@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import ipaddress
 
-from raftfast.cluster.keyslot import key_slot
 from raftfast.config import BUS_PORT_OFFSET
+from raftfast.core.metadata.keyslot import key_slot
 from raftfast.records import SLOTS
 from raftfast.valkey.resp import OK, ReplyError, Value, integer, text
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator, Set
 from dataclasses import replace
 
-from raftfast.cluster.members import ClusterMember, member_of
+from raftfast.core.metadata.members import ClusterMember, member_of
 from raftfast.records import Address, NodeRecord, is_loopback
 from raftfast.valkey.resp import Encoded, ReplyError, Text, Value, encode_reply, text
 

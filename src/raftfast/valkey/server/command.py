@@ -29,7 +29,7 @@ from raftfast.errors import (
     UnknownOutcome,
 )
 from raftfast.node import Node
-from raftfast.pubsub import KINDS, PubSub, Receiver
+from raftfast.runtime.pubsub import KINDS, PubSub, Receiver
 from raftfast.valkey.resp import Encoded, ReplyError, Row, encode_reply
 from raftfast.valkey.store import KeyValueStore
 

@@ -8,8 +8,8 @@ from typing import Any
 
 from raftfast.errors import ConfigError
 from raftfast.node.arguments import checked_label, labels_of
-from raftfast.patterns import glob
 from raftfast.records import Address
+from raftfast.runtime.patterns import glob
 from raftfast.valkey.resp import OK, ReplyError, Value, parse_int, text
 from raftfast.valkey.store import check_pattern
 

@@ -21,7 +21,7 @@ from types import CoroutineType
 from typing import Any, cast
 
 from raftfast.errors import Busy
-from raftfast.pubsub import Delivery
+from raftfast.runtime.pubsub import Delivery
 from raftfast.valkey.resp import ReplyError, Row, encode_reply, find
 from raftfast.valkey.store import Over
 

@@ -1,6 +1,7 @@
 """The Pub/Sub commands, such as SUBSCRIBE, PUBLISH and PUBSUB, and the encoding of messages for clients.
 
-`raftfast.pubsub` keeps the subscriptions and delivers the messages. Every member accepts the channels of every shard.
+`raftfast.runtime.pubsub` keeps the subscriptions and delivers the messages. Every member accepts the channels of every
+shard.
 """
 
 from __future__ import annotations
@@ -8,8 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from raftfast.messages import Publish
-from raftfast.patterns import glob
-from raftfast.pubsub import CHANNELS, MAX_TOTAL_PATTERN_BYTES, PATTERNS, SHARD_CHANNELS, Delivery, Matcher, new_message
+from raftfast.runtime.patterns import glob
+from raftfast.runtime.pubsub import (
+    CHANNELS,
+    MAX_TOTAL_PATTERN_BYTES,
+    PATTERNS,
+    SHARD_CHANNELS,
+    Delivery,
+    Matcher,
+    new_message,
+)
 from raftfast.valkey.resp import Encoded, Key, Push, ReplyError, Value, encode_reply
 from raftfast.valkey.store import check_pattern
 

@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from raftfast.cluster.members import ClusterMember
-from raftfast.cluster.view import Metadata, one_shard
+from raftfast.core.metadata.members import ClusterMember
+from raftfast.core.metadata.view import Metadata, one_shard
 from raftfast.node import Node
 from raftfast.records import OpenSlots
 

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from random import Random
 from typing import TypeVar
 
-from raftfast.patterns import MAX_PATTERN_BYTES, glob
+from raftfast.runtime.patterns import MAX_PATTERN_BYTES, glob
 from raftfast.valkey.resp.numbers import MAX_INT64, double_of, integer
 from raftfast.valkey.resp.replies import ReplyError
 from raftfast.valkey.resp.table import Row

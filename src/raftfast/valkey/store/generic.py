@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftfast.patterns import MAX_PATTERN_BYTES
+from raftfast.runtime.patterns import MAX_PATTERN_BYTES
 from raftfast.valkey.resp.numbers import MAX_INT64, integer, parse_int
 from raftfast.valkey.resp.replies import OK, ReplyError, StatusReply, Value, text
 from raftfast.valkey.resp.table import Key

@@ -21,9 +21,9 @@ from contextlib import contextmanager, suppress
 from random import Random
 from typing import Any, ClassVar, Generic, TypeAlias, TypeVar, overload
 
-from raftfast.cluster.keyslot import key_slot
-from raftfast.patterns import glob
+from raftfast.core.metadata.keyslot import key_slot
 from raftfast.records import SLOTS
+from raftfast.runtime.patterns import glob
 from raftfast.valkey.resp.replies import ReplyError
 
 from .collection import Collection

@@ -12,7 +12,7 @@ from collections import defaultdict
 from random import Random
 from typing import Any, cast
 
-from raftfast.patterns import glob
+from raftfast.runtime.patterns import glob
 from raftfast.valkey.resp.replies import ReplyError, Value
 from raftfast.valkey.resp.table import find
 

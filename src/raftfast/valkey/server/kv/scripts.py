@@ -20,7 +20,7 @@ from importlib.util import find_spec
 from typing import cast
 
 from raftfast.messages import Publish
-from raftfast.pubsub import CHANNELS, new_message
+from raftfast.runtime.pubsub import CHANNELS, new_message
 from raftfast.valkey.resp import OK, KeyCount, ReplyError, Row, Value, find, integer, size_of, text
 from raftfast.valkey.server.command import Client, ClientCommand, PortState, commands, refusal_of, refuse_if_not_allowed
 from raftfast.valkey.server.request_parser import Reply

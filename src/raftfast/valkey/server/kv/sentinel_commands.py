@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from raftfast.cluster.members import ClusterMember
+from raftfast.core.metadata.members import ClusterMember
 from raftfast.errors import NodeClosed
 from raftfast.messages import Publish
 from raftfast.valkey.resp import NO_LIST, ReplyError, Value, text

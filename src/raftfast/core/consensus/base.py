@@ -1,0 +1,311 @@
+"""The state that all parts of the Raft state machine share, with its queries, timers and promises.
+
+This is figure 3.1, "State", and a little more. No message is handled here. The only role change here is the end of a
+leadership, because it has many causes.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Protocol
+
+from raftfast.config import Config
+from raftfast.hot import lead
+from raftfast.messages import RAW_TYPES, Message, Role
+from raftfast.records import HardState
+
+from .durability import Durability
+from .lag import Lag
+from .leading import Leadership
+from .log_trimming import Trimming
+from .update import RaftUpdate, Send
+from .voters import VoterHistory
+
+if TYPE_CHECKING:
+    from raftfast.hot import RaftLog
+
+__all__ = ["Core", "RandomSource", "Standing"]
+
+
+_COMMANDS = tuple(sorted(RAW_TYPES))
+
+
+class RandomSource(Protocol):
+    """The part of `random.Random` that the core needs."""
+
+    def random(self) -> float:
+        """Returns a number in [0, 1)."""
+
+
+class Standing(enum.Enum):
+    """The relation of a node to its cluster (PROTOCOL 8). Only members take part fully in Raft."""
+
+    JOINER = "joiner"
+    MEMBER = "member"
+    REMOVED = "removed"
+
+
+class Core:
+    """The variables of one node's Raft. `Raft` is the complete state machine and lists the invariants."""
+
+    def __init__(
+        self,
+        node_id: str,
+        log: RaftLog,
+        config: Config,
+        rng: RandomSource,
+        *,
+        standing: Standing,
+        hard_state: HardState,
+        voters: Iterable[str] = (),
+        members: Iterable[str] = (),
+        now: float,
+    ) -> None:
+        """Restores a node: everything in `log` is durable, and everything up to the log's boundary is applied.
+
+        `voters` is the voter set at the log's boundary. Voter changes in the log are applied on top of it.
+        """
+        self.node_id = node_id
+        self.log = log
+        self.config = config
+        self.standing = standing
+        self.current_term = hard_state.current_term
+        self.voted_for = hard_state.voted_for
+        self.commit_index = log.boundary_index
+        self.last_applied = log.boundary_index
+        self.leader_id: str | None = None
+        self.role = Role.FOLLOWER
+        self.verified_index = 0
+        self.leader_commit = 0
+        """The highest commit index that the leader of this term has told. It may be above this node's log."""
+        self.lag = Lag(config)
+        self.repl_offset = 0
+        self.leadership: Leadership | None = None
+        self.members: frozenset[str] = frozenset(members)
+        self.disk_stalled = False
+        self._rng = rng
+        self._voters = VoterHistory(voters)
+        self._durability = Durability(log.last_index, hard_state)
+        self._issued_hard_state = hard_state
+        self.now = now
+        """The time of the newest input."""
+        self._leader_contact_at = now
+        self._old_leader: tuple[str, float] | None = None
+        self._may_campaign_until = 0.0
+        """Until when this learner may campaign; see `_allow_campaign`."""
+        self._term_leader: str | None = None  # the leader seen in this term; kept while we campaign ourselves
+        self._election_deadline = 0.0
+        self._request_votes_at = 0.0
+        self._granted: set[str] = set()
+        self._transfer_election = False
+        self._timeout_now_term = 0
+        self._leader_round: int | None = None
+        self._round = 0
+        self._linked: set[str] = set()
+        self.reset_count = 0
+        """How often this node has started over with an empty log since the process started."""
+        self._trimming = Trimming(config)
+        self._stall_doublings = 0
+        self._update = RaftUpdate()
+        for index, line in log.cluster_lines(log.first_index, log.last_index + 1):
+            self._voters.on_appended(index, line)
+        self._enter_standing(now)
+
+    # ------------------------------------------------------------------ queries
+
+    @property
+    def voters(self) -> frozenset[str]:
+        """The current voter set."""
+        return self._voters.current
+
+    @property
+    def durable_index(self) -> int:
+        return self._durability.index
+
+    @property
+    def writes(self) -> lead.Writes:
+        """The storage jobs in flight."""
+        return self._durability
+
+    @property
+    def next_ticket(self) -> int:
+        return self._durability.last_ticket + 1
+
+    @property
+    def hard_state(self) -> HardState:
+        """The current term and vote, durable or not."""
+        return HardState(self.current_term, self.voted_for)
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node is the leader."""
+        return self.leadership is not None
+
+    @property
+    def has_established_leader(self) -> bool:
+        """Whether this node knows a leader, and that an entry of its term is committed.
+
+        Until then nobody knows which earlier entries are committed.
+        """
+        if self.leadership is not None:
+            return self.commit_index >= self.leadership.first_index
+        return self.leader_id is not None and self.log.term_at(self.commit_index) == self.current_term
+
+    @property
+    def keeps_up(self) -> bool:
+        """Whether this node has applied what its leader had committed at most T ago (PROTOCOL 5.7)."""
+        if self.leadership is not None and self.last_applied == self.commit_index:
+            return self.has_established_leader
+        return self.has_established_leader and self.lag.keeps_up(self.last_applied, self.now)
+
+    @property
+    def leader_counts_rounds(self) -> bool:
+        """Whether this leader's messages have confirmation rounds (PROTOCOL 5.6)."""
+        return self._leader_round is not None
+
+    @property
+    def accepts_proposals(self) -> bool:
+        """Whether `propose` would append now: this node leads, its cluster has begun, and no transfer is under way."""
+        return self.leadership is not None and not (self.leadership.transferring or self.holds_only_founding)
+
+    @property
+    def holds_only_founding(self) -> bool:
+        """Whether the log holds only the joins of the founders, so that the new cluster has not begun yet.
+
+        No node campaigns in this state, because a founder that has not stored these entries may still belong to another
+        founding. The node that wrote them leads (PROTOCOL 8.1). This is never true for a cluster founded by a single
+        node, which is a member at once.
+        """
+        return self.standing is Standing.JOINER and 0 < self._voters.last_founding_index == self.log.last_index
+
+    @property
+    def uncommitted(self) -> int:
+        return self.log.last_index - self.commit_index
+
+    def is_overfull(self, nbytes: int) -> bool:
+        """Returns whether the log exceeds its trimming limit by more than `nbytes`.
+
+        Trimming removes applied entries first, so the excess consists of entries that are not applied yet.
+        """
+        return self.log.nbytes > self._trimming.max_bytes + nbytes
+
+    @property
+    def alone(self) -> bool:
+        """Whether this is a single-node cluster. Such a node takes no Raft messages (PROTOCOL 8)."""
+        few = len(self.members) < 2  # checked first because it is cheap: this property is read for every message
+        return few and self.standing is Standing.MEMBER and self.members | self.voters <= {self.node_id}
+
+    @property
+    def may_campaign(self) -> bool:
+        """Whether this node may campaign in an election (PROTOCOL 4, dissertation 4.2.2)."""
+        if self.standing is Standing.REMOVED or self.disk_stalled or self.holds_only_founding:
+            return False
+        if self.node_id in self._voters or self._voters.removed_since(self.commit_index, self.node_id):
+            return True
+        return self.now < self._may_campaign_until
+
+    @property
+    def may_grant_vote(self) -> bool:
+        """Whether this node may grant votes. Members may, and so may joiners that have a log (PROTOCOL 4)."""
+        return self.standing is Standing.MEMBER or (self.standing is Standing.JOINER and self.log.last_index > 0)
+
+    @property
+    def voter_change_pending(self) -> bool:
+        """Whether a voter change must wait until an earlier one, or the first entry of our term, is committed.
+
+        Voters of some other makes must also know of that commit (PROTOCOL 8).
+        """
+        leadership = self.leadership
+        newest = self._voters.newest_change()
+        if leadership is None or newest > self.commit_index or self.commit_index < leadership.first_index:
+            return True
+        return not leadership.all_apply(newest, self.voters, self.now)
+
+    def lease_is_live(self, now: float) -> bool:
+        """Returns whether this node leads, or has heard from the current leader within T (dissertation 4.2.3).
+
+        T is exactly `node_timeout`, never the randomised election timeout. **(stricter)**
+        """
+        if self.leadership is not None:
+            return True
+        return self.leader_id is not None and now - self._leader_contact_at < self.config.node_timeout
+
+    def silent_for(self, now: float) -> float:
+        return now - self._leader_contact_at
+
+    # ------------------------------------------------------------------ time
+
+    def set_time(self, now: float) -> None:
+        """Sets the current time. Every input method calls this first.
+
+        If the process was paused for more than T/2, the election timer and the lease start again (PROTOCOL 3).
+        """
+        if now <= self.now:
+            return
+        if now - self.now > self.config.node_timeout / 2:
+            self._leader_contact_at = now
+            self._election_deadline = now + self._election_timeout()
+        self.now = now
+
+    def _election_timeout(self) -> float:
+        """Returns a random timeout in [T, 2T), drawn again for each wait (dissertation 3.4)."""
+        return self.config.node_timeout * (1.0 + self._rng.random())
+
+    def _enter_standing(self, now: float) -> None:
+        self._leader_contact_at = now
+        self._election_deadline = now + self._election_timeout()
+        self.role = Role.FOLLOWER
+        if self.voters == {self.node_id}:
+            self._election_deadline = now  # the only voter does not have to wait for a leader
+
+    # ------------------------------------------------------------------ steps that all parts use
+
+    def _leave_leadership(self) -> None:
+        if self.leadership is None:
+            return
+        self._update.reads_failed.extend(self.leadership.reads.fail_all())
+        self.leadership = None
+        self.lag.clear()
+        self._leader_contact_at = self.now
+        self._election_deadline = self.now + self._election_timeout()
+
+    def _close(self, link: int | None, reason: str) -> None:
+        if link is not None:
+            self._update.close.append((link, reason))
+
+    def _send_when_durable(self, to: str, message: Message, link: int | None) -> None:
+        """Sends `message` once the current term and vote are durable (PROTOCOL 5.5)."""
+        self._durability.hold(self.current_term, Send(to, message, link))
+
+    def _schedule_ack(self, sender: str, link: int | None, has_new: bool) -> None:
+        """Schedules one acknowledgement for everything that `link` brought in this turn (PROTOCOL 5.3).
+
+        If `has_new` is true, it is sent after this turn's entries are durable.
+        """
+        if link is not None:
+            self._durability.schedule_ack(sender, link, has_new)
+
+    def _append(self, entries: Sequence[bytes]) -> int:
+        first = self.log.last_index + 1
+        lead.extend(self.log, self.current_term, entries)
+        if self.leadership is not None and not all(entry.startswith(_COMMANDS) for entry in entries):
+            self.leadership.newest_change = self.log.last_index
+        voters = self.voters
+        for index, line in self.log.cluster_lines(first, self.log.last_index + 1):
+            self._voters.on_appended(index, line)
+        if self.voters != voters:
+            self._update_peers()
+        return first
+
+    def reread_voters(self, index: int, voters: Iterable[str]) -> None:
+        """Takes `voters` from the state as of `index`, and the changes after that from the log."""
+        self._voters = VoterHistory(voters)
+        for each, line in self.log.cluster_lines(index + 1, self.log.last_index + 1):
+            self._voters.on_appended(each, line)
+        self._update_peers()
+
+    def _update_peers(self) -> None:
+        if self.leadership is not None:
+            others = (self.members | self.voters) - {self.node_id}
+            self.leadership.set_peers(others, self.now, self._linked)

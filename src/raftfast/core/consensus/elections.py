@@ -1,0 +1,246 @@
+"""Terms, votes and elections: figure 3.1, "RequestVote RPC" and "Rules for Servers"; pre-vote, lease and transfer.
+
+Every change of term, vote or role is in this file, except when a leader decides to step down; see `raft`.
+"""
+
+from __future__ import annotations
+
+from raftfast.messages import Message, PreVote, PreVoteRequest, Role, TimeoutNow, Vote, VoteRequest
+
+from .base import Core, Standing
+from .leading import Leadership
+from .update import Send
+from .voters import is_majority
+
+__all__ = ["MAX_TERM_JUMP", "Elections"]
+
+MAX_TERM_JUMP = 1 << 32
+"""The largest step by which a message may raise our term. A larger step is well-formed but refused (PROTOCOL 3)."""
+
+
+class Elections(Core):
+    """The part of Raft that decides whom a node follows, how it votes, and when it campaigns and leads."""
+
+    def _adopt_term(self, term: int) -> None:
+        """Moves to a higher term as a follower. Only this clears the vote (figure 3.1, "Rules for Servers").
+
+        A pre-candidate keeps its role.
+        """
+        keeps_asking = self.role is Role.PRE_CANDIDATE
+        self._leave_leadership()
+        self.current_term = term
+        self.voted_for = None
+        self.leader_id = self._term_leader = None
+        self.verified_index = 0
+        self._leader_round = None
+        self._durability.drop_scheduled_acks()
+        self.role = Role.PRE_CANDIDATE if keeps_asking else Role.FOLLOWER
+        self._granted.clear()
+
+    def _step_down(self) -> None:
+        """Gives up leadership within the term, and keeps the vote. **(stricter, PROTOCOL 4)**"""
+        self._leave_leadership()
+        self.role = Role.FOLLOWER
+        self.leader_id = None
+
+    def _term_is_sane(self, term: int, link: int | None) -> bool:
+        if term - self.current_term <= MAX_TERM_JUMP:
+            return True
+        self._close(link, f"term {term} is implausibly far above ours")
+        self._update.critical.append(
+            f"refused a message with term {term}, implausibly far above our term {self.current_term}"
+        )
+        return False
+
+    def _on_election_timeout(self) -> None:
+        if self.role is Role.PRE_CANDIDATE:
+            # No majority answered in time: become a follower and wait for another timeout. **(PROTOCOL 4)**
+            self.role = Role.FOLLOWER
+            self._granted.clear()
+            self._election_deadline = self.now + self._election_timeout()
+            return
+        self._begin_pre_vote()
+
+    def _begin_pre_vote(self) -> None:
+        """Asks the voters whether they would elect this node, before it raises its term (dissertation 9.6).
+
+        Nothing is persisted.
+        """
+        self.role = Role.PRE_CANDIDATE
+        self.leader_id = None
+        self._election_deadline = self.now + self._election_timeout()
+        self._granted = {self.node_id}
+        if is_majority(self.voters, self._granted):
+            self._begin_election(transfer=False)
+        else:
+            self._request_votes()
+
+    def _begin_election(self, transfer: bool) -> None:
+        """Starts a new term and votes for itself; both are durable before any voter is asked (figure 3.1,
+        "Candidates")."""
+        self._adopt_term(self.current_term + 1)
+        self.role = Role.CANDIDATE
+        self.voted_for = self.node_id
+        self._transfer_election = transfer
+        self._election_deadline = self.now + self._election_timeout()
+        for voter in sorted(self._voters.others(self.node_id)):
+            self._send_when_durable(voter, self._vote_request(), None)
+        self._request_votes_at = self.now + self.config.heartbeat_interval
+
+    def _request_votes(self) -> None:
+        """Asks every voter that has not granted its vote yet, again if necessary (PROTOCOL 4)."""
+        self._request_votes_at = self.now + self.config.heartbeat_interval
+        if not self._may_request_votes:
+            return
+        for voter in sorted(self._voters.others(self.node_id) - self._granted):
+            self._update.send.append(Send(voter, self._vote_request()))
+
+    @property
+    def _may_request_votes(self) -> bool:
+        """Whether vote requests may leave. A candidate's own vote must be durable first (PROTOCOL 4)."""
+        if self.role is Role.CANDIDATE:
+            return self._durability.hard_state == self.hard_state
+        return self.role is Role.PRE_CANDIDATE
+
+    def _vote_request(self) -> Message:
+        last_index = self.log.last_index
+        last_term = self.log.last_term
+        if self.role is Role.PRE_CANDIDATE:
+            return PreVoteRequest(self.node_id, self.current_term + 1, last_index, last_term)
+        return VoteRequest(self.node_id, self.current_term, last_index, last_term, self._transfer_election)
+
+    def _log_is_behind(self, last_index: int, last_term: int) -> bool:
+        """Returns whether a log with this last entry is less up to date than ours (§3.6.1).
+
+        An empty log ends at its boundary.
+        """
+        return (last_term, last_index) < (self.log.last_term, self.log.last_index)
+
+    def _on_pre_vote_request(self, sender: str, message: PreVoteRequest, link: int | None) -> None:
+        if sender != message.candidate_id or self.alone:
+            self._close(link, "a pre-vote request for another candidate, or to a single-node cluster")
+            return
+        is_free = self.may_grant_vote and message.term > self.current_term and not self.lease_is_live(self.now)
+        is_behind = self._log_is_behind(message.last_log_index, message.last_log_term)
+        granted = is_free and not is_behind
+        if is_free and is_behind:
+            self._allow_campaign()
+        self._send_when_durable(sender, PreVote(message.term if granted else self.current_term, granted), link)
+
+    def _allow_campaign(self) -> None:
+        """Lets this node campaign for a while, even as a learner, because a candidate with an older log needs its vote.
+
+        A missing entry may have made this node a voter. If the candidate cannot win without our vote, and we do not
+        grant it, then no other node might ever win. **(stricter, dissertation 4.2.2)**
+        """
+        if not self.may_campaign:
+            self._election_deadline = self.now + self._election_timeout()
+        self._may_campaign_until = self.now + 3 * self.config.node_timeout
+
+    def _on_vote_request(self, sender: str, message: VoteRequest, link: int | None) -> None:
+        if sender != message.candidate_id or self.alone:
+            self._close(link, "a vote request for another candidate, or to a single-node cluster")
+            return
+        # §4.2.3: a live lease refuses before the term is compared, so that an isolated or removed node deposes no
+        # leader.
+        refused = self.lease_is_live(self.now) and not message.transfer
+        if not self.may_grant_vote:
+            refused = True
+        if not refused and message.term > self.current_term:
+            if not self._term_is_sane(message.term, link):
+                return
+            self._adopt_term(message.term)
+            if self.role is Role.PRE_CANDIDATE:
+                self._repeat_pre_vote()
+        granted = (
+            not refused
+            and message.term == self.current_term
+            and self.voted_for in (None, sender)
+            and not self._log_is_behind(message.last_log_index, message.last_log_term)
+        )
+        if granted:
+            self.voted_for = sender
+            self.role = Role.FOLLOWER
+            self.leader_id = None
+            self._election_deadline = self.now + self._election_timeout()
+        self._send_when_durable(sender, Vote(self.current_term, granted), link)
+
+    def _repeat_pre_vote(self) -> None:
+        """Repeats the pre-vote in a higher term that was just learned (PROTOCOL 4)."""
+        self._granted = {self.node_id}
+        self._request_votes()
+
+    def _on_pre_vote(self, sender: str, message: PreVote, link: int | None) -> None:
+        if not message.granted:
+            self._learn_term(message.term, link)
+        elif self.role is Role.PRE_CANDIDATE and message.term == self.current_term + 1 and self.may_campaign:
+            self._granted.add(sender)  # a set of ids, so each voter counts once **(stricter)**
+            if is_majority(self.voters, self._granted):
+                self._begin_election(transfer=False)
+
+    def _on_vote(self, sender: str, message: Vote, link: int | None) -> None:
+        if message.term > self.current_term:
+            self._learn_term(message.term, link)
+        elif self.role is Role.CANDIDATE and message.granted and message.term == self.current_term:
+            self._granted.add(sender)  # a set of ids, so each voter counts once **(stricter)**
+            self._count_votes()
+
+    def observe_term(self, term: int, now: float, link: int | None) -> None:
+        """Takes the term of a member's message that the core does not handle itself.
+
+        A higher term makes this node a follower in it (PROTOCOL 4).
+        """
+        self.set_time(now)
+        self._learn_term(term, link)
+
+    def _learn_term(self, term: int, link: int | None) -> None:
+        """Adopts a higher term from any message except AppendEntries, snapshots and vote requests."""
+        if term <= self.current_term or self.standing is Standing.REMOVED or self.alone:
+            return
+        if not self._term_is_sane(term, link):
+            return
+        self._adopt_term(term)
+        if self.role is Role.PRE_CANDIDATE:
+            self._repeat_pre_vote()
+
+    def _count_own_vote(self) -> None:
+        if self._durability.hard_state == self.hard_state and self.node_id not in self._granted:
+            self._granted.add(self.node_id)
+            self._count_votes()
+
+    def _count_votes(self) -> None:
+        # Our own vote is durable by now, because no voter is asked before that.
+        if is_majority(self.voters, self._granted):
+            self._become_leader()
+            self._append([b"NOOP"])
+
+    def _become_leader(self) -> None:
+        """Becomes the leader, with next index last + 1 and match index 0 for every member (figure 3.1, "Leaders")."""
+        self.role = Role.LEADER
+        self.leader_id = self._term_leader = self.node_id
+        self._granted.clear()
+        self.leadership = Leadership(self.node_id, self.current_term, self.log, self.config, self.now, self._old_leader)
+        self._old_leader = None  # outdated if this node leads again without another leader in between
+        self.lag.clear()
+        self._round += 1
+        self.leadership.begin_round(self._round, self.now, self.commit_index)
+        self._update_peers()
+
+    def _on_timeout_now(self, sender: str, message: TimeoutNow, link: int | None) -> None:
+        """Starts an election at once when the leader hands over (dissertation 3.10).
+
+        A follower that may campaign obeys once per term, and only its leader in exactly that term.
+        """
+        if self.alone:
+            self._close(link, "TIMEOUT_NOW to a single-node cluster")
+        elif message.term > self.current_term:
+            self._learn_term(message.term, link)
+        elif (
+            self.role is Role.FOLLOWER
+            and self.may_campaign
+            and message.term == self.current_term
+            and sender == self.leader_id
+            and self._timeout_now_term != message.term
+        ):
+            self._timeout_now_term = message.term
+            self._begin_election(transfer=True)

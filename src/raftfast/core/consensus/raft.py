@@ -1,0 +1,522 @@
+"""The Raft state machine: its inputs, its output, and the decisions of a leader.
+
+The code follows figure 3.1 of the dissertation, in four files that build on each other: `core` (the state),
+`elections`, `following`, and this one. Each rule names its source, and each deviation names the PROTOCOL section that
+requires it.
+
+Nothing here waits, blocks, reads a clock or opens anything. The time is the argument `now`, and randomness comes from a
+`random.Random` that the caller passes. The same seed and the same calls give the same output.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from raftfast.errors import Dropped, InvariantViolation, Rejected
+from raftfast.messages import (
+    AppendEntries,
+    AppendEntriesAck,
+    Message,
+    PreVote,
+    PreVoteRequest,
+    Role,
+    TimeoutNow,
+    Vote,
+    VoteRequest,
+)
+
+from .base import Standing
+from .following import FollowerRules
+from .leading import Leadership
+from .update import RaftUpdate, Send
+from .voters import VOTER_CHANGES, VoterHistory, is_majority, voter_change
+
+__all__ = ["Raft"]
+
+_MAX_INDEX = (1 << 64) - 1
+
+_MAX_UNAPPLIED = 64
+"""The most unapplied entries that a follower may have and still count as steady."""
+
+
+class Raft(FollowerRules):
+    """The Raft state of one node.
+
+    Inputs are methods. Their effects are collected, and `take_update()` returns them once per turn.
+
+    Invariants; `check()` verifies those that show at a single moment:
+    1. boundary <= last_applied <= commit_index <= last_index;
+    2. the term never falls except by `reset`, and within a term the vote changes at most once, from none;
+    3. the durable index and the index handed to storage are <= last_index;
+    4. only a leader has a `Leadership`;
+    5. `verified_index` <= last_index.
+    """
+
+    # ------------------------------------------------------------------ the path of a command
+    # These methods do in one call what a turn does in the usual case. `member.steady` decides whether the case is
+    # usual.
+
+    @property
+    def is_steady(self) -> bool:
+        """Whether the term and the vote are durable, and all unapplied entries are plain commands.
+
+        On a leader, no promise may wait for the disk. Each member that can take entries must have been sent the whole
+        log and accept them in a pipeline.
+        """
+        if self.standing is not Standing.MEMBER or self._durability.hard_state != self.hard_state:
+            return False
+        if self.leadership is not None:
+            return not self._durability.awaited and self.leadership.is_steady(self.commit_index)
+        if self.leader_id is None or self.log.last_index - self.last_applied > _MAX_UNAPPLIED:
+            return False
+        return not self.log.cluster_lines(self.last_applied + 1, self.log.last_index + 1)
+
+    def on_stored(self, ticket: int, now: float) -> None:
+        """Records that the storage job of `ticket` and all earlier ones are durable."""
+        if now > self.now:
+            self.set_time(now)
+        sends, owed = self._durability.on_stored(ticket, self.current_term, self.now)
+        self.disk_stalled = False
+        self._update.send += sends
+        if owed:
+            self._acknowledge(owed)
+        if self.role is Role.CANDIDATE:
+            self._count_own_vote()
+        if self.leadership is not None:
+            self._advance_commit()
+
+    def _advance_commit(self) -> None:
+        """Commits what a majority has, if it is of our own term (figure 3.1, "Leaders", last rule; §3.6.2)."""
+        leadership = self.leadership
+        if leadership is None or self.commit_index == self.log.last_index:
+            return
+        if self.standing is Standing.JOINER and self.holds_only_founding:
+            if leadership.all_have(self.log.last_index):  # from now on majorities decide
+                leadership.first_index = self._append([b"NOOP"])
+            return
+        index = leadership.maybe_commit(self._voters.current, self._durability.index, self.commit_index, self.now)
+        if index != self.commit_index:
+            self.commit_to(index)
+
+    def commit_to(self, index: int) -> None:
+        """Records on a leader that the entries up to `index` are committed."""
+        self.commit_index = index
+        self._stall_doublings = 0
+        if self.node_id not in self._voters.current and self._voters.newest_change() <= index:
+            self._hand_over_as_removed()
+
+    def on_applied(self, index: int) -> None:
+        """Records that entries up to `index` are applied. Raises InvariantViolation if that is above the commit
+        index."""
+        if index > self.commit_index:
+            raise InvariantViolation(f"applied {index} above the commit index {self.commit_index}")
+        if index > self.last_applied:
+            self.last_applied = index
+            if self.now >= self._trimming.next_sample_at or self.log.nbytes > self._trimming.max_bytes:
+                self._trim()
+
+    def try_append_commands(self, message: AppendEntries, now: float, link: int) -> int | AppendEntriesAck | None:
+        """Appends the next commands from the leader that this node follows.
+
+        Returns a storage ticket: the leader is acknowledged when that job is durable. A message without entries returns
+        the acknowledgement itself. Returns None and changes nothing if the message is anything else. Pass it to
+        `receive` then.
+        """
+        log = self.log
+        term = self.current_term
+        lines = message.lines
+        durability = self._durability
+        if (
+            message.term != term
+            or message.leader_id != self.leader_id
+            or message.prev_log_index != log.last_index
+            or message.prev_log_term != log.last_term
+            or durability.is_slow(now, self.config.node_timeout / 4)
+        ):
+            return None
+        if lines:
+            head = b"%d " % term
+            commands = head + b"APP", head + b"BATCH"
+            for line in lines:
+                if not line.startswith(commands):
+                    return None
+            log.extend(message.terms, lines)
+        end = log.last_index
+        self.now = now
+        self._on_leader_contact(message.leader_id, message.round)
+        self._on_log_match(end, message.leader_commit)
+        if not lines:
+            return self._acknowledgement()
+        return durability.issue(end, None, now, {link: message.leader_id})
+
+    def take_replies(self) -> list[tuple[int, Message]]:
+        """Returns the replies that may leave now, as (link, message). Use it after inputs that caused nothing else."""
+        sends = self._update.send
+        self._update.send = []
+        answers = []
+        for _, message, link in sends:
+            if link is not None:
+                answers.append((link, message))
+        return answers
+
+    # ------------------------------------------------------------------ inputs
+
+    def receive(self, sender: str, message: Message, now: float, link: int | None = None) -> None:
+        """Takes a message from `sender`. Answers go back on `link`.
+
+        Raises InvariantViolation if the message shows that a guarantee of Raft is broken. The node must stop then.
+        """
+        self.set_time(now)
+        handler = _HANDLERS.get(type(message))
+        if handler is not None:
+            getattr(self, handler)(sender, message, link)
+
+    def tick(self, now: float) -> None:
+        """Runs everything that is due at `now`. Pass all input that arrived before `now` first (PROTOCOL 3)."""
+        self.set_time(now)
+        if self.leadership is not None:
+            self._tick_leader(self.leadership)
+        elif now >= self._election_deadline and self.may_campaign:
+            self._on_election_timeout()
+        elif self.role in (Role.PRE_CANDIDATE, Role.CANDIDATE) and now >= self._request_votes_at:
+            self._request_votes()
+        if self.standing is Standing.MEMBER:
+            self._trim()
+
+    def propose(self, entries: Sequence[bytes], now: float) -> int:
+        """Appends all entries (`<TYPE>[ <data>]`, without a term) or none, and returns the index of the first.
+
+        Raises Dropped if this node does not lead or is handing leadership over, and Rejected if a voter change is not
+        allowed now.
+        """
+        self.set_time(now)
+        if not self.accepts_proposals:
+            raise Dropped("not the leader, or handing leadership over")
+        for entry in entries:
+            change = voter_change(b"0 " + entry, True) if entry.startswith(VOTER_CHANGES) else None
+            if change is not None:
+                if len(entries) > 1:
+                    raise Rejected("a voter change must be proposed alone")
+                # One change at a time, and only if it can be committed with the members that answer (PROTOCOL 8).
+                # **(stricter)**
+                if self.voter_change_pending:
+                    raise Rejected("an earlier voter change is not committed yet")
+                refusal = self.voter_change_refusal(*change, now)
+                if refusal is not None:
+                    raise Rejected(refusal)
+        return self._append(entries)
+
+    def barrier(self, token: Any, now: float) -> None:
+        """Starts a linearizable read on the leader. `token` comes back in `reads` or `reads_failed`."""
+        self.set_time(now)
+        if self.leadership is None or self.leadership.transferring:
+            self._update.reads_failed.append(token)
+        else:
+            self.leadership.reads.add(token)
+
+    def on_link_up(self, peer: str, now: float) -> None:
+        self.set_time(now)
+        self._linked.add(peer)
+        if self.leadership is not None:
+            self.leadership.on_link_up(peer)
+        elif self._may_request_votes and peer in self._voters and peer not in self._granted:
+            self._update.send.append(Send(peer, self._vote_request()))
+
+    def on_link_down(self, peer: str) -> None:
+        self._linked.discard(peer)
+        if peer == self.leader_id:
+            self.lag.clear()
+        if self.leadership is not None:
+            self.leadership.on_link_down(peer)
+
+    def set_members(self, members: Iterable[str], now: float) -> None:
+        """Sets the members that get AppendEntries: those of the applied state, and the NODE_JOINs in the log after
+        it."""
+        self.set_time(now)
+        self.members = frozenset(members)
+        if self.leadership is not None:
+            self._update_peers()
+
+    def scale_log_limit(self, factor: int) -> None:
+        """Lets the log grow to `factor` times `max_log_bytes` before it is trimmed regardless of need (PROTOCOL 7)."""
+        self._trimming.max_bytes = factor * self.config.max_log_bytes
+
+    def keep_log_above(self, stored_index: int, max_bytes: int) -> None:
+        """Keeps the entries after the stored state in memory, while the log has at most `max_bytes` (PROTOCOL 7)."""
+        self._trimming.stored_index = stored_index
+        self._trimming.stored_tail_bytes = max_bytes
+
+    def transfer_to(self, peer: str | None, now: float) -> str | None:
+        """Starts to hand leadership to `peer`, or to the best voter if it is None.
+
+        Returns the chosen node, or None if there is none. Raises Dropped if this node does not lead, and Rejected if
+        `peer` cannot take over.
+        """
+        self.set_time(now)
+        leadership = self.leadership
+        if leadership is None:
+            raise Dropped("not the leader")
+        if leadership.transfer_target is not None and peer in (None, leadership.transfer_target):
+            return leadership.transfer_target  # a repeated request must not extend the running transfer
+        target = leadership.best_successor(self._voters.others(self.node_id), self.now)
+        if peer is not None:
+            if not self.may_lead_next(peer):
+                raise Rejected(f"{peer} is not a live voter")
+            target = peer
+        if target is not None:
+            leadership.begin_transfer(target, self.now + self._election_timeout())
+            self._update.reads_failed.extend(leadership.reads.fail_all())
+        return target
+
+    def may_lead_next(self, peer: str) -> bool:
+        """Returns whether this leader can hand over to `peer`, which must be a voter that has answered within T."""
+        return self.leadership is not None and peer in self._voters and self.leadership.is_live(peer, self.now)
+
+    def found(self, entries: Sequence[bytes], now: float) -> int:
+        """Founds a cluster whose log begins with `entries`, stored in one write (PROTOCOL 8).
+
+        A member founds a single-node cluster. For a joiner, the entries are the joins of all founders. The joiner
+        leads, and the cluster begins once every founder has stored them. Without entries, this node leads itself and
+        has no log until it is called again. Returns the index of the first entry. Raises Rejected if this node has a
+        log or was removed.
+        """
+        self.set_time(now)
+        if self.standing is Standing.REMOVED or self.log.last_index:
+            raise Rejected("only a node without a log can found a cluster")
+        if self.leadership is None:
+            self.current_term += 1
+            self.voted_for = self.node_id
+        self._leave_leadership()
+        self.members = frozenset({self.node_id})
+        self.reread_voters(0, () if entries else self.members)
+        self._become_leader()
+        if self.leadership is not None and not entries:
+            self.leadership.first_index = 0  # reads have nothing to wait for
+        return self._append(entries)
+
+    def store_state(self) -> None:
+        """Stores the applied state of a node without a log again, because it has changed."""
+        self._drop_log(0, 0)
+
+    def lead_founding(self, now: float) -> None:
+        """Resumes the leadership of a founding that this node began before it restarted, in the same term.
+
+        This is safe because only the founding entries can have left this node: later entries are durable here before
+        they are sent.
+        """
+        self.set_time(now)
+        if self.holds_only_founding and self.leadership is None:
+            self._become_leader()
+
+    def reset(self, standing: Standing, now: float, node_id: str) -> None:
+        """Drops the term, vote, log and voters, so that this node can join a cluster or start over under a new id.
+
+        The caller stores this as one rewrite (`RaftUpdate.snapshot` with index 0).
+        """
+        self.set_time(now)
+        self._leave_leadership()
+        self.reset_count += 1
+        self.standing = standing
+        self.node_id = node_id
+        self.current_term = 0
+        self.voted_for = None
+        self.leader_id = None
+        self.verified_index = 0
+        self._old_leader = None
+        self._may_campaign_until = 0.0
+        self._term_leader = None
+        self._timeout_now_term = 0
+        self.members = frozenset()
+        self._voters = VoterHistory(())
+        self._granted.clear()
+        self._durability.drop_promises()
+        self._trimming.clear()
+        self._drop_log(0, 0)
+        self.commit_index = self.last_applied = 0
+        self._enter_standing(self.now)
+
+    def join(self, now: float) -> None:
+        """Makes this joiner a member, because it found itself in the state that it applied or installed."""
+        self.set_time(now)
+        self.standing = Standing.MEMBER
+
+    def remove(self, now: float) -> None:
+        """Stops this node from campaigning, voting and proposing, because it applied its own NODE_FORGET."""
+        self.set_time(now)
+        self._leave_leadership()
+        self.standing = Standing.REMOVED
+        self.role = Role.FOLLOWER
+        self.leader_id = None
+
+    # ------------------------------------------------------------------ output
+
+    def take_update(self) -> RaftUpdate:
+        """Returns everything that the inputs since the last call have caused. `RaftUpdate` says in which order to carry
+        it out."""
+        leadership = self.leadership
+        if leadership is not None:
+            if leadership.reads.wants_round and self.commit_index >= leadership.first_index:
+                self._round += 1
+                leadership.begin_round(self._round, self.now, self.commit_index)
+                leadership.reads.begin(self._round, self.commit_index)
+                self._confirm_reads(leadership)
+            if self.now >= self.lag.next_sample_at and self.has_established_leader:
+                self.lag.add(self.commit_index, self.now)
+            founded = self._voters.last_founding_index
+            durable = self._durability
+            is_founder = self.standing is Standing.JOINER
+            begins = is_founder and founded == durable.index < self.log.last_index  # **(stricter)** see `lead_founding`
+            # the vote counts too: this node may have led this term under a former id
+            if durable.hard_state == self.hard_state and not begins:
+                leadership.send_appends(self._update, self.commit_index, self.last_applied, self.now)
+        self._issue_ticket()
+        update = self._update
+        self._update = RaftUpdate()
+        update.commit_index = self.commit_index
+        update.wake_at = self.wake_at()
+        return update
+
+    def _issue_ticket(self) -> None:
+        """Issues the ticket of this turn's storage job, if there is one, and releases the promises that need none."""
+        update = self._update
+        last = self.log.last_index
+        if self._issued_hard_state != (self.current_term, self.voted_for):
+            update.hard_state = self._issued_hard_state = self.hard_state
+        update.store_from = self._durability.issued_index + 1
+        update.store_to = last + 1
+        has_entries = self._durability.issued_index < last
+        if has_entries or update.hard_state or update.snapshot or update.truncate_from is not None:
+            # A rewrite always contains the hard state, so its ticket covers that too.
+            carried = self._issued_hard_state if update.hard_state or update.snapshot else None
+            update.ticket = self._durability.issue(last, carried, self.now)
+        if self._durability.promised:
+            slow = self._durability.is_slow(self.now, self.config.node_timeout / 4)
+            sends, owed = self._durability.end_turn(self.current_term, slow)
+            update.send.extend(sends)
+            self._acknowledge(owed)
+
+    def wake_at(self) -> float:
+        """Returns when `tick` must be called at the latest."""
+        soon = self.now + self.config.heartbeat_interval
+        if self.leadership is not None:
+            return min(soon, self.leadership.heartbeat_at, self.leadership.notice_at)
+        if self._election_deadline < soon and self.may_campaign:
+            return max(self._election_deadline, self.now)
+        return soon
+
+    # ------------------------------------------------------------------ leading
+
+    def voter_change_refusal(self, added: bool, node_id: str, now: float) -> str | None:
+        """Returns why this leader would refuse the voter change at `now`, or None if it would accept it.
+
+        Also returns None if the change is already in force.
+        """
+        self.set_time(now)
+        leadership = self.leadership
+        if leadership is None:
+            return "not the leader"
+        if (node_id in self._voters) == added:
+            return None
+        if not added and node_id == self.node_id:
+            return "a leader cannot remove itself"
+        voters = self.voters | {node_id} if added else self.voters - {node_id}
+        if not voters:
+            return "the last voter cannot be removed"
+        if added and not leadership.is_caught_up(node_id, self.now):
+            return "the learner has not caught up"
+        if not is_majority(voters, leadership.live(self.now) | {self.node_id}):
+            return "no majority of the new voters answers this leader"
+        return None
+
+    def is_caught_up(self, node_id: str) -> bool:
+        """Returns whether this leader considers the learner ready to be promoted."""
+        return self.leadership is not None and self.leadership.is_caught_up(node_id, self.now)
+
+    def _on_append_entries_ack(self, sender: str, message: AppendEntriesAck, link: int | None) -> None:
+        if message.term > self.current_term:
+            self._learn_term(message.term, link)
+        elif self.leadership is not None and message.term == self.current_term:
+            report = self.leadership.on_ack(sender, message, self.now)
+            if report is not None:
+                self._update.critical.append(report)
+            if self.leadership.reads.is_in_flight:
+                self._confirm_reads(self.leadership)
+            self._advance_commit()
+
+    def _confirm_reads(self, leadership: Leadership) -> None:
+        confirmed = leadership.peers_that_acked(leadership.reads.round) | {self.node_id}
+        if is_majority(self.voters, confirmed):
+            self._update.reads.extend(leadership.reads.confirm())
+
+    def _hand_over_as_removed(self) -> None:
+        """Hands over because our own removal is committed, and steps down after one election timeout at the latest
+        (§4.2.2)."""
+        leadership = self.leadership
+        if leadership is not None and leadership.resign_at is None:
+            leadership.resign_at = self.now + self._election_timeout()
+            self._update.reads_failed.extend(leadership.reads.fail_all())
+            target = leadership.best_successor(self.voters, self.now)
+            if target is not None:
+                leadership.begin_transfer(target, leadership.resign_at)
+
+    def _tick_leader(self, leadership: Leadership) -> None:
+        now = self.now
+        if leadership.resign_at is not None and now >= leadership.resign_at:
+            self._step_down()
+            return
+        is_fresh = now - leadership.quorum_fresh_since(self.voters, now) <= self.config.node_timeout
+        if not (is_fresh or self.holds_only_founding):
+            self._step_down()
+            return
+        limit = self.config.node_timeout * (1 << self._stall_doublings)
+        stalled = self._durability.is_stalled(now, limit) and now - leadership.committed_at > limit
+        if stalled and is_majority(self.voters, leadership.live(now)):
+            # Healthy heartbeats with a stalled disk would stop the whole cluster **(stricter, PROTOCOL 10)**
+            self._stall_doublings = min(self._stall_doublings + 1, 4)
+            self.disk_stalled = True
+            self._update.critical.append("the disk has stopped responding: stepping down as leader")
+            self._step_down()
+            return
+        leadership.end_late_transfer(now)
+        if now >= leadership.heartbeat_at:
+            self._round += 1
+            leadership.heartbeat(self._round, now, self.commit_index)
+
+    # ------------------------------------------------------------------ compaction and invariants
+
+    def _trim(self) -> None:
+        """Drops applied entries from the front of the log in memory (PROTOCOL 7)."""
+        needed = self.leadership.min_needed_index if self.leadership is not None else lambda now: _MAX_INDEX
+        target = self._trimming.target(self.log, self.last_applied, needed, self.now)
+        if target > self.log.boundary_index:
+            self.log.trim_to(target)
+            self._voters.forget_to(target)
+
+    def check(self) -> None:
+        """Raises InvariantViolation if an invariant of this class does not hold."""
+        last = self.log.last_index
+        conditions = {
+            "last_applied <= commit_index": self.last_applied <= self.commit_index,
+            "commit_index <= last_index": self.commit_index <= last,
+            "boundary <= last_applied": self.log.boundary_index <= self.last_applied,
+            "durable <= last_index": self._durability.index <= last,
+            "handed <= last_index": self._durability.issued_index <= last,
+            "verified <= last_index": self.verified_index <= max(last, self.log.boundary_index),
+            "leadership only of a leader": self.leadership is None or self.role is Role.LEADER,
+        }
+        broken = [fact for fact, holds in conditions.items() if not holds]
+        if broken:
+            raise InvariantViolation(f"{self.node_id}: {', '.join(broken)}")
+        self.log.check()
+
+
+_HANDLERS: dict[type[Message], str] = {
+    AppendEntries: "_on_append_entries",
+    AppendEntriesAck: "_on_append_entries_ack",
+    PreVoteRequest: "_on_pre_vote_request",
+    PreVote: "_on_pre_vote",
+    VoteRequest: "_on_vote_request",
+    Vote: "_on_vote",
+    TimeoutNow: "_on_timeout_now",
+}

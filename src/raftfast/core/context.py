@@ -1,0 +1,286 @@
+"""The data that all parts of a member share, and the place where they put their orders.
+
+`Member` is itself a `Context`. It passes itself to each part, which sees it only as its `Context`, together with the
+other parts that it needs. The rules of the protocol are not in this file, and neither is who is notified of what.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from itertools import chain
+from typing import Any
+
+from raftfast.config import Config
+from raftfast.errors import SnapshotError
+from raftfast.hot import log as hot_log
+from raftfast.hot import nodesconf
+from raftfast.messages import Module, Publish
+from raftfast.records import Address, NodeRecord, OpenSlots, StoredState
+from raftfast.statemachine import LeveledMachine, LiveSnapshot, StateMachine
+
+from .apply_pause import ApplyPause
+from .commit_watch import CommitWatch
+from .consensus import Raft, RandomSource, Standing
+from .inherited_state import Ahead
+from .metadata.members import bits_of, ranges_of
+from .metadata.sessions import Sessions
+from .metadata.snapshot_format import node_lines, session_part
+from .orders import Answer, Capture, Event, Orders
+from .origin import Origin, PeerNames
+from .phase import Phase, phase_of
+
+__all__ = ["Context"]
+
+_INFO = 20
+_WARNING = 30
+
+_ENTRIES_PER_STEP = 50_000
+"""The number of log entries to load in one step, so that other threads can run in between."""
+
+
+class Context:
+    """The shared data of one member.
+
+    Invariant: `raft.last_applied` is the index that `state` holds. So do `sessions` and the state machine, unless they
+    are `ahead`.
+    """
+
+    def __init__(
+        self,
+        origin: Origin,
+        config: Config,
+        rng: RandomSource,
+        state_machine: StateMachine | None,
+        sessions: Sessions | None,
+        names: PeerNames,
+        now: float,
+    ) -> None:
+        """Restores a node, see `Member`."""
+        self.config = config
+        self.identity = origin.identity
+        self.state = origin.state
+        self.state_machine = state_machine
+        self.ahead = Ahead()
+        if isinstance(state_machine, LeveledMachine):
+            state_machine.cluster_level = lambda: max(self.state.level, self.ahead.level)
+        self.sessions = sessions if sessions is not None else Sessions.of(config)
+        self.cluster_id = origin.cluster_id
+        self.names = names
+        self.abandoned_foundings: tuple[str, ...] = ()
+        """The cluster ids of foundings that cannot be completed, as this node knows as their founder."""
+        self.knows_cluster = False
+        """Whether a free node was recently linked with a cluster member. It then waits to be added to that cluster."""
+        self.claimed_slots = tuple(origin.claimed_slots)
+        """The slots that a joiner owned as a single-node cluster. It claims them once it is a member."""
+        self.installed_app: tuple[int, Any] = (0, None)
+        """The last included index of the installed snapshot, and its app state file."""
+        self.caught_up_by = "none"
+        self.on_publish: Callable[[Publish], None] = lambda message: None
+        """Called with each message that another member has published."""
+        self.on_module: Callable[[int, str, Module], None] = lambda link, node_id, message: None
+        """Called with each MODULE message of another member, its link and its sender."""
+        self.open_slots = origin.open_slots
+        """Slots that are being migrated from or to this node one by one."""
+        self.repl_offsets: dict[str, int] = {}
+        self.shard_change_index = origin.last_applied
+        """The newest entry that may have moved a member to another shard. Only offsets from after it count."""
+        self.installing = False
+        """Whether a snapshot is being installed. Nothing is applied meanwhile."""
+        self.pause = ApplyPause(config)
+        self.orders = Orders()
+        self.answers: list[Answer] = []
+        """Answers for waiting callers, in this order. The reader empties the list."""
+        self.store_waiters: list[tuple[int, Callable[[], object], Any]] = []
+        """The calls of `when_stored` that are still due: the ticket that each waits for, the call, and its token."""
+        self.counters: dict[str, int] = {}
+        self._reported: set[str] = set()
+        log = hot_log.RaftLog(origin.last_applied, origin.snapshot_term)
+        for first in range(0, len(origin.entries), _ENTRIES_PER_STEP):
+            entries = origin.entries[first : first + _ENTRIES_PER_STEP]
+            log.extend([term for _, term, _ in entries], [line for _, _, line in entries])
+        # A joiner may have installed a snapshot from before its own NODE_JOIN.
+        is_unnamed_joiner = origin.standing is Standing.JOINER and origin.identity.node_id not in origin.state.nodes
+        follows_state = origin.standing is Standing.MEMBER or is_unnamed_joiner
+        self.raft = Raft(
+            origin.identity.node_id,
+            log,
+            config,
+            rng,
+            standing=origin.standing,
+            hard_state=origin.hard_state,
+            voters=origin.state.voters() if follows_state else (),
+            members=origin.state.nodes if follows_state else (),
+            now=now,
+        )
+        self._commit_watch = CommitWatch(self.raft)
+
+    # ------------------------------------------------------------------ identity
+
+    @property
+    def node_id(self) -> str:
+        """The id of this node."""
+        return self.identity.node_id
+
+    @property
+    def now(self) -> float:
+        """The time of the newest input."""
+        return self.raft.now
+
+    @property
+    def phase(self) -> Phase:
+        """The phase of this node's membership in its cluster."""
+        return phase_of(self.raft, self.sessions, has_peers=bool(self.names.listed))
+
+    @property
+    def keeps_up(self) -> bool:
+        """Whether this node keeps up with its leader (PROTOCOL 5.7). Its own pause does not count against it."""
+        raft = self.raft
+        if raft.keeps_up:
+            return True
+        is_excused = self.pause.kept_up and self.pause.excuses(raft.now)
+        return (
+            is_excused
+            and raft.has_established_leader
+            and (raft.is_leader or raft.lag.keeps_up(raft.commit_index, raft.now))
+        )
+
+    @property
+    def name(self) -> str:
+        """The entry of `peers` that stands for this node; empty if it has none or does not know it yet."""
+        return self.identity.address.name
+
+    @property
+    def cluster_token(self) -> str | None:
+        """The value for the cluster in HELLO and HI (PROTOCOL 9)."""
+        phase = self.phase
+        if phase.is_outside and self.cluster_id is None:
+            return "joining"
+        return "-" if phase is Phase.ALONE else self.cluster_id
+
+    @property
+    def own_level(self) -> int:
+        """The highest level that this node agrees to (PROTOCOL 13)."""
+        config = self.config
+        by_default = 1 if self.state_machine is None else config.known_level
+        return max(self.state.level, min(config.max_level or by_default, config.known_level))
+
+    @property
+    def next_level(self) -> int:
+        """The level at which the next command will be applied. Ask it before proposing something that needs a level.
+
+        A fresh single-node cluster stays at level 1 until its first command, so that it can join any other cluster.
+        """
+        return self.own_level if self.phase is Phase.ALONE else max(self.state.level, self.ahead.level)
+
+    def greeting(self, *, to_raftfast: bool) -> tuple[str, str, str | None, int]:
+        """Returns the fields of HELLO and HI: id, address, cluster and level.
+
+        A node that may found a cluster adds what the others must know for that to its address (PROTOCOL 8.1). Only
+        raftfast can read such an address.
+        """
+        address = self.identity.announced
+        if self.phase.may_found and to_raftfast:
+            fields = {"founders": "-" if self.knows_cluster else "/".join(self.names.listed)}
+            fields |= {"over": "/".join(self.abandoned_foundings)} if self.abandoned_foundings else {}
+            address = replace(address, aux={**address.aux, **fields})
+        return self.node_id, nodesconf.format_address(address), self.cluster_token, self.own_level
+
+    def display_name(self, node_id: str, heard: Address | None = None) -> str:
+        """Returns the name by which people know a node: its nodename, or else its id.
+
+        `heard` is the address that the node announced; it is used if the state does not have the node.
+        """
+        address = self.state.nodes[node_id].address if node_id in self.state.nodes else heard
+        return (address.aux.get("nodename") if address is not None else None) or node_id
+
+    def is_voter(self, node_id: str) -> bool:
+        """Returns whether the node is a voter in the applied state."""
+        member = self.state.nodes.get(node_id)
+        return member is not None and member.voter
+
+    def will_apply(self, keys: set[bytes]) -> bool:
+        """Returns True only if entries with all these identities are committed and take effect (PROTOCOL 7.1)."""
+        return self._commit_watch.will_apply(keys, self.sessions, self.state.level)
+
+    def records(self) -> list[NodeRecord]:
+        """Returns all node lines in ascending order of id, always including our own."""
+        records = self.state.records(myself=self.node_id)
+        if self.open_slots != OpenSlots():
+            moving = self.open_slots._asdict()
+            records = [replace(record, **moving) if record.id == self.node_id else record for record in records]
+        if self.node_id not in self.state.nodes:
+            free_slots = ranges_of(bits_of(self.claimed_slots) & ~self.state.assigned_bits())
+            records.append(self.identity.record(free_slots, learner=self.phase is Phase.FORGOTTEN))
+            records.sort(key=lambda record: record.id)
+        return records
+
+    def image(self) -> StoredState:
+        """Returns the state to store, as of the last applied entry."""
+        raft = self.raft
+        index, app = self.installed_app
+        phase = self.phase
+        return StoredState(
+            nodes=tuple(self.records()),
+            last_applied=raft.last_applied,
+            snapshot_term=raft.log.term_at(raft.last_applied),
+            cluster_id=self.cluster_id,
+            joining=phase.is_outside,
+            raft_leader=raft.leader_id if phase.is_inside else None,
+            app=app if index == raft.last_applied else None,
+            extra={"removed": "1"} if phase is Phase.FORGOTTEN else {},
+            level=self.state.level,
+        )
+
+    def capture(self) -> Capture:
+        """Returns the whole state as of the last applied entry.
+
+        It copies the node lines and starts the state machine's snapshot. It must not be called while a snapshot is
+        being installed.
+        """
+        index = self.raft.last_applied
+        if index < self.ahead.index:
+            raise SnapshotError("the log has not caught up with the state yet")
+        pieces = live = None
+        if self.state_machine is not None:
+            table = map(session_part, [self.sessions.copy()])  # encoded when it is read: the results may take gigabytes
+            snapshot = self.state_machine.snapshot()
+            live = snapshot if isinstance(snapshot, LiveSnapshot) else None
+            pieces = chain(table, snapshot)
+        term = self.raft.log.term_at(index)
+        return Capture(index, term, node_lines(self.state), pieces, self.image(), live)
+
+    # ------------------------------------------------------------------ answers, log and events
+
+    def answer(self, token: Any, result: Any, error: Exception | None) -> None:
+        """Answers the caller who waits for `token`, if there is one."""
+        if token is not None:
+            self.answers.append((token, result, error))
+
+    def when_stored(self, call: Callable[[], object], token: Any = None) -> None:
+        """Calls `call` when this turn's storage job, which gets the next ticket, is durable.
+
+        If the node is closed or reset before that, `token` is answered with an error instead.
+        """
+        self.store_waiters.append((self.raft.next_ticket, call, token))
+
+    def count(self, name: str) -> None:
+        """Adds one to the counter `name`."""
+        self.counters[name] = self.counters.get(name, 0) + 1
+
+    def report(self, text: str, once: str | None = None) -> None:
+        """Logs a warning for the operator. A text with a key in `once` is logged only once."""
+        if once is not None:
+            if once in self._reported:
+                return
+            self._reported.add(once)
+        self.log(text, _WARNING)
+
+    def log(self, text: str, severity: int = _INFO) -> None:
+        """Adds a line to the node's log."""
+        self.orders.log.append((severity, text))
+
+    def event(self, kind: str, node_id: str | None, index: int | None = None) -> None:
+        """Adds an event for `Node.events()`. `index` is the entry that caused it; by default the last applied one."""
+        index = self.raft.last_applied if index is None else index
+        self.orders.events.append(Event(kind, self.raft.current_term, index, node_id))

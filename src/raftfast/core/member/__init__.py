@@ -1,0 +1,34 @@
+"""One member of a cluster, without any I/O: the order of a turn, and the names that other folders use.
+
+`membership` decides who belongs to the cluster, `replica` what happens to the log, and `runtime` carries it out. The
+three folders do not use asyncio, os, time, logging or random, so a simulator can drive them in virtual time.
+"""
+
+from raftfast.core.membership.roles import DataPlane
+from raftfast.core.orders import Capture, Event, Orders, PieceRead, PieceWrite, StoreJob
+from raftfast.core.origin import Identity, Origin, PeerNames
+from raftfast.core.phase import Phase
+
+from .client import FeedClient
+from .member import Member
+from .steady import FollowerPath, LeaderPath, PathOrders, steady_path
+
+__all__ = [
+    "Capture",
+    "DataPlane",
+    "Event",
+    "FeedClient",
+    "FollowerPath",
+    "Identity",
+    "LeaderPath",
+    "Member",
+    "Orders",
+    "Origin",
+    "PathOrders",
+    "PeerNames",
+    "Phase",
+    "PieceRead",
+    "PieceWrite",
+    "StoreJob",
+    "steady_path",
+]

@@ -1,0 +1,179 @@
+"""Applies committed entries in the order of their indexes, each once, and equally on every member (PROTOCOL 5.5).
+
+The effect of an entry on the cluster is in `cluster.state`, that of a command in the state machine, and the meaning of
+an entry for this node in `lifecycle`. This file keeps the order and answers waiting callers.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from raftfast.core.consensus import Standing
+from raftfast.core.consensus.voters import founds_at, voter_change
+from raftfast.core.context import Context
+from raftfast.core.membership.lifecycle import Lifecycle
+from raftfast.core.membership.peers import Peers
+from raftfast.core.metadata.entries import Level, parse_entry
+from raftfast.core.metadata.sessions import CLOSING, CLOSING_LEVEL, Duplicate, EntryStatus
+from raftfast.core.replication.cluster_changes import PendingChanges
+from raftfast.core.replication.proposals import Proposals
+from raftfast.core.replication.read_barriers import Barriers
+from raftfast.errors import EntryError, InvariantViolation, UnknownOutcome
+from raftfast.hot import batch as hot_batch
+
+__all__ = ["Applier"]
+
+_MAX_ENTRIES_PER_RUN = 4096
+"""The maximum number of entries to take out of the log at a time."""
+
+
+@dataclass(eq=False)
+class Applier:
+    """The part of a member that applies entries."""
+
+    _context: Context
+    _peers: Peers
+    _proposals: Proposals
+    _changes: PendingChanges
+    _barriers: Barriers
+    _lifecycle: Lifecycle
+    deferred: list[Callable[[], None]] = field(default_factory=list)
+    """Long work that the last entry has left. The driver runs it in a pause. See `LeveledMachine.defer`."""
+    _callback_index: int = sys.maxsize
+    """The index after which to call `_callback`."""
+    _callback: Callable[[], object] = int
+
+    def call_at_index(self, index: int, callback: Callable[[], object]) -> None:
+        """Calls `callback` when the entry at `index` is the last applied one. Does nothing if later ones are applied.
+
+        Replaces an earlier call that is still due.
+        """
+        self._callback_index = index
+        self._callback = callback
+        self._call_if_due()
+
+    def _call_if_due(self) -> None:
+        applied = self._context.raft.last_applied
+        if applied >= self._callback_index:
+            is_there = applied == self._callback_index
+            self._callback_index = sys.maxsize
+            if is_there:
+                self._callback()
+
+    def run(self, now: float, is_over: Callable[[float], bool]) -> bool:
+        """Applies committed entries until `is_over(now)`. Returns whether another turn is due.
+
+        That is so if more entries are committed, or if an entry was applied that may cause more than answers. An entry
+        is applied as a whole, so a reader never sees a state between two indexes.
+        """
+        context = self._context
+        raft = context.raft
+        if raft.commit_index == raft.last_applied or context.installing or context.pause.readers:
+            return False
+        proposals = self._proposals
+        proposals.now = now
+        sessions = context.sessions
+        apply = None if context.state_machine is None else context.state_machine.apply
+        first = raft.last_applied + 1
+        ahead = context.ahead.index
+        if first <= ahead and context.cluster_id != context.ahead.cluster_id:
+            raise InvariantViolation("the folder belongs to another cluster than the state of this process")
+        boundary = raft.log.boundary_index
+        more_may_follow = False
+        last = raft.last_applied
+        end = min(raft.commit_index, last + _MAX_ENTRIES_PER_RUN, self._callback_index) + 1
+        for line in raft.log.lines(first, max(first, end)):  # an installed snapshot may be newer than `_callback_index`
+            if last >= first and (self.deferred or is_over(now)):
+                break
+            last = index = last + 1
+            try:
+                unpacked = hot_batch.unpack(line)
+            except EntryError as error:
+                # Our leaders never append such an entry. If another server did, it has no effect on any member.
+                context.report(f"entry {index} is malformed and has no effect: {error}")
+                more_may_follow = True
+                continue
+            if unpacked is None:
+                self._apply_entry(index, line.split(b" ", 1)[1], now)
+                more_may_follow = True
+                continue
+            key, client_id, sequence, commands = unpacked
+            if apply is None:
+                raise InvariantViolation(
+                    f"entry {index} is a state machine command, but this node embeds no state machine: "
+                    "start it with the one that its cluster uses"
+                )
+            if index <= ahead:
+                continue
+            if client_id is not None and not sequence:
+                sessions.open(client_id, index, context.state.level)
+                proposals.complete(key, None, None)
+                continue
+            if sequence == CLOSING and context.state.level >= CLOSING_LEVEL:
+                sessions.close(client_id or "")
+                proposals.complete(key, None, None)
+                continue
+            outcome = sessions.apply(apply, client_id, sequence, index, commands)  # once for each identity, as a whole
+            if type(outcome) is not list:
+                sessions.touch(client_id or "", index)
+                self._not_applied(key, outcome, sessions.is_closed_for_good(client_id or "", index))
+            elif client_id is not None:
+                proposals.pending.succeed(key, outcome, now)
+        raft.on_applied(last)
+        if last >= self._callback_index:
+            self._call_if_due()
+        if self._peers.tail:
+            self._peers.on_applied()
+        if raft.standing is Standing.JOINER:  # this is asked for nearly every command, and the phase costs more
+            self._lifecycle.join_if_listed(now)
+            more_may_follow = True
+        if self._barriers.confirmed_reads:
+            self._barriers.serve(last)
+        if proposals.waiting and proposals.admit_waiting(now):  # answers make room for waiting callers
+            more_may_follow = True
+        if raft.log.boundary_index != boundary and raft.leadership is not None:
+            more_may_follow = True  # a member whose next entry was trimmed may need a snapshot now
+        return more_may_follow or raft.commit_index > last
+
+    def _not_applied(self, key: bytes, known: Duplicate | EntryStatus, is_session_over: bool) -> None:
+        """Answers the caller of a batch that was applied before, or that no open session covers (PROTOCOL 6.3)."""
+        if isinstance(known, Duplicate):
+            self._proposals.complete_duplicate(key, known)
+        elif is_session_over and self._context.state.level >= CLOSING_LEVEL:
+            self._proposals.on_session_over(key)
+        else:
+            self._proposals.complete(key, None, UnknownOutcome("the session was closed meanwhile"))
+
+    def _apply_entry(self, index: int, raw: bytes, now: float) -> None:
+        context = self._context
+        try:
+            entry = parse_entry(raw)
+        except EntryError as error:
+            context.report(f"entry {index} is malformed and has no effect: {error}")
+            self._correct_voters(index, raw)
+            return
+        if isinstance(entry, Level) and entry.level > context.config.known_level:
+            raise InvariantViolation(
+                f"the cluster has agreed on level {entry.level}, and this release of raftfast knows only "
+                f"{context.config.known_level}: install a newer one"
+            )
+        verdict = context.state.apply(index, entry)
+        if verdict.success:
+            self._lifecycle.on_entry_applied(index, entry, verdict.kind, now)
+        else:
+            self._correct_voters(index, raw)
+        self._changes.complete(raw, verdict.error)
+
+    def _correct_voters(self, index: int, raw: bytes) -> None:
+        """Restores the current voters if an entry that has no effect had changed them (PROTOCOL 8).
+
+        Raft reads the voters from the log, but after a restart from the node lines, and both must agree. Our leaders
+        check what they append, but some of Valkey's only check against what they have applied.
+        """
+        voters = self._context.state.voters()
+        change = voter_change(b"0 " + raw, founds_at(index, voters))
+        if change is not None and (change[1] in voters) is not change[0]:
+            self._context.report(f"entry {index} cannot be applied: {change[1]} keeps the vote that it had")
+            self._context.raft.reread_voters(index, voters)

@@ -1,0 +1,419 @@
+"""A client: a member's proposals, reads and applied state, without its vote, folder and port (PROTOCOL 17).
+
+One member at a time feeds it with committed entries and forwards its requests. This file chooses that member and speaks
+with it. Everything else is inherited.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NoReturn
+
+from raftfast import messages as m
+from raftfast.config import Config
+from raftfast.core.consensus import RandomSource, Standing
+from raftfast.core.metadata.sessions import Sessions
+from raftfast.core.metadata.state import ClusterState
+from raftfast.core.orders import Orders
+from raftfast.core.origin import Identity, Origin, PeerNames
+from raftfast.core.phase import Phase
+from raftfast.core.replication.feed_messages import (
+    BEGIN,
+    BYE,
+    OFFER,
+    PIECE,
+    REFUSAL,
+    WINDOW_BYTES,
+    FeedOffer,
+    FeedPoll,
+    module,
+)
+from raftfast.core.replication.links import LinkInfo
+from raftfast.errors import InvariantViolation, Rejected, StorageError
+from raftfast.records import Address, HardState
+from raftfast.statemachine import StateMachine
+
+from .member import Member
+
+__all__ = ["HOME", "FeedClient"]
+
+HOME = "the member in this folder"
+"""The key of the link to the process that has the client's folder."""
+
+_MAX_POLL_PAUSE = 0.25
+"""Seconds between two polls at most, because the member may have a shorter node timeout than its client."""
+
+_MAX_BACKLOG_BYTES = 8 << 20
+"""While more bytes than this wait to be applied, the client acknowledges nothing, and its member stops sending."""
+
+
+@dataclass(slots=True, eq=False)
+class _Upstream:
+    """A link to a member. `received` and `acknowledged` count the bytes of entries and pieces."""
+
+    info: LinkInfo
+    heard_at: float
+    poll_at: float = 0.0
+    offer: FeedOffer | None = None
+    received: int = 0
+    acknowledged: int = 0
+
+    @property
+    def serves(self) -> bool:
+        return self.offer is not None and not self.offer.waits_for
+
+
+class FeedClient(Member):
+    """Follows the committed entries of a cluster without belonging to it.
+
+    Invariant: its copy of the state never goes back, whichever member feeds it.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        rng: RandomSource,
+        new_id: Callable[[], str],
+        state_machine: StateMachine | None,
+        names: PeerNames,
+        *,
+        now: float,
+        least_index: int = 0,
+    ) -> None:
+        """The first copy of the state will include the entry at `least_index`."""
+        identity = Identity(new_id(), new_id(), Address("", 0, 0, "", {}))
+        origin = Origin(identity, Standing.MEMBER, ClusterState(), HardState(0, None), 0, 0, None)
+        super().__init__(origin, config, rng, new_id, state_machine, None, names, now=now)
+        self.program = ""
+        """A digest of the program of the typed state, for the member."""
+        self.gives_up = False
+        """Whether the client ends if members refuse it. Otherwise it keeps asking."""
+        self.installing = True  # nothing is applied before the first snapshot
+        self._targets = names.targets()
+        self._home: tuple[str, int] | None = None
+        self._home_id = ""
+        self._dialled: dict[str, tuple[str, int]] = {}
+        self._sources: dict[int, _Upstream] = {}
+        self._source: _Upstream | None = None
+        """The member that feeds this client."""
+        self._unserved_reasons: dict[str, str] = {}
+        """Why each target does not serve."""
+        self._refusals: dict[str, str] = {}
+        self._refused_at = 0.0
+        self._needs_state = True
+        self.to_restore: tuple[int, deque[bytes]] | None = None
+        """The index and the pieces of a snapshot that has arrived. The driver takes it after each turn."""
+        self._pieces: deque[bytes] = deque()
+        self._snapshot = (least_index, 0)
+        """The index and term of the snapshot that began last."""
+        self._installs = 0
+        """The number of snapshots that have arrived and are not installed yet."""
+        self._current_at = 0
+        """The index that the client must apply to be ready."""
+        self._is_stopped = False
+
+    @property
+    def phase(self) -> Phase:
+        return Phase.MEMBER
+
+    @property
+    def next_level(self) -> int:
+        return max(self.state.level, 3)  # a fresh single-node cluster raises its level before the first command
+
+    @property
+    def waits_for(self) -> str:
+        """Why the client is not ready, as text for people. Empty if it is ready."""
+        source = self._source
+        if source is None or not source.serves:
+            troubles = [f"{key} ({self._unserved_reasons.get(key, 'no answer')})" for key in sorted(self._wanted())]
+            return f"waiting for a member that serves clients: {', '.join(troubles) or 'none is known'}"
+        if self.installing:
+            return f"loading the state from {source.info.target}"
+        if self.raft.last_applied < self._current_at:
+            return f"catching up: {self.raft.last_applied} of {self._current_at} entries are applied"
+        return ""
+
+    # ------------------------------------------------------------------ choosing a member
+
+    def set_home(self, node_id: str, address: tuple[str, int]) -> None:
+        """Prefers this member to all others."""
+        self._home_id = node_id
+        self._home = address
+
+    def _wanted(self) -> dict[str, tuple[str, int]]:
+        """Returns what to dial: all members while none serves, and else the one that does and the preferred one."""
+        targets = self._targets if self._home is None else {**self._targets, HOME: self._home}
+        source = self._source
+        if self._is_stopped:
+            return {}
+        if source is None or not source.serves:
+            return targets
+        keys = {source.info.target} if source.info.node_id == self._home_id else {source.info.target, HOME}
+        return {key: address for key, address in targets.items() if key in keys}
+
+    def on_link_opened(self, link: int, target: str | None, peer_ip: str, local_ip: str, now: float) -> None:
+        self.set_time(now)
+        self._sources[link] = _Upstream(LinkInfo(link, target, True, peer_ip, now), now)
+
+    def on_link_closed(self, link: int, reason: str, now: float) -> None:
+        self.set_time(now)
+        source = self._sources.pop(link, None)
+        if source is None:
+            return
+        self.on_dial_failed(source.info.target or "", reason)
+        if source is self._source:
+            self._source = None
+            self.links.outbound = {}
+            self.raft.leader_id = None
+
+    def on_dial_failed(self, key: str, reason: str) -> None:
+        """Notes why a dial or a link has failed."""
+        self._unserved_reasons[key] = self._refusals.get(key, reason)
+
+    def _close(self, source: _Upstream, reason: str) -> None:
+        self.orders.closes.append((source.info.link, reason))
+        self.on_link_closed(source.info.link, reason, self.now)
+
+    def _on_offer(self, source: _Upstream, offer: FeedOffer) -> None:
+        key = source.info.target or ""
+        if key == HOME and offer.node_id != self._home_id:
+            self._close(source, "another node has its port")
+            return
+        if not offer.waits_for and self.cluster_id not in (None, offer.cluster_id):
+            self._on_refusal(source, "it belongs to another cluster than this client's copy: start the client again")
+            return
+        source.offer = offer
+        source.info.node_id = offer.node_id
+        self._refusals.pop(key, None)
+        self._unserved_reasons[key] = offer.waits_for or "connected"
+        self.orders.identified.append(source.info.link)
+        current = self._source
+        if source.serves and source is not current:
+            is_nearer = key == HOME and not self.installing
+            if current is None or not current.serves or (is_nearer and current.info.node_id != offer.node_id):
+                self._follow(source, offer)
+        if source is self._source:
+            if offer.leader_id not in (None, self.raft.leader_id):
+                self.event("leader", offer.leader_id)
+            self.raft.current_term = offer.term
+            self.raft.leader_id = offer.leader_id
+
+    def _follow(self, source: _Upstream, offer: FeedOffer) -> None:
+        """Changes to another member, and sends all open requests again. Sessions drop the second copies."""
+        if self._source is not None:
+            self._close(self._source, "another member serves this client")
+        self._source = source
+        self.links.outbound = {offer.node_id: source.info}
+        self.cluster_id = offer.cluster_id
+        self.config.change_session_limits(*offer.limits)
+        self._refusals.clear()
+        self._current_at = offer.applied
+        self._poll(source)
+        self.proposals.send_all_again()
+        self.barriers.resend_all()
+        self.log(f"this client follows {source.info.target}")
+
+    def _on_refusal(self, source: _Upstream, reason: str) -> None:
+        if not self._refusals:
+            self._refused_at = self.now
+        self._refusals[source.info.target or ""] = reason
+        self._close(source, reason)
+
+    def _give_up_if_refused(self, now: float) -> None:
+        """Raises Rejected once all members have refused this client, or some have and the others had their time."""
+        is_over = self._refusals.keys() >= self._wanted().keys() or now > self._refused_at + self.config.node_timeout
+        if self._refusals and is_over and self._source is None:
+            key, reason = min(self._refusals.items())
+            raise Rejected(f"{key} refuses this client: {reason}")
+
+    # ------------------------------------------------------------------ messages of a member
+
+    def on_messages(self, link: int, messages: Sequence[m.Message], now: float) -> None:
+        self.set_time(now)
+        for message in messages:
+            source = self._sources.get(link)
+            if source is None:
+                return
+            source.heard_at = now
+            if type(message) is m.Module and message.type == OFFER:
+                try:
+                    offer = FeedOffer.decode(message.data)
+                except ValueError:
+                    self._close(source, "its offer is malformed")
+                else:
+                    self._on_offer(source, offer)
+            elif type(message) is m.Module and message.type == REFUSAL:
+                self._on_refusal(source, message.data.decode(errors="replace"))
+            elif source is self._source:
+                self._on_feed(source, message)
+
+    def _on_feed(self, source: _Upstream, message: m.Message) -> None:
+        match message:
+            case m.AppendEntries():
+                self._on_entries(source, message)
+            case m.Module(type=kind) if kind == BEGIN:
+                self._on_snapshot_begin(*map(int, message.data.split()))
+            case m.Module(type=kind) if kind == PIECE:
+                self._on_piece(source, message.data)
+            case m.ReadIndexOk():
+                self.barriers.on_confirmed(message.number, message.index)
+            case m.ReadIndexNo():
+                self.barriers.on_refused(message.number, self.now + self.config.heartbeat_interval)
+            case m.Reject():
+                self.proposals.on_reject(message)
+            case m.Publish():
+                self.on_publish(message)
+
+    def _on_entries(self, source: _Upstream, message: m.AppendEntries) -> None:
+        log = self.raft.log
+        if (message.prev_log_index, message.prev_log_term) != (log.last_index, log.last_term):
+            raise InvariantViolation(f"{source.info.target} has another log than this client has applied")
+        log.extend(message.terms, message.lines)
+        self.raft.commit_index = log.last_index
+        source.received += sum(map(len, message.lines))
+
+    def _on_snapshot_begin(self, index: int, term: int) -> None:
+        """Starts to collect a snapshot. The entries after it arrive at the same time, so no member has to keep them."""
+        self.installing = True
+        self._needs_state = True
+        self._pieces = deque()
+        self._snapshot = (index, term)
+        self.raft.log.reset(index, term)
+        self.raft.commit_index = index
+
+    def _on_piece(self, source: _Upstream, data: bytes) -> None:
+        if data:
+            self._pieces.append(data)
+            source.received += len(data)
+        else:
+            self._needs_state = False
+
+    def on_restored(self, index: int, state: ClusterState, sessions: Sessions) -> None:
+        """Completes the install that was ordered, after the state machine was restored."""
+        self._installs -= 1
+        self.state = state
+        self.sessions = sessions
+        self.raft.last_applied = index
+        self.peers.members_changed = True
+        self.caught_up_by = "snapshot"
+        self.count("snapshots_installed")
+        self.event("snapshot-installed", None)
+        self.proposals.settle(sessions, index)
+
+    # ------------------------------------------------------------------ time
+
+    def set_time(self, now: float) -> None:
+        if now - self.now > self.config.node_timeout / 2:  # this process was paused: answers may wait unread
+            for source in self._sources.values():
+                source.heard_at = now
+        super().set_time(now)
+
+    def on_partial_frames(self, partial_bytes: Mapping[int, int], now: float) -> None:
+        for link, source in self._sources.items():
+            size = partial_bytes.get(link, 0)
+            if size != source.info.partial_bytes:
+                source.info.partial_bytes = size
+                source.heard_at = now
+
+    def tick(self, now: float) -> None:
+        self.set_time(now)
+        for source in list(self._sources.values()):
+            if now - source.heard_at > self.config.node_timeout:
+                self._close(source, "no answer within the node timeout")
+        if not self.pause.excuses(now):
+            self.proposals.expire(now)
+            self.barriers.expire(now)
+
+    # ------------------------------------------------------------------ output
+
+    def take_orders(self, now: float) -> Orders:
+        self.set_time(now)
+        raft = self.raft
+        if self.gives_up:
+            self._give_up_if_refused(now)
+        self._install_if_due()
+        if not self.installing:
+            raft.log.trim_to(raft.last_applied)
+            self.barriers.serve(raft.last_applied)
+            if self.peers.members_changed:
+                self.peers.members_changed = False
+                raft.reread_voters(raft.last_applied, self.state.voters())
+        self.proposals.admit_waiting(now)
+        self.barriers.gather(now)
+        if self._source is not None:
+            self._send_requests(self._source, now)
+        for source in self._sources.values():
+            if now >= source.poll_at:
+                self._poll(source)
+        orders = self.orders
+        self.orders = Orders()
+        wanted = self._wanted()
+        if wanted != self._dialled:
+            orders.dial = self._dialled = wanted
+        orders.wake_at = now + min(self.config.heartbeat_interval, _MAX_POLL_PAUSE)
+        return orders
+
+    def _install_if_due(self) -> None:
+        if self._pieces and not (self._needs_state or self._is_stopped):
+            self.to_restore = (self._snapshot[0], self._pieces)
+            self._pieces = deque()
+            self._installs += 1
+        self.installing = self._needs_state or self._installs > 0 or self._is_stopped
+
+    def _send_requests(self, source: _Upstream, now: float) -> None:
+        sends = self.orders.sends
+        link = source.info.link
+        if self.proposals.has_unsent and self.raft.last_applied:  # a session's id needs a recent index
+            sends += [(link, m.Propose(entry)) for entry in self.proposals.take_unsent(0, now)]
+            self.orders.busy |= self.proposals.has_unsent
+        if self.barriers.may_ask(now):
+            sends.append((link, m.ReadIndex(self.barriers.begin_request())))
+        if source.received - source.acknowledged >= WINDOW_BYTES // 4 and self._has_capacity:
+            self._poll(source)
+
+    @property
+    def _has_capacity(self) -> bool:
+        return self.installing or self.raft.log.nbytes <= _MAX_BACKLOG_BYTES
+
+    def _poll(self, source: _Upstream) -> None:
+        if self._has_capacity:
+            source.acknowledged = source.received
+        after = self._snapshot[0] if self._needs_state else self.raft.log.last_index
+        poll = FeedPoll(self.program, after if source is self._source else None, self._needs_state, source.acknowledged)
+        self.orders.sends.append((source.info.link, poll.encode()))
+        pause = self.config.node_timeout / 4 if source.serves else self.config.heartbeat_interval
+        source.poll_at = self.now + min(pause, _MAX_POLL_PAUSE)
+
+    # ------------------------------------------------------------------ what only a member can do
+
+    def _refuse_as_client(self, *args: object) -> NoReturn:
+        raise Rejected("this process is a client: call this on a member, or use the `raftfast` command")
+
+    propose_entry = meet = transfer = reset = capture = _refuse_as_client  # type: ignore[assignment]
+
+    # ------------------------------------------------------------------ end
+
+    def say_goodbye(self) -> None:
+        """Tells the member that the sessions of this client can be closed."""
+        if self._source is not None:
+            self.orders.sends.append((self._source.info.link, module(BYE)))
+
+    def is_ahead_of(self, origin: Origin) -> bool:
+        """Returns whether this client's copy is at least as new as the state that a folder has stored.
+
+        Raises StorageError if the folder belongs to another cluster.
+        """
+        if not self.raft.last_applied:
+            return False
+        if origin.cluster_id != self.cluster_id and (origin.cluster_id is not None or not self.names.listed):
+            raise StorageError("the folder belongs to another cluster than the state of this process")
+        return self.raft.last_applied >= origin.last_applied
+
+    def stop_following(self) -> None:
+        """Closes all links, and applies nothing more. Calls are still accepted, for the member that takes over."""
+        self._is_stopped = True
+        self.installing = True
+        for source in list(self._sources.values()):
+            self._close(source, "this process becomes a member")

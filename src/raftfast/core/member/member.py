@@ -1,0 +1,717 @@
+"""One member: combines the links, Raft, the cluster state, and this node's proposals and reads.
+
+It has no I/O: inputs are methods, `take_orders()` returns the output, and the time is an argument. This file passes
+each input to the parts that need it. The rules are in the other files of this folder, in `consensus` and in `cluster`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from copy import copy
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from raftfast import messages as m
+from raftfast.config import Config
+from raftfast.core.apply_pause import NOTICE_LEVEL, PAUSE_NOTICE
+from raftfast.core.consensus import ProgressState, RaftUpdate, RandomSource, Send
+from raftfast.core.context import Context
+from raftfast.core.inherited_state import Ahead
+from raftfast.core.membership.founding import Founding
+from raftfast.core.membership.leader import LeaderWork
+from raftfast.core.membership.lifecycle import FORGOTTEN, Lifecycle
+from raftfast.core.membership.meeting import Meetings
+from raftfast.core.membership.peers import Peers
+from raftfast.core.membership.roles import Roles
+from raftfast.core.metadata.entries import Entry, NodeForget, carries_commands
+from raftfast.core.metadata.sessions import Sessions, stamped_id
+from raftfast.core.metadata.state import ClusterState
+from raftfast.core.orders import Orders, SnapshotName, StoreJob
+from raftfast.core.origin import Origin, PeerNames
+from raftfast.core.phase import Phase
+from raftfast.core.replication.cluster_changes import GUARDED, Guarded, PendingChanges
+from raftfast.core.replication.install_snapshot_receiver import SnapshotReceiver
+from raftfast.core.replication.install_snapshot_sender import SnapshotSender
+from raftfast.core.replication.links import LinkInfo, Links
+from raftfast.core.replication.message_table import TRAFFIC
+from raftfast.core.replication.proposals import Proposals
+from raftfast.core.replication.read_barriers import Barriers, RemoteRead
+from raftfast.errors import Busy, Forgotten, Rejected, StorageError
+from raftfast.records import Address
+from raftfast.statemachine import StateMachine
+
+from .applying import Applier
+
+__all__ = ["Member"]
+
+_CRITICAL = 50
+_NO_NAMES = PeerNames()
+
+
+class Member(Context):
+    """A node of a cluster, or one that is about to join or found one.
+
+    Invariants: those of its parts. `raft.members` are the nodes of the state and of the NODE_JOINs that are not applied
+    yet.
+    """
+
+    def __init__(
+        self,
+        origin: Origin,
+        config: Config,
+        rng: RandomSource,
+        new_id: Callable[[], str],
+        state_machine: StateMachine | None,
+        sessions: Sessions | None = None,
+        names: PeerNames = _NO_NAMES,
+        *,
+        now: float,
+    ) -> None:
+        """Restores a node. `state_machine` must already hold the state of `origin.last_applied`.
+
+        Loading a long log takes time, so a real node does this in a thread. `new_id` returns 40 hex digits from the
+        operating system's random source.
+        """
+        super().__init__(origin, config, rng, state_machine, sessions, names, now)
+        self._seen_leader: tuple[int, str | None] = (0, None)
+        self.closed = False
+        """Whether the node has ended, so that new callers get no answer."""
+        self._end: Exception | None = None
+        self._seen_role = self.raft.role
+        self._new_id = new_id
+        self.on_log_dropped: Callable[[], None] = lambda: None
+        """Called when the node starts over."""
+        self.links = Links(self, self)
+        self.proposals = Proposals(config, self.new_session_id, self.answers.append, self._refuse_command)
+        self.changes = PendingChanges(self, self.links, self.proposals)
+        self.peers = Peers(self, self.links, self.changes)
+        self.barriers = Barriers(config, self.answers.append, self._refuse_read)
+        self.snapshot_sender = SnapshotSender(self, self.links)
+        self.snapshot_receiver = SnapshotReceiver(self, self.links)
+        drops = (self.peers.reread, self.snapshot_receiver.give_up, self.snapshot_sender.reset, self._drop_state)
+        self.lifecycle = Lifecycle(
+            self, self.links, self.peers, self.changes, drops, new_id, self.fail_waiting, self._fail_commands
+        )
+        self.meetings = Meetings(self, self.links, self.peers, self.proposals, self.changes, self.lifecycle)
+        self.founding = Founding(self, self.links, self.peers, self.lifecycle)
+        self._leader = LeaderWork(self, self.links, self.proposals, self.changes)
+        self.roles = Roles(self, self.links, self.changes)
+        self.applier = Applier(self, self.peers, self.proposals, self.changes, self.barriers, self.lifecycle)
+        if origin.is_fresh:
+            self.lifecycle.begin(origin.claimed_slots, now)
+
+    def take_over(self, client: Member, now: float, *, keeps_state: bool) -> None:
+        """Continues the open calls of the client that this process was, which must have stopped following.
+
+        With `keeps_state`, the state machine was not restored: it still holds what the client has applied.
+        """
+        self.set_time(now)
+        self.proposals.take_over(client.proposals, now)
+        self.barriers.take_over(client.barriers, now)
+        self.answers += client.answers
+        if keeps_state:
+            self.sessions = client.sessions
+            self.ahead = Ahead(client.raft.last_applied, client.cluster_id, client.state.level)
+        else:
+            self.proposals.settle(self.sessions, self.raft.last_applied)
+        client.closed = True
+
+    def _drop_state(self) -> None:
+        if self.ahead.index and self.state_machine is not None:
+            self.state_machine.restore(())
+        self.ahead = Ahead()
+        self.on_log_dropped()
+
+    # ------------------------------------------------------------------ queries
+
+    def new_session_id(self) -> str:
+        """Returns the id for a session that this node opens now."""
+        return stamped_id(self._new_id(), max(self.raft.commit_index, self.ahead.index))
+
+    def knows(self, node_id: str) -> bool:
+        """Returns whether the applied state, or a NODE_JOIN that is not applied yet, names the node."""
+        return node_id in self.peers
+
+    @property
+    def leader(self) -> LeaderWork:
+        """The tasks of this node's current leadership."""
+        if self._leader.leadership is not self.raft.leadership:
+            self._leader = LeaderWork(self, self.links, self.proposals, self.changes)
+        return self._leader
+
+    @property
+    def keeps_log_for_silent_members(self) -> bool:
+        """Whether a leader keeps entries that a silent member lacks. Otherwise it trims as Valkey does (PROTOCOL 7)."""
+        return self.state_machine is not None and self.state.level >= 3
+
+    @property
+    def leader_link(self) -> LinkInfo | None:
+        """The link on which this node sends commands and reads to the leader; None if it cannot reach the leader."""
+        info = self.links.outbound.get(self.raft.leader_id or "")
+        return info if info is not None and self.peers.serves(info) else None
+
+    # ------------------------------------------------------------------ inputs: links
+
+    def on_link_opened(self, link: int, target: str | None, peer_ip: str, local_ip: str, now: float) -> None:
+        """Adds a connection: dialled for `target` (a node id, or the name of a MEET), or accepted if that is None."""
+        self.set_time(now)
+        self.lifecycle.on_own_address(local_ip)
+        self.links.on_opened(link, target, peer_ip, now)
+
+    def on_messages(self, link: int, messages: Sequence[m.Message], now: float) -> None:
+        """Takes messages in the order in which they came on a link. Raises InvariantViolation if the node must stop."""
+        self.set_time(now)
+        for message in messages:
+            self.links.on_message(link, message, now, self.deliver)
+
+    def on_partial_frames(self, partial_bytes: Mapping[int, int], now: float) -> None:
+        """Tells peers that their long frames are arriving, so that a slow link does not count as silent (PROTOCOL 9).
+
+        Call it before each `tick`, with the arrived bytes of each incomplete frame, by link.
+        """
+        self.set_time(now)
+        for info in self.links.receiving(partial_bytes, now):
+            if self.peers.serves(info) and self.phase is not Phase.FORGOTTEN:
+                self.raft.on_leader_bytes(info.node_id or "", info.frame_began_at)
+                if not info.is_valkey:
+                    self.links.send(info, m.ReadIndexNo(0), now)
+
+    def on_link_closed(self, link: int, reason: str, now: float) -> None:
+        """Removes a connection that has ended."""
+        self.set_time(now)
+        self.links.on_closed(link, reason)
+
+    def on_link_bound(self, info: LinkInfo) -> None:
+        """Handles the greeting that identifies a link's peer."""
+        node_id = info.node_id or ""
+        now = self.now
+        self.founding.on_greeting(info, now)
+        if info.is_meet:
+            self.meetings.on_link_bound(info)
+        elif not info.outbound:
+            self.peers.members_changed |= node_id in self.peers  # it may have a new address
+            self.peers.tell_forgotten(info, now)
+        else:
+            self.peers.members_changed |= info.is_named
+            self.raft.on_link_up(node_id, now)
+            if node_id == self.raft.leader_id and not self.raft.is_leader:
+                self.proposals.send_all_again()  # the link to the same leader is new
+                self.barriers.resend_all()
+
+    def on_link_refused(self, info: LinkInfo, node_id: str, refusal: str) -> None:
+        """Handles a greeting that ends its link."""
+        if node_id != self.node_id:
+            self.report(f"the link with {node_id} ({info.target or info.peer_ip}) is refused: {refusal}", once=refusal)
+            self.founding.on_refused(info, self.now)
+            self.peers.members_changed |= node_id in self.peers
+        elif info.is_named:
+            self.founding.on_dialled_self(info, self.now)
+
+    def on_link_lost(self, info: LinkInfo, reason: str) -> None:
+        """Handles the end of a link, on whichever side it was closed."""
+        self.meetings.on_link_lost(info, reason)
+        if info.outbound and not info.is_meet and info.node_id is not None:
+            self.raft.on_link_down(info.node_id)
+            self.snapshot_sender.on_link_down(info.node_id)
+            if info.node_id == self.raft.leader_id:
+                self.barriers.resend_all()
+
+    # ------------------------------------------------------------------ messages of identified peers
+
+    def deliver(self, info: LinkInfo, message: m.Message) -> None:
+        """Handles a message of an identified peer.
+
+        Requests must come on inbound links, and answers on outbound ones (PROTOCOL 9).
+        """
+        kind = type(message)
+        row = TRAFFIC[kind]
+        if info.is_valkey and not info.outbound:
+            self.peers.check_proof(info, message, self.now)
+        if not row.from_anybody:
+            if row.to_follower and self.raft.alone:
+                self.links.close(info, f"{kind.__name__} to a single-node cluster")
+                return
+            if info.is_meet or not self.peers.serves(info):
+                self.count("messages_unserved")
+                return
+            if row.direction == ("in" if info.outbound else "out"):
+                self.links.close(info, f"{kind.__name__} on the wrong link")
+                return
+        _HANDLERS[kind](self, info, message)
+
+    def _on_meeting(self, info: LinkInfo, message: m.Message) -> None:
+        self.meetings.receive(info, message, self.now)
+
+    def _on_removed(self, info: LinkInfo, message: m.Removed) -> None:
+        self.lifecycle.on_removed(info, message, self.now)
+
+    def _on_raft(self, info: LinkInfo, message: m.Message) -> None:
+        self.raft.receive(info.node_id or "", message, self.now, info.link)
+        self.lifecycle.follow_cluster_of(info)
+
+    def _on_vote_request(self, info: LinkInfo, message: m.VoteRequest) -> None:
+        """Lets a Valkey voter pass leases. It can't say `transfer`, and asks only after a pre-vote or a TIMEOUT_NOW."""
+        if info.is_valkey and info.node_id in self.raft.voters:
+            message = replace(message, transfer=True)
+        self._on_raft(info, message)
+
+    def _on_snapshot(self, info: LinkInfo, message: m.Message) -> None:
+        self.snapshot_receiver.receive(info, message, self.now)
+        self.lifecycle.follow_cluster_of(info)
+
+    def _on_snapshot_ack(self, info: LinkInfo, message: m.SnapshotAck) -> None:
+        self.raft.observe_term(message.term, self.now, info.link)
+        self.snapshot_sender.on_ack(info.node_id or "", message)
+
+    def _on_propose(self, info: LinkInfo, message: m.Propose) -> None:
+        if message.entry == info.guarded_entry:
+            info.guarded_entry = b""
+        elif info.node_id in self.peers:  # also if only the log names it: a restarted leader has applied nothing yet
+            self.leader.on_propose(info.link, message.entry, self.now)
+        else:
+            self.count("proposals_of_strangers")
+
+    def _on_forget_voter(self, info: LinkInfo, message: m.ForgetVoter) -> None:
+        self._on_propose(info, m.Propose(NodeForget(message.node_id, message.shard_epoch).encode()))
+
+    def _on_guarded(self, info: LinkInfo, message: m.Module) -> None:
+        guarded = Guarded.decode(message)
+        if guarded is None or info.outbound or info.node_id not in self.peers:
+            self.count("messages_ignored_module")
+            return
+        info.guarded_entry = guarded.entry
+        self.leader.on_guarded(info.link, guarded, self.now)
+
+    def _on_reject(self, info: LinkInfo, message: m.Reject) -> None:
+        if info.node_id != self.raft.leader_id:
+            return
+        if not carries_commands(message.entry):
+            self.changes.on_reject(info, message, self.now)
+        else:
+            self.proposals.on_reject(message)
+
+    def _on_unchanged(self, info: LinkInfo, message: m.Unchanged) -> None:
+        if info.node_id == self.raft.leader_id:
+            self.changes.on_unchanged(message.entry, message.index)
+
+    def _on_read_index(self, info: LinkInfo, message: m.ReadIndex) -> None:
+        if info.node_id in self.state.nodes and message.number:  # number 0 only tests the link
+            self.raft.barrier(RemoteRead(info.node_id or "", message.number, info.link), self.now)
+        else:
+            self.links.send(info, m.ReadIndexNo(message.number), self.now)
+
+    def _on_read_index_ok(self, info: LinkInfo, message: m.ReadIndexOk) -> None:
+        if info.node_id != self.raft.leader_id:
+            return
+        if message.number:
+            self.barriers.on_confirmed(message.number, message.index)
+        else:
+            self.raft.lag.add_overdue(message.index)
+
+    def _on_read_index_no(self, info: LinkInfo, message: m.ReadIndexNo) -> None:
+        if message.number:
+            self.barriers.on_refused(message.number, self.now + self.config.heartbeat_interval)
+            return
+        # Number 0 says that our bytes arrive at the peer.
+        info.restart_waits(self.now)
+        if self.raft.leadership is not None:
+            self.raft.leadership.on_receiving(info.node_id or "", self.now)
+            self.snapshot_sender.on_receiving(info.node_id or "", self.now)
+
+    def _on_transfer_leader(self, info: LinkInfo, message: m.TransferLeader) -> None:
+        raft = self.raft
+        asker = info.node_id or ""
+        if asker not in self.state.nodes:
+            return
+        raft.observe_term(message.term, self.now, info.link)
+        # otherwise a transfer is already under way
+        is_due = raft.accepts_proposals and message.term == raft.current_term
+        if is_due and not self.leader.may_still_hear(asker, self.now):  # a new leader is asked again later
+            raft.transfer_to(asker if raft.may_lead_next(asker) else None, self.now)
+
+    def _on_failover_prepare(self, info: LinkInfo, message: m.FailoverPrepare) -> None:
+        self.roles.on_failover_prepare(info)
+
+    def _on_repl_offsets(self, info: LinkInfo, message: m.ReplOffsets) -> None:
+        """Takes the offsets that the leader shares, or the answer of a primary with raftfast 0.1 to `ask_for_pause`."""
+        if info.outbound:
+            self.roles.on_paused(info, dict(message.offsets).get(info.node_id or ""))
+        elif info.node_id == self.raft.leader_id:
+            self.repl_offsets = self.repl_offsets | dict(message.offsets)
+
+    def _on_failover_paused(self, info: LinkInfo, message: m.FailoverPaused) -> None:
+        self.roles.on_paused(info, message.offset)
+
+    def _on_publish(self, info: LinkInfo, message: m.Publish) -> None:
+        self.on_publish(message)
+
+    def _on_module(self, info: LinkInfo, message: m.Module) -> None:
+        if message.module_id == GUARDED:
+            self._on_guarded(info, message)
+        elif message.module_id == PAUSE_NOTICE.module_id:
+            self.pause.on_notice(self.now)
+        else:
+            self.on_module(info.link, info.node_id or "", message)
+
+    # ------------------------------------------------------------------ inputs: time and storage
+
+    def tick(self, now: float) -> None:
+        """Runs everything that is due at `now`. Pass all input that arrived earlier first."""
+        self.set_time(now)
+        self.lifecycle.tick(now)
+        self.raft.tick(now)
+        self.links.tick(now)
+        if self.proposals.intake.count and self._leader_answers_reads:
+            # PROPOSE has no answer, so send a request that has one. Number 0 belongs to no read.
+            self.links.send_to(self.raft.leader_id or "", m.ReadIndex(0), now)
+        self.meetings.tick(now)
+        self.peers.tick(now)
+        if self.pause.readers:
+            self._announce_pause(now)
+        if not self.pause.excuses(now):
+            self.proposals.expire(now)
+            self.changes.expire(now)
+            self.barriers.expire(now)
+        self.leader.tick(now)
+        self._tell_members_that_lag(now)
+        self.roles.tick(now)
+        self.snapshot_receiver.drop_if_overtaken()
+
+    def begin_pause(self, now: float) -> None:
+        """Applies nothing until `pause.end`, because another thread reads the live state."""
+        self.set_time(now)
+        self.pause.begin(now, keeps_up=self.keeps_up)
+        self._announce_pause(now)
+
+    def _announce_pause(self, now: float) -> None:
+        for info in self.links.outbound.values():
+            if info.level >= NOTICE_LEVEL:
+                self.links.send(info, PAUSE_NOTICE, now)
+
+    def _tell_members_that_lag(self, now: float) -> None:
+        """Tells members that they lack what this leader committed more than T ago (PROTOCOL 5.7).
+
+        On a slow link, an AppendEntries may wait for long, and its receiver can't see how old its commit index is. So
+        this message takes the member's own link.
+        """
+        leadership = self.raft.leadership
+        if leadership is None:
+            return
+        overdue = self.raft.lag.overdue_index
+        for peer, progress in leadership.peers.items():
+            if progress.match_index < overdue and progress.linked and progress.state is ProgressState.REPLICATE:
+                info = self.links.inbound.get(peer)
+                if info is not None and not info.is_valkey:
+                    self.links.send(info, m.ReadIndexOk(0, overdue), now)
+
+    def set_time(self, now: float) -> None:
+        """Sets the current time. Every input method calls this first.
+
+        After a pause of this process, all waits start again (PROTOCOL 3).
+        """
+        before = self.raft.now
+        if now > before:
+            if now - before > self.config.node_timeout / 2:
+                self.links.after_pause(now)
+            self.raft.set_time(now)
+
+    def on_stored(self, ticket: int, now: float) -> None:
+        """Records that the storage job of `ticket` is durable."""
+        self.set_time(now)
+        self.raft.on_stored(ticket, now)
+        due = [call for needed, call, _ in self.store_waiters if needed <= ticket]
+        self.store_waiters = [each for each in self.store_waiters if each[0] > ticket]
+        for call in due:
+            call()
+
+    # ------------------------------------------------------------------ inputs: requests
+    # Commands and reads come in through `proposals.intake.submit` and `barriers.intake.submit`.
+
+    def propose_entry(self, entry: Entry, token: Any, now: float, send_by: float = math.inf) -> None:
+        """Proposes a cluster entry that does not leave after `send_by`. `token` is answered with None. Raises Busy."""
+        self.set_time(now)
+        self.refuse_if_unable()
+        raw = entry.encode()
+        self.proposals.check_capacity(1, len(raw))
+        self.changes.add(raw, partial(self.answer, token, None), now, send_by)
+
+    def refuse_if_closed(self) -> None:
+        """Raises the error of `close` if the node has ended."""
+        if self._end is not None:
+            raise copy(self._end)
+
+    def refuse_if_unable(self) -> None:
+        """Raises NodeClosed if the node has ended, and Forgotten if the cluster has removed it."""
+        self.refuse_if_closed()
+        if self.phase is Phase.FORGOTTEN:
+            raise Forgotten(FORGOTTEN)
+
+    def _refuse_command(self) -> None:
+        """Raises an error if commands cannot be accepted now.
+
+        This is StorageError while the disk is nearly full, Busy while too much of this leader's log is uncommitted, or
+        an error of `refuse_if_unable`. Cluster changes are still accepted then: they are small, and an operator may
+        need them.
+        """
+        self.refuse_if_unable()
+        if self.names.listed and self.phase.is_outside:
+            raise Rejected("this node does not belong to a cluster yet")
+        if self.state_machine is None:
+            raise Rejected("this node embeds no state machine")
+        if self.leader.is_overfull:
+            raise Busy(
+                f"{self.raft.uncommitted} log entries are not committed yet; the log has {self.raft.log.nbytes} bytes"
+            )
+        if self.proposals.low_disk_reason:  # must be checked last: see `frees_disk_space`
+            self.count("commands_without_room")
+            raise StorageError(self.proposals.low_disk_reason)
+
+    def frees_disk_space(self, command: bytes) -> bool:
+        """Returns whether a command that was refused only for lack of disk space would free some."""
+        return self.state_machine is not None and self.state_machine.makes_room(command)
+
+    def _refuse_read(self, count: int, nbytes: int) -> None:
+        self.refuse_if_unable()
+        self.barriers.intake.is_held = False
+
+    def meet(self, token: Any, address: tuple[str, int], now: float) -> None:
+        """Starts to meet the node whose bus is at `address`, because a client asked for it."""
+        self.set_time(now)
+        self.refuse_if_closed()
+        self.meetings.begin(token, address, now)
+
+    def transfer(self, peer: str | None, now: float) -> None:
+        """Hands leadership over, on whichever node it is. Raises Rejected if that is not possible."""
+        self.set_time(now)
+        if self.raft.is_leader:
+            if self.raft.transfer_to(peer, now) is None:
+                raise Rejected("there is no live voter to hand over to")
+        elif self.raft.leader_id is not None:
+            self.links.send_to(self.raft.leader_id, m.TransferLeader(self.raft.current_term), now)
+        else:
+            raise Rejected("there is no leader")
+
+    def set_address(self, address: Address, now: float) -> None:
+        """Changes the address that the node announces."""
+        self.set_time(now)
+        self.lifecycle.set_address(address, now)
+
+    def close(self, error: Callable[[bool], Exception]) -> None:
+        """Ends the node and answers all waiting callers. `error(sent)` creates the error for a waiting proposer."""
+        self.closed = True
+        self._end = error(False)
+        self.fail_waiting(error, "the node is closed")
+
+    def fail_waiting(self, error: Callable[[bool], Exception], reason: str) -> None:
+        """Answers all waiting callers with an error; see `close`. `reason` is the text for pending MEETs."""
+        self._fail_commands(error)
+        self.changes.fail_all(error)
+        self.meetings.fail_all(reason)
+        for _, _, token in self.store_waiters:
+            self.answer(token, None, error(True))  # the caller's change may still reach the disk
+        self.store_waiters = []
+
+    def _fail_commands(self, error: Callable[[bool], Exception]) -> None:
+        self.proposals.fail_all(error)
+        self.barriers.fail_all(error(False))
+
+    def reset(self, token: Any, now: float) -> None:
+        """Implements CLUSTER RESET: starts over as a fresh node under a new id (PROTOCOL 8).
+
+        `token` is answered when that is durable. Must not be called while a snapshot is being installed or another
+        thread reads the state machine. An error of the state machine is passed on, and nothing has changed then.
+        """
+        self.set_time(now)
+        self.lifecycle.reset(token, now)
+
+    # ------------------------------------------------------------------ installed snapshots
+
+    def on_installed(self, name: SnapshotName, sessions: Sessions, app: Any, now: float) -> None:
+        """Completes an install in one step, after the sessions and the state machine were restored from `app`."""
+        state = self.snapshot_receiver.on_installed(name, app, now)
+        if state is None:
+            return
+        self.installed_state(state, sessions)
+        self.changes.on_snapshot()
+        self.lifecycle.join_if_listed(now)
+        self.lifecycle.propose_own_address(now)
+        self.proposals.settle(sessions, self.raft.last_applied)
+        self.snapshot_receiver.resume_deferred(now)
+
+    def installed_state(self, state: ClusterState, sessions: Sessions) -> None:
+        """Replaces the applied state, and closes the links of nodes that are not in the new one."""
+        gone = sorted(self.state.nodes.keys() - state.nodes.keys())  # sorted, so that all processes use the same order
+        self.state = state
+        self.sessions = sessions
+        self.shard_change_index = self.raft.last_applied
+        self.peers.reread()
+        for node_id in gone:
+            self.links.close_links_of(node_id, "not in the snapshot")
+
+    # ------------------------------------------------------------------ output
+
+    def take_orders(self, now: float) -> Orders:
+        """Returns everything that the inputs since the last call have caused. Called once per turn of the loop."""
+        self.set_time(now)
+        self.roles.notify_data_plane()
+        if self.meetings.asked or self.meetings.kept:
+            self.meetings.advance(now)
+        if self.names.listed:
+            self.founding.advance(now)
+        if self.raft.leadership is not None:
+            self.leader.release_waiting(now)
+        if self.changes:
+            self._send_changes(now)
+        self._send_proposals(now)
+        if self.barriers.waiting or len(self.barriers.intake):
+            self._send_reads(now)
+        update = self.raft.take_update()
+        if update.ticket:
+            if update.truncate_from is not None:
+                self.peers.reread()
+            if update.store_from < update.store_to:
+                self.peers.on_appended(update.store_from, update.store_to)
+            self._store(update)
+        for send in update.send:
+            self._route(send, now)
+        for link, reason in update.close:
+            info = self.links.infos.get(link)
+            if info is not None:
+                self.report(
+                    f"a link with {self.display_name(info.node_id or '', info.address)} broke the protocol: {reason}"
+                )
+                self.links.close(info, reason)
+        for text in update.critical:
+            self.log(text, _CRITICAL)
+        if update.reads or update.reads_failed:
+            self._on_read_results(update, now)
+        if not self.installing:  # another thread is replacing the state machine
+            self.barriers.serve(self.raft.last_applied, self.raft.commit_index)
+        self.snapshot_sender.serve(self.raft.leadership, update.needs_snapshot, now)
+        self._notice_leader()
+        if self.peers.members_changed:
+            self.peers.publish_members()
+            self.orders.dial = self.meetings.dialled_with(self.orders.dial or {})
+        self.orders.wake_at = update.wake_at
+        orders = self.orders
+        self.orders = Orders()
+        return orders
+
+    def _store(self, update: RaftUpdate) -> None:
+        """Creates the turn's storage job from an update that has a ticket."""
+        lines: list[bytes] = []
+        if update.store_from < update.store_to:
+            lines = self.raft.log.lines(update.store_from, update.store_to)
+            if self.caught_up_by == "none" and not self.raft.is_leader:
+                self.caught_up_by = "log"
+        image = keep_above = None
+        reset = False
+        if update.snapshot is not None:
+            image = self.image()
+            keep_above = update.snapshot.keep_above
+            reset = update.snapshot.index == 0
+        self.orders.store = StoreJob(
+            update.ticket, update.store_from, lines, image, keep_above, update.hard_state, update.truncate_from, reset
+        )
+
+    def _send_changes(self, now: float) -> None:
+        self.changes.complete_unchanged()
+        if self.raft.accepts_proposals:
+            entries = self.changes.take_own(now)
+            if not self.raft.log.last_index:
+                entries = self.lifecycle.change_alone(entries, now)
+            self.leader.append_changes(entries, now)
+        elif not self.raft.is_leader and self.phase.is_inside and (info := self.leader_link) is not None:
+            self.changes.forward(info, now)
+
+    def _send_proposals(self, now: float) -> None:
+        proposals = self.proposals
+        raft = self.raft
+        if raft.leader_id is not None and self.phase.is_inside:
+            proposals.on_leader(raft.current_term, raft.leader_id)
+        proposals.admit_waiting(now)
+        if not proposals.has_unsent:
+            return
+        if raft.accepts_proposals:
+            self.leader.append_commands(proposals.take_unsent(raft.current_term, now), now)
+            proposals.intake.is_held = proposals.intake.is_held or self.leader.is_overfull
+            self.orders.busy |= proposals.has_unsent
+        elif not raft.is_leader and self.phase.is_inside and (info := self.leader_link) is not None:
+            for entry in proposals.take_unsent(raft.current_term, now):
+                self.links.send(info, m.Propose(entry), now)
+            self.orders.busy |= proposals.has_unsent
+
+    def _send_reads(self, now: float) -> None:
+        barriers = self.barriers
+        raft = self.raft
+        barriers.gather(now)
+        if not barriers.may_ask(now):
+            return
+        if raft.is_leader:
+            if raft.accepts_proposals:
+                raft.barrier(barriers.begin_request(), now)
+        elif raft.leader_id in self.links.outbound and self.phase.is_inside:
+            if self._leader_answers_reads:
+                self.links.send_to(raft.leader_id, m.ReadIndex(barriers.begin_request()), now)
+            elif self.changes.may_mark:  # a Valkey leader confirms reads through its log
+                self.changes.add_marker(partial(self._on_read_marker, barriers.begin_request()), now)
+
+    def _on_read_marker(self, number: int, error: Exception | None) -> None:
+        if error is None:
+            self.barriers.on_confirmed(number, self.raft.last_applied)
+        else:
+            self.barriers.on_refused(number, self.now + self.config.heartbeat_interval)
+
+    @property
+    def _leader_answers_reads(self) -> bool:
+        """Whether there is a link to the leader, and it knows READ_INDEX."""
+        info = self.links.outbound.get(self.raft.leader_id or "")
+        return info is not None and not info.is_valkey
+
+    def _route(self, send: Send, now: float) -> None:
+        if send.link is not None:
+            self.links.reply(send.link, send.message, now)
+            return
+        info = self.links.outbound.get(send.to)
+        if info is not None and self.peers.serves(info):
+            self.links.send(info, send.message, now)
+
+    def _on_read_results(self, update: RaftUpdate, now: float) -> None:
+        for token, index in update.reads:
+            if isinstance(token, RemoteRead):
+                self.links.reply(token.link, m.ReadIndexOk(token.number, index), now)
+            else:
+                self.barriers.on_confirmed(token, index)
+        for token in update.reads_failed:
+            if isinstance(token, RemoteRead):
+                self.links.reply(token.link, m.ReadIndexNo(token.number), now)
+            else:
+                self.barriers.on_refused(token)
+
+    def _notice_leader(self) -> None:
+        raft = self.raft
+        if raft.role is not self._seen_role:
+            self._seen_role = raft.role
+            self.event("role", self.node_id)
+        seen = self._seen_leader
+        if raft.leader_id == seen[1] and raft.current_term == seen[0]:
+            return
+        seen = (raft.current_term, raft.leader_id)
+        if seen[1] is not None and seen[1] != self._seen_leader[1]:
+            self.event("leader", seen[1])
+            name = self.display_name(seen[1], self.links.heard_addresses.get(seen[1]))
+            self.log(f"the leader of term {seen[0]} is {'this node' if seen[1] == self.node_id else name}")
+            if self.phase.is_inside:
+                self.lifecycle.propose_own_address(self.now)  # in case the proposal expired while there was no leader
+        self._seen_leader = seen
+        self.barriers.resend_all()
+        if not raft.is_leader:
+            self.snapshot_sender.stop()
+        self.orders.busy = True
+
+
+_HANDLERS: dict[type[m.Message], Any] = {
+    kind: getattr(Member, row.handler) for kind, row in TRAFFIC.items() if row.handler
+}

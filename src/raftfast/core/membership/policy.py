@@ -1,0 +1,160 @@
+"""Decides who may join, and which changes a leader proposes: failed members, failovers, voters, members to forget.
+
+These are pure functions. Other code decides whether and when an entry is appended (PROTOCOL 8 and 10). The steps of a
+replacement are not remembered. The next step follows from who votes, who is silent and who has caught up, so a new
+leader continues where the previous one stopped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Set
+from typing import NamedTuple
+
+from raftfast.core.metadata.entries import AddVoter, DelVoter, Entry, NodeFail, NodeJoin, NodeRecover
+from raftfast.core.metadata.members import ClusterMember
+from raftfast.hot import nodesconf
+
+__all__ = ["LeaderView", "failovers", "failure_entries", "nodes_to_forget", "refusal_of_join", "voter_entry"]
+
+
+def refusal_of_join(join: NodeJoin, live_voters: Iterable[ClusterMember], replace_after: float) -> str:
+    """Returns why a node may not join a cluster, or an empty text if it may.
+
+    The leader asks before it appends a NODE_JOIN, whoever has proposed it. A founder asks for each process of the new
+    cluster. A node that begins alone has joined nobody, so only those that join it later are checked. `live_voters` are
+    the voters that were heard within `replace_after`.
+
+    Two live processes under one name are a mistake in the deployment, and the first one stays (PROTOCOL 8.2).
+    """
+    name = nodesconf.parse_address(join.address).name
+    for voter in live_voters if name else ():
+        if voter.name == name:
+            why = f"{name} has come back without its folder, or two processes have that name"
+            return f"{why}: {join.node_id} will be added once {voter.id} has been silent for {replace_after:g} s"
+    return ""
+
+
+class LeaderView(NamedTuple):
+    """A leader's view of the cluster.
+
+    - `silent_for` has the seconds since each other member was last heard.
+    - `caught_up` are the learners that may become voters.
+    - `unreached` are nodes that this leader has invited, and that have not answered for so long that they never will.
+    """
+
+    node_id: str
+    nodes: Mapping[str, ClusterMember]
+    voters: Set[str]
+    silent_for: Mapping[str, float]
+    caught_up: Set[str]
+    unreached: Set[str] = frozenset()
+
+
+def failure_entries(view: LeaderView, live: Set[str], node_timeout: float) -> Iterable[Entry]:
+    """Yields NODE_FAIL for members that have been silent for T, and NODE_RECOVER for failed ones that answer.
+
+    `live` are the members that have answered this leader within T. A new leader has not heard from anyone yet, so a
+    short silence alone does not prove that a member is alive.
+    """
+    for node_id in sorted(view.nodes):
+        if node_id == view.node_id:
+            if view.nodes[node_id].failed:
+                yield NodeRecover(node_id)
+            continue
+        silent = view.silent_for.get(node_id)
+        if silent is None:
+            continue
+        failed = view.nodes[node_id].failed
+        if silent > node_timeout and not failed:
+            yield NodeFail(node_id)
+        elif node_id in live and failed:
+            yield NodeRecover(node_id)
+
+
+def failovers(
+    view: LeaderView, live: Set[str], heard: Mapping[str, int], known: Mapping[str, int]
+) -> Iterable[tuple[ClusterMember, ClusterMember]]:
+    """Yields (replica, primary) for each failed primary that a replica should replace.
+
+    `heard` has the replication offsets that members themselves told this leader; `known` has the last known offset of
+    every member. The highest offset wins, then the lower id. No replica takes over until all of them were heard,
+    because the missing one may have more data. If it is gone, it is marked as failed within T. A replica without data
+    only takes over if the primary is known to have had none. After a restart of all members, only the primary itself
+    could tell.
+    """
+    able: dict[str, list[ClusterMember]] = {
+        primary_id: []
+        for primary_id, primary in sorted(view.nodes.items())
+        if primary.is_primary and primary.failed and primary_id not in live and primary_id != view.node_id
+    }
+    for _, node in sorted(view.nodes.items()) if able else ():
+        if node.primary_id in able and not (node.failed or node.nofailover):
+            able[node.primary_id].append(node)
+    for primary_id, replicas in able.items():
+        if all(node.id in heard for node in replicas):
+            best = max(replicas, key=lambda node: heard[node.id], default=None)
+            if best is not None and (heard[best.id] or known.get(primary_id) == 0):
+                yield best, view.nodes[primary_id]
+
+
+def voter_entry(view: LeaderView, max_voters: int, replace_after: float) -> AddVoter | DelVoter | None:
+    """Returns the next voter change that is wanted, or None. Only one is made at a time.
+
+    A caught-up learner becomes a voter if there are fewer than `max_voters`, unless a voter has its place. Learners for
+    a place that has just lost its voter come first.
+
+    A voter that was silent for `replace_after` is removed once a caught-up learner has the same place. If neither node
+    has a name, the learner may have any place. Removing first costs nothing, because 3 and 2 voters both need a
+    majority of 2. Adding first would make four voters, of which two may be gone. If an operator did that by hand, the
+    silent voter is removed. The place of a removed voter is filled before the next voter is removed.
+    """
+    if not view.voters:
+        return None
+    nodes = view.nodes
+    silent = {voter for voter in view.voters if view.silent_for.get(voter, 0.0) > replace_after}
+    if not silent and len(view.voters) >= max_voters:
+        return None
+    places = {voter: nodes[voter].place if voter in nodes else "" for voter in view.voters}
+    heard = {places[voter] for voter in view.voters - silent} - {""}
+    for voter in sorted(silent):
+        if places[voter] in heard:
+            return DelVoter(voter)
+    spared = {voter for voter in silent if voter in nodes and not nodes[voter].name}
+    vacant = {nodes[node_id].place for node_id in nodes.keys() - view.voters - view.caught_up}
+    to_demote = None
+    for learner in sorted(view.caught_up - view.voters, key=lambda each: (nodes[each].place not in vacant, each)):
+        place = nodes[learner].place
+        holders = {voter for voter in view.voters if place and places[voter] == place}
+        if not (holders or nodes[learner].name):
+            holders = spared
+        if not holders and len(view.voters) < max_voters:
+            return AddVoter(learner)
+        to_demote = to_demote or min(holders & silent, default=None)
+    return None if to_demote is None else DelVoter(to_demote)
+
+
+def nodes_to_forget(view: LeaderView, max_voters: int, replace_after: float) -> Iterable[str]:
+    """Yields the ids of non-voters that should be forgotten.
+
+    These are nodes that were invited but never reached; failed nodes whose place has another voter, or another node if
+    there can be no more voters; and further processes under the name of a voter.
+    """
+    silent = {node_id for node_id, seconds in view.silent_for.items() if seconds > replace_after}
+    candidates = [
+        (node_id, node)
+        for node_id, node in sorted(view.nodes.items())
+        if (node_id in view.unreached or node.failed or node.name) and not (node.voter or node_id in view.voters)
+    ]
+    if not candidates:
+        return
+    places = {
+        node_id: node.place
+        for node_id, node in view.nodes.items()
+        if node.place and not node.failed and node_id not in silent  # a new leader has not heard from anyone yet
+    }
+    voting = {place for node_id, place in places.items() if node_id in view.voters}
+    occupied = set(places.values()) if len(view.voters) >= max_voters else voting
+    for node_id, node in candidates:
+        is_replaced = node.place in (occupied if node.failed else voting if node.name else ())
+        if node_id in view.unreached or is_replaced:
+            yield node_id

@@ -1,0 +1,184 @@
+"""The role of this node for the cluster's data (PROTOCOL 10): primary or replica, and the slots that are being
+migrated.
+
+It tells the data plane what the applied entries say, and the other nodes how far the data plane is. How and when a role
+changes is decided elsewhere: see `cluster.state`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+
+from raftfast.core.consensus.leading import Leadership
+from raftfast.core.context import Context
+from raftfast.core.metadata.members import ClusterMember
+from raftfast.core.replication.cluster_changes import PendingChanges
+from raftfast.core.replication.links import LinkInfo, Links
+from raftfast.messages import FailoverPaused, FailoverPrepare, ReplOffsets
+from raftfast.records import OpenSlots
+
+__all__ = ["DataPlane", "Roles"]
+
+
+class DataPlane:
+    """A node's own keys and their replication. This default implementation has none.
+
+    The methods are called on the event loop and must not block. An exception ends the node.
+    """
+
+    def offset(self) -> int:
+        """Returns this node's position in its shard's replication stream; 0 if it has no data yet."""
+        return 0
+
+    def pause_writes(self, seconds: float) -> None:
+        """Called when a replica is about to replace this primary. Accept no writes for `seconds`, or until `follow`.
+
+        It is called again before that time is over if the failover may still take effect.
+        """
+
+    def lead(self, myself: ClusterMember) -> None:
+        """Called when this node is a primary, and again when `myself.slots` changes."""
+
+    def follow(self, primary: ClusterMember) -> None:
+        """Called when this node is a replica, and again when `primary` or its address changes."""
+
+
+@dataclass(slots=True, eq=False)
+class _WritePause:
+    """A pause of this primary's writes: when it ends, and whether the marker that may end it is under way."""
+
+    until: float
+    is_marking: bool = False
+
+
+class Roles:
+    """The connection between a member and its data plane."""
+
+    def __init__(self, context: Context, links: Links, changes: PendingChanges) -> None:
+        self._context = context
+        self._changes = changes
+        self._pause: _WritePause | None = None
+        self._links = links
+        self.data_plane = DataPlane()
+        self._notified_role: object = None
+        """The role that the data plane was last told."""
+        self._sent_offsets: dict[int, dict[str, int]] = {}
+        """The offsets that were last sent on each link."""
+        self._stored_slots = self._seen_slots = context.open_slots
+        self.paused_at: int | None = None
+        """The offset at which the primary paused its writes, after `ask_for_pause`."""
+
+    def notify_data_plane(self) -> None:
+        """Tells the data plane if its role has changed. Called once per turn."""
+        context = self._context
+        mine = context.state.nodes.get(context.node_id)
+        if mine is None:
+            return
+        primary = context.state.nodes.get(mine.primary_id or "")
+        role = mine.slot_bits if primary is None else (primary.address.ip, primary.address.port)
+        if role != self._notified_role and context.phase.is_inside:
+            self._notified_role = role
+            if primary is None:
+                context.open_slots = context.open_slots.of_owner(mine.slot_bits)
+                self.data_plane.lead(mine)
+            else:
+                context.open_slots = OpenSlots()
+                self._pause = None
+                self.data_plane.follow(primary)
+        context.raft.repl_offset = self.data_plane.offset()
+
+    # ------------------------------------------------------------------ offsets
+
+    def tick(self, now: float) -> None:
+        """Extends a pause, stores migrating slots that stay open for a while, and shares the offsets as a leader.
+
+        Thousands of slots may be migrated one by one, so not each change is stored.
+        """
+        context = self._context
+        if self._pause is not None:
+            self._extend_pause(self._pause, now)
+        stays = context.open_slots == self._seen_slots
+        self._seen_slots = context.open_slots
+        if stays and context.open_slots != self._stored_slots:
+            self._stored_slots = context.open_slots
+            context.orders.wants_rewrite = True
+        if context.raft.leadership is not None:
+            self._share_offsets(context.raft.leadership, now)
+        else:
+            self._sent_offsets = {}  # another leader may send other offsets meanwhile
+
+    def _share_offsets(self, leadership: Leadership, now: float) -> None:
+        """Sends all known replication offsets to every member when they have changed.
+
+        For members that this leader has not heard, it keeps what the previous leader told: one of them may be a failed
+        primary. An offset of 0 is only shared for members that had data and for primaries with replicas, because these
+        may take over without data.
+        """
+        context = self._context
+        previous = context.repl_offsets
+        heard = leadership.repl_offsets(context.shard_change_index) | {context.node_id: context.raft.repl_offset}
+        relevant = previous.keys() | {node.primary_id for node in context.state.nodes.values()}
+        known = previous | {node_id: offset for node_id, offset in heard.items() if offset or node_id in relevant}
+        offsets = {node_id: known[node_id] for node_id in known if node_id in context.state.nodes}
+        if offsets != previous:  # otherwise keep the same object, because `_sent_offsets` compares by identity
+            context.repl_offsets = offsets
+        offsets = context.repl_offsets
+        before = self._sent_offsets
+        self._sent_offsets = {}
+        message = ReplOffsets(tuple(offsets.items()))
+        for peer, info in self._links.outbound.items():
+            if offsets and peer in leadership.peers:
+                self._sent_offsets[info.link] = offsets
+                if before.get(info.link) is not offsets:
+                    self._links.send(info, message, now)
+
+    # ------------------------------------------------------------------ failover without data loss
+
+    def ask_for_pause(self, now: float) -> bool:
+        """Asks this replica's primary to pause its writes; `paused_at` is set when it answers.
+
+        Returns False if there is no link to the primary.
+        """
+        info = self._links.outbound.get(self._context.state.primary_of(self._context.node_id) or "")
+        self.paused_at = None
+        if info is not None and "pause" not in info.waits:  # a second answer could be taken for that of a later request
+            self._links.send(info, FailoverPrepare(), now)
+        return info is not None
+
+    def on_failover_prepare(self, info: LinkInfo) -> None:
+        """Pauses writes for a replica that is about to take over, and tells it the final offset."""
+        context = self._context
+        if context.state.primary_of(info.node_id or "") == context.node_id:
+            self._pause = _WritePause(context.now + 2 * context.config.node_timeout)
+            self.data_plane.pause_writes(2 * context.config.node_timeout)
+            offset = self.data_plane.offset()
+            self._links.send(info, FailoverPaused(offset), context.now)
+            self._links.send(info, ReplOffsets(((context.node_id, offset),)), context.now)  # for raftfast 0.1
+
+    def _extend_pause(self, pause: _WritePause, now: float) -> None:
+        """Keeps writes paused until the replica's FAILOVER can't take effect any more (PROTOCOL 10). **(stricter)**
+
+        The replica sends it within T, but a slow link or an election may delay it for any time. So this node puts a
+        marker into the log. The FAILOVER is applied before the marker, or the leader refuses it.
+        """
+        timeout = self._context.config.node_timeout
+        if not self._context.phase.is_inside:
+            self._pause = None
+        elif now >= pause.until - timeout / 2:
+            if not pause.is_marking and self._changes.may_mark:
+                pause.is_marking = True
+                self._changes.add_marker(partial(self._on_marker, pause), now)
+            if now >= pause.until - timeout / 4:
+                pause.until = now + timeout / 2
+                self.data_plane.pause_writes(timeout / 2)
+
+    def _on_marker(self, pause: _WritePause, error: Exception | None) -> None:
+        pause.is_marking = False
+        if error is None and self._pause is pause:
+            self._pause = None
+
+    def on_paused(self, info: LinkInfo, offset: int | None) -> None:
+        """Takes the primary's answer to `ask_for_pause`."""
+        if info.node_id == self._context.state.primary_of(self._context.node_id):
+            self.paused_at = offset

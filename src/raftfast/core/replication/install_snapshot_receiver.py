@@ -1,0 +1,198 @@
+"""The snapshot that this node receives: its pieces in order, then one install (PROTOCOL 7, "At the follower").
+
+The node writes the pieces and restores the state machine. This file decides which piece is needed next and who gets the
+answer.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raftfast.core.consensus import Standing
+from raftfast.core.context import Context
+from raftfast.core.metadata.snapshot_format import parse_nodes
+from raftfast.core.metadata.state import ClusterState
+from raftfast.core.orders import PieceWrite, SnapshotName
+from raftfast.errors import SnapshotError
+from raftfast.messages import InstallSnapshot, Message, SnapshotAck, SnapshotPiece
+
+from .links import LinkInfo, Links
+
+__all__ = ["SnapshotReceiver"]
+
+
+class SnapshotReceiver:
+    """The one snapshot that is arriving or being installed.
+
+    `name` is None if there is none. Invariants: `written <= ordered <= name.total`. The bytes that wait to be written,
+    `ordered - written`, are a single piece or at most two windows of pieces.
+    """
+
+    def __init__(self, context: Context, links: Links) -> None:
+        self._context = context
+        self._links = links
+        self._max_waiting = 2 * context.config.snapshot_inflight * context.config.snapshot_piece_bytes
+        self._deferred: tuple[int, InstallSnapshot | SnapshotPiece] | None = None
+        self._link = 0
+        self._clear()
+
+    def _clear(self) -> None:
+        """Forgets the snapshot, because it was installed, refused or given up."""
+        self.name: SnapshotName | None = None
+        self.ordered = 0
+        self.written = 0
+        self._is_full = False
+        """Whether a piece was refused because too much waits to be written, and nothing was written since."""
+        self._state: ClusterState | None = None
+        """The state from its node lines, once the snapshot is complete."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a snapshot is being received or installed."""
+        return self.ordered > 0 or self._context.installing or self._deferred is not None
+
+    # ------------------------------------------------------------------ pieces
+
+    def receive(self, info: LinkInfo, message: Message, now: float) -> None:
+        """Takes an INSTALL_SNAPSHOT or SNAPSHOT_PIECE."""
+        if not isinstance(message, (InstallSnapshot, SnapshotPiece)):
+            return
+        raft = self._context.raft
+        sender = info.node_id or ""
+        if not 0 < message.last_included_term <= message.term:
+            self._links.close(info, "a snapshot with an impossible last term")
+            return
+        if not raft.accept_leader(sender, message.leader_id, message.term, now, info.link):
+            return
+        if raft.snapshot_is_stale(message.last_included_index):
+            if not self._context.installing:
+                self.give_up()
+            raft.answer_snapshot(sender, message.last_included_index, now, info.link)
+            return
+        total = message.total if isinstance(message, SnapshotPiece) else len(message.data)
+        name = SnapshotName(
+            message.leader_id, message.term, message.last_included_index, message.last_included_term, total
+        )
+        is_here = self._context.installing or (self.name == name and self.ordered == total)
+        if is_here and name != self.name:
+            self._deferred = (info.link, message)  # taken after the install; the sender waits until then
+            return
+        if not is_here and (name != self.name or isinstance(message, InstallSnapshot)):
+            self.give_up()
+            self.name = name
+        self._link = info.link
+        if isinstance(message, SnapshotPiece):
+            self._on_piece(name, message, now)
+        elif not is_here:
+            self.ordered = total
+            self.on_complete(name, message.data, None)
+
+    def _on_piece(self, name: SnapshotName, piece: SnapshotPiece, now: float) -> None:
+        """Orders to write the piece. Says which one is needed if this one is a duplicate, leaves a gap or is empty."""
+        waiting = self.ordered - self.written
+        is_next = piece.offset == self.ordered < name.total and len(piece.data) > 0
+        if is_next and waiting and waiting + len(piece.data) > self._max_waiting:
+            self._is_full = True
+        elif is_next:
+            self.ordered += len(piece.data)
+            self._context.orders.piece_writes.append(PieceWrite(name, piece.offset, piece.data))
+        # the next write answers it; an earlier answer would make the sender repeat a whole window for nothing
+        elif not self._is_full:
+            self._answer(name, self.ordered, now)
+
+    def _answer(self, name: SnapshotName, next_offset: int, now: float) -> None:
+        ack = SnapshotAck(self._context.raft.current_term, name.last_included_index, next_offset)
+        self._links.reply(self._link, ack, now)
+
+    def on_piece_written(self, name: SnapshotName, next_offset: int, now: float) -> None:
+        if name == self.name:
+            self.written = next_offset
+            self._is_full = False
+            self._answer(name, next_offset, now)
+
+    def drop_if_overtaken(self) -> None:
+        """Gives up the arriving snapshot if its leader's term is over, or if everything in it is committed here.
+
+        No message would say so: the sender may be gone, and the new leader may have sent entries instead. A snapshot
+        that has arrived completely is kept, because its last write or its install is under way and will report the
+        outcome.
+        """
+        raft = self._context.raft
+        if self.name is None or self.ordered == self.name.total:
+            return
+        if self.name.term != raft.current_term or raft.snapshot_is_stale(self.name.last_included_index):
+            self.give_up()
+
+    def give_up(self) -> None:
+        """Drops the snapshot that is arriving, if there is one. Must not be called during an install."""
+        if self.ordered:
+            self._context.orders.abandon_incoming = True
+            self._context.orders.piece_writes.clear()  # otherwise they would be carried out after it
+        self._clear()
+
+    # ------------------------------------------------------------------ the install
+
+    def on_complete(self, name: SnapshotName, head: bytes, app: Any) -> bool:
+        """Takes a complete snapshot whose checksum is right. Returns False if the caller can discard `app`."""
+        context = self._context
+        if name != self.name or context.installing:
+            return False
+        if context.raft.snapshot_is_stale(name.last_included_index):
+            context.raft.answer_snapshot(name.leader_id, name.last_included_index, context.now, self._link)
+            self._clear()
+            return False
+        try:
+            is_joiner = context.raft.standing is Standing.JOINER
+            known_level = context.config.known_level
+            self._state = parse_nodes(head, name.leader_id, context.node_id, known_level, is_joiner=is_joiner)
+        except SnapshotError as error:
+            self.on_refused(name, str(error))
+            return False
+        context.installing = True
+        context.orders.install = (name, app)
+        return True
+
+    def on_refused(self, name: SnapshotName, reason: str) -> None:
+        """Gives up a snapshot that cannot be used. Nothing has changed."""
+        if name != self.name:
+            return
+        context = self._context
+        self._clear()
+        context.installing = False
+        context.count("snapshots_refused")
+        context.report(f"refused the snapshot from {name.leader_id} at index {name.last_included_index}: {reason}")
+        info = self._links.infos.get(self._link)
+        if info is not None:
+            self._links.close(info, "its snapshot was refused")
+        self.resume_deferred(context.now)
+
+    def on_installed(self, name: SnapshotName, app: Any, now: float) -> ClusterState | None:
+        """Completes an install after the sessions and the state machine were restored from `app`.
+
+        Returns the state that the caller must take over at once, before `resume_deferred`. Returns None if another
+        snapshot came in between.
+        """
+        context = self._context
+        state = self._state
+        if name != self.name or state is None:
+            return None
+        self._clear()
+        context.installing = False
+        index = name.last_included_index
+        term = name.last_included_term
+        context.raft.install(index, term, state.voters(), now, name.leader_id, self._link)
+        context.installed_app = (index, app)
+        context.caught_up_by = "snapshot"
+        context.count("snapshots_installed")
+        context.event("snapshot-installed", name.leader_id)
+        context.log(f"Installed snapshot from {name.leader_id}: index {index}, term {term}, {name.total} bytes")
+        return state
+
+    def resume_deferred(self, now: float) -> None:
+        """Handles the message that had to wait for the end of the install."""
+        asked = self._deferred
+        self._deferred = None
+        if asked is not None:
+            info = self._links.infos.get(asked[0])
+            if info is not None:
+                self.receive(info, asked[1], now)

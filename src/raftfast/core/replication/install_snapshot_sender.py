@@ -1,0 +1,310 @@
+"""The snapshots that this leader sends: one transfer per member, which resumes where the receiver says (PROTOCOL 7).
+
+A snapshot is written completely before it is sent. The node writes it, and reads the pieces that this file orders.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from raftfast.config import Config
+from raftfast.core.consensus import Progress, ProgressState
+from raftfast.core.consensus.leading import Leadership
+from raftfast.core.context import Context
+from raftfast.core.orders import Capture, PieceRead
+from raftfast.messages import InstallSnapshot, Message, SnapshotAck, SnapshotPiece
+
+from .links import Links
+
+__all__ = ["OutgoingSnapshot", "SnapshotSender", "SnapshotTransfer"]
+
+_MAX_TAIL_FACTOR = 64
+
+_MIN_WINDOW_BYTES = 32 << 10
+"""Bytes that may be in flight before anything is known about the link. 1 Mbit/s carries them in a quarter second."""
+
+_FRAME_MARGIN = 256
+"""More than the size of the frame's header and the first line of INSTALL_SNAPSHOT."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class OutgoingSnapshot:
+    """A snapshot that is ready to be sent. `members` are the ids of the nodes that it names.
+
+    Its `total` bytes can be read through `handle`, which is opaque here. `is_stored` means that they are those of
+    the stored state. Such a snapshot also serves members that have joined after it.
+    """
+
+    index: int
+    term: int
+    members: frozenset[str]
+    total: int
+    handle: Any
+    is_stored: bool = False
+
+
+@dataclass(slots=True)
+class SnapshotTransfer:
+    """A transfer to one member.
+
+    `wanted` is the offset that the receiver last asked for, and `sent` is the end of the pieces that were ordered. The
+    bytes in between are in flight. While `asking` is true, only an empty piece is sent, and the next answer says where
+    to continue.
+
+    An answer that asks for nothing new triggers no message. It may be a duplicate, and answering duplicates would
+    create more of them. If nothing has moved for a while, the leader asks the receiver instead.
+
+    The window follows the speed of the link, so that pieces arrive often and a cut loses little.
+    """
+
+    source: OutgoingSnapshot
+    progressed_at: float
+    wanted: int = 0
+    sent: int = 0
+    asking: bool = True
+    arrivals: deque[tuple[float, int]] = field(default_factory=deque)
+    """When the recent pieces were acknowledged, each with its offset."""
+
+    def answered(self, next_offset: int, now: float) -> None:
+        if next_offset > self.source.total or not (self.asking or next_offset > self.wanted):
+            return
+        if self.wanted < next_offset <= self.sent:  # the pieces after it may still be on their way
+            self.arrivals.append((now, self.wanted))
+        else:
+            self.sent = next_offset
+            self.arrivals.clear()
+        self.wanted = next_offset
+        self.asking = False
+        self.progressed_at = now
+
+    def must_ask(self, now: float, limit: float) -> bool:
+        """Returns whether the receiver must be asked, because nothing has moved for `limit` seconds with bytes in
+        flight."""
+        if (self.sent == self.wanted and not self.asking) or now - self.progressed_at <= limit:
+            return False
+        self.asking = True
+        self.progressed_at = now
+        return True
+
+    def next_reads(self, peer: str, config: Config, now: float) -> list[PieceRead]:
+        """Returns the pieces that may be read and sent now."""
+        reads: list[PieceRead] = []
+        while self.arrivals and now - self.arrivals[0][0] > config.node_timeout / 4:
+            self.arrivals.popleft()
+        recent_bytes = self.wanted - self.arrivals[0][1] if self.arrivals else 0
+        piece_bytes = min(config.snapshot_piece_bytes, (_MIN_WINDOW_BYTES + recent_bytes) // config.snapshot_inflight)
+        window = config.snapshot_inflight * piece_bytes
+        while not self.asking and self.sent < self.source.total and self.sent - self.wanted < window:
+            size = min(piece_bytes, self.source.total - self.sent)
+            reads.append(PieceRead(peer, self.source.handle, self.sent, size))
+            self.sent += size
+        return reads
+
+
+class SnapshotSender:
+    """The newest snapshot, and a transfer to each member that needs one.
+
+    New transfers may start from the newest snapshot as long as the log still has the entries after it. Older snapshots
+    are kept while transfers use them.
+    """
+
+    def __init__(self, context: Context, links: Links) -> None:
+        self._context = context
+        self._links = links
+        self.running: dict[str, SnapshotTransfer] = {}
+        self.source: OutgoingSnapshot | None = None
+        self._retired: list[OutgoingSnapshot] = []
+        self._building = False
+        self._refusals = 0
+        """How often a link has ended after all of `source` was sent."""
+        self._not_before: dict[str, float] = {}
+        """When the next transfer to a member may start."""
+        self._tail_factor = 1
+
+    def percent_sent(self, peer: str) -> int | None:
+        """Returns how much of a snapshot the member has received from this leader, or None if it gets none."""
+        transfer = self.running.get(peer)
+        return None if transfer is None else 100 * transfer.wanted // max(transfer.source.total, 1)
+
+    # ------------------------------------------------------------------ snapshots
+
+    def on_built(self, capture: Capture, total: int, handle: Any, *, is_stored: bool = False) -> list[Any]:
+        """Takes the snapshot that was ordered and is written now. Returns the handles that can be released.
+
+        Transfers that use the previous snapshot continue. Otherwise a slow member would start again whenever another
+        one joins.
+        """
+        self._building = False
+        # After a RESET meanwhile, this is the state of the cluster that the node has left.
+        if capture.image.cluster_id != self._context.cluster_id:
+            return [handle]
+        members = frozenset(record.id for record in capture.image.nodes)
+        self._replace(OutgoingSnapshot(capture.index, capture.term, members, total, handle, is_stored))
+        self._context.orders.busy = True
+        return self._unused()
+
+    def on_build_failed(self) -> None:
+        self._building = False
+
+    def _replace(self, source: OutgoingSnapshot | None) -> None:
+        """Replaces the newest snapshot. No new transfer starts from the old one."""
+        if self.source is not None:
+            self._retired.append(self.source)
+        self.source = source
+        self._refusals = 0
+
+    def _unused(self) -> list[Any]:
+        """Returns the handles of older snapshots that no transfer uses any more."""
+        used = {transfer.source for transfer in self.running.values()}
+        free = [source.handle for source in self._retired if source not in used]
+        self._retired = [source for source in self._retired if source in used]
+        return free
+
+    def stop(self) -> None:
+        """Ends all transfers, because this node no longer leads.
+
+        It keeps the newest snapshot, and also one that is still being written. If writing takes so long that leaders
+        lose their term over it, starting again in each term would never finish.
+        """
+        self.running.clear()
+        self._not_before.clear()
+
+    def reset(self) -> None:
+        """Drops all snapshots, because the log was replaced."""
+        self.stop()
+        self._replace(None)
+        self._context.orders.release += self._unused()
+
+    # ------------------------------------------------------------------ transfers
+
+    def serve(self, leadership: Leadership | None, peers: Sequence[str], now: float) -> None:
+        """Starts or continues the transfers to `peers`, which need a snapshot. Called in each turn.
+
+        If there is no snapshot that names the peer, it orders a new one.
+        """
+        context = self._context
+        boundary = context.raft.log.boundary_index
+        if self.source is not None and self.source.index < boundary:
+            self._replace(None)
+        if self._retired:
+            context.orders.release += self._unused()
+        if leadership is None or not (peers or self.running):
+            return
+        for peer, transfer in list(self.running.items()):
+            progress = leadership.peers.get(peer)
+            if progress is None:
+                self._end(peer)
+            elif progress.state is not ProgressState.SNAPSHOT or progress.match_index >= transfer.source.index:
+                # wait before trying again, in case the snapshot was not new enough
+                self._end(peer, now + context.config.node_timeout)
+                # A transfer that ends below the boundary was useless. Keep twice as many entries after the next
+                # snapshot.
+                enough = transfer.source.index >= boundary
+                self._tail_factor = 1 if enough else min(2 * self._tail_factor, _MAX_TAIL_FACTOR)
+                context.raft.scale_log_limit(self._tail_factor)
+                context.count("snapshots_sent")
+                context.event("snapshot-sent", peer)
+            elif transfer.must_ask(now, context.config.node_timeout / 4):
+                self._send_piece(peer, transfer.source, transfer.wanted, b"", now)
+        for peer in peers:
+            is_waiting = peer in self.running or now < self._not_before.get(peer, 0.0)
+            # a peer without rounds gets one message at a time, so that it is clear what it answers
+            if is_waiting or not leadership.peers[peer].may_heartbeat():
+                continue
+            source = self.source
+            if source is not None and peer in (context.state.nodes if source.is_stored else source.members):
+                self._begin(leadership, peer, source, now)
+            elif not self._building and peer in context.state.nodes:
+                self._building = True
+                context.orders.build_snapshot = True
+
+    def _begin(self, leadership: Leadership, peer: str, source: OutgoingSnapshot, now: float) -> None:
+        context = self._context
+        transfer = self.running[peer] = SnapshotTransfer(source, now)
+        leadership.on_snapshot_began(peer, source.index)
+        if context.state_machine is None and source.total <= context.config.max_frame - _FRAME_MARGIN:
+            transfer.answered(source.total, now)  # in Valkey's form, because it fits in one frame
+            context.orders.piece_reads.append(PieceRead(peer, source.handle, 0, source.total))
+        else:
+            self._send_piece(peer, source, 0, b"", now)  # an empty piece asks the receiver where to start
+
+    def _end(self, peer: str, not_before: float = 0.0) -> None:
+        """Ends the transfer to `peer`. The next one starts no earlier than `not_before`."""
+        self.running.pop(peer, None)
+        self._not_before[peer] = not_before
+        progress = self._progress(peer)
+        if progress is not None:
+            progress.snapshot_index = 0
+
+    def _progress(self, peer: str) -> Progress | None:
+        leadership = self._context.raft.leadership
+        return leadership.peers.get(peer) if leadership is not None else None
+
+    def _send_piece(self, peer: str, source: OutgoingSnapshot, offset: int, data: bytes, now: float) -> None:
+        context = self._context
+        place = source.index, source.term, offset, source.total
+        self._send(peer, source, SnapshotPiece(context.node_id, context.raft.current_term, *place, data), now)
+
+    def _send(self, peer: str, source: OutgoingSnapshot, message: Message, now: float) -> None:
+        self._links.send_to(peer, message, now)
+        progress = self._progress(peer)
+        if progress is not None:
+            progress.on_snapshot_sent(source.index, is_whole=isinstance(message, InstallSnapshot))
+
+    def on_piece_read(self, order: PieceRead, data: bytes, now: float) -> None:
+        """Sends the bytes of a piece that was ordered."""
+        context = self._context
+        transfer = self.running.get(order.peer)
+        if transfer is None or transfer.source.handle is not order.source or not context.raft.is_leader:
+            return
+        source = transfer.source
+        if context.state_machine is None and len(data) == source.total:
+            progress = self._progress(order.peer)
+            if progress is None or not progress.may_heartbeat():  # a heartbeat was sent meanwhile
+                self._end(order.peer)  # sending begins again once the heartbeat is answered
+                return
+            message = InstallSnapshot(context.node_id, context.raft.current_term, source.index, source.term, data)
+            self._send(order.peer, source, message, now)
+        else:
+            self._send_piece(order.peer, source, order.offset, data, now)
+
+    def on_piece_failed(self, order: PieceRead) -> None:
+        """Gives up a snapshot of which a piece cannot be read. Members that need it get another one from the start."""
+        for peer, transfer in list(self.running.items()):
+            if transfer.source.handle is order.source:
+                self._end(peer, self._context.now + self._context.config.node_timeout)
+        if self.source is not None and self.source.handle is order.source:
+            self._replace(None)
+
+    def on_ack(self, peer: str, ack: SnapshotAck) -> None:
+        """Continues with the offset that a receiver asks for."""
+        transfer = self.running.get(peer)
+        raft = self._context.raft
+        if transfer is None or not raft.is_leader or ack.term != raft.current_term:
+            return
+        if ack.last_included_index == transfer.source.index:
+            transfer.answered(ack.next_offset, self._context.now)
+            self._context.orders.piece_reads += transfer.next_reads(peer, self._context.config, self._context.now)
+
+    def on_receiving(self, peer: str, now: float) -> None:
+        """Puts off asking `peer` for its offset, because it reports that our bytes arrive."""
+        if peer in self.running:
+            self.running[peer].progressed_at = now
+
+    def on_link_down(self, peer: str) -> None:
+        """Ends the transfer to `peer`, because the outbound link is gone. It resumes on the next link.
+
+        If everything had been sent, it waits first, because the receiver may have refused the snapshot and would refuse
+        it again.
+        """
+        transfer = self.running.get(peer)
+        if transfer is not None:
+            is_sent = transfer.sent == transfer.source.total
+            self._end(peer, self._context.now + self._context.config.node_timeout / 4 if is_sent else 0.0)
+            if is_sent and transfer.source is self.source and self.source.is_stored:
+                self._refusals += 1
+                if self._refusals > 1:  # the file may be damaged, while the state in memory is not
+                    self._replace(None)

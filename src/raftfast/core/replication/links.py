@@ -1,0 +1,367 @@
+"""Tracks which node is at the other end of each link (PROTOCOL 9): HELLO and HI, cluster ids, and silence.
+
+There is one link in each direction per peer. Links are numbers here; `net` has the connections. The messages of
+identified peers are handled in `member`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Protocol
+
+from raftfast.core.context import Context
+from raftfast.core.eviction import choose_victim
+from raftfast.core.metadata.members import canonical_address
+from raftfast.core.phase import Phase
+from raftfast.errors import EntryError, ParseError
+from raftfast.hot import nodesconf, wire
+from raftfast.messages import Hello, Hi, Message, Module, Unknown
+from raftfast.records import Address
+from raftfast.version import LEVELS, VERSION
+
+from .message_table import TRAFFIC
+
+__all__ = ["MEET_TARGET", "NO_CLUSTER", "TOOLS", "LinkInfo", "Links", "LinksOwner"]
+
+MEET_TARGET = "meet "
+"""The prefix of the target of a link that a MEET opened. No node id begins with it."""
+
+_MIN_EARLY_BYTES = 1024
+"""Minimum bytes that a message before HELLO counts for, because a short one takes more memory than its frame."""
+
+TOOLS = int.from_bytes(b"rafttool")
+"""The id of the MODULE messages between tools and nodes (PROTOCOL 15)."""
+
+_TOOL_SILENCE = 60.0
+"""Seconds for which a tool may be silent between two questions."""
+
+NO_CLUSTER = ("-", "joining")
+"""The cluster tokens of a fresh single-node cluster and of a joiner."""
+
+
+@dataclass(slots=True, eq=False)
+class LinkInfo:
+    """The state of one link.
+
+    - `target` is what was dialled: a node id, the name of a MEET, or an entry of `peers`. It is None on an inbound
+      link.
+    - `node_id` is the peer's id, or None before HELLO or HI.
+    - `cluster` is the peer's cluster token, `level` the highest level that it agrees to.
+    - `address` is where the peer is. `announced` is the address as the peer gave it, or None if that has no ip.
+    - `founders` and `abandoned_foundings` come from a peer that may found a cluster (PROTOCOL 8.1).
+    - `waits` has, for each kind of answer that is due, the time of our oldest message without one.
+    - `partial_bytes` had arrived of an incomplete frame at the last tick. `frame_began_at` is when it was first seen.
+    - `is_proven` and `refused_index` are for leaders of other makes that this node does not know; see `peers`.
+    - `early` has the messages that came before HELLO, and `early_bytes` their size.
+    - `guarded_entry` is the last entry that came with a guard. The PROPOSE that repeats it is skipped (PROTOCOL 6.2).
+    """
+
+    link: int
+    target: str | None
+    outbound: bool
+    peer_ip: str
+    opened_at: float
+    node_id: str | None = None
+    cluster: str | None = None
+    level: int = 1
+    address: Address | None = None
+    announced: Address | None = None
+    founders: tuple[str, ...] = ()
+    abandoned_foundings: tuple[str, ...] = ()
+    waits: dict[str, float] = field(default_factory=dict)
+    partial_bytes: int = 0
+    frame_began_at: float = 0.0
+    is_proven: bool = False
+    refused_index: int = 0
+    early: list[Message] = field(default_factory=list)
+    early_bytes: int = 0
+    guarded_entry: bytes = b""
+
+    def restart_waits(self, now: float) -> None:
+        """Gives all answers that are due their full time again."""
+        self.waits.update(dict.fromkeys(self.waits, now))
+
+    @property
+    def is_meet(self) -> bool:
+        """Whether a MEET opened this link."""
+        return self.target is not None and self.target.startswith(MEET_TARGET)
+
+    @property
+    def is_named(self) -> bool:
+        """Whether this link was dialled by an entry of `peers`, and not by a node id."""
+        return self.target is not None and ":" in self.target
+
+    @property
+    def is_valkey(self) -> bool:
+        """Whether the peer has said who it is, but named no cluster: it is a server of another make, such as Valkey."""
+        return self.node_id is not None and self.cluster is None
+
+
+class LinksOwner(Protocol):
+    """The object that is notified when links change."""
+
+    def knows(self, node_id: str) -> bool: ...
+    def on_link_bound(self, info: LinkInfo) -> None: ...
+    def on_link_lost(self, info: LinkInfo, reason: str) -> None: ...
+    def on_link_refused(self, info: LinkInfo, node_id: str, refusal: str) -> None: ...
+
+
+class Links:
+    """The links of a node.
+
+    Invariants:
+    1. a node id has at most one inbound and one outbound link;
+    2. an outbound link carries nothing but HELLO before its HI;
+    3. a closed link is in none of the tables.
+    """
+
+    def __init__(self, context: Context, owner: LinksOwner) -> None:
+        self._context = context
+        self._owner = owner
+        self.infos: dict[int, LinkInfo] = {}
+        self.outbound: dict[str, LinkInfo] = {}
+        self.inbound: dict[str, LinkInfo] = {}
+        self.asked: Callable[[int, Module], None] = lambda link, question: None
+        """Called with the link and the question of a tool (PROTOCOL 15)."""
+        self.heard_addresses: dict[str, Address] = {}
+        """The last address that each node announced in HELLO or HI, newest last. Used to dial nodes whose address the
+        state lacks."""
+        self.valkey_ids: set[str] = set()
+        """The nodes in `heard_addresses` that named no cluster, so they are Valkey servers."""
+
+    # ------------------------------------------------------------------ opening and closing
+
+    def on_opened(self, link: int, target: str | None, peer_ip: str, now: float) -> None:
+        """Adds a new connection: dialled for `target`, or accepted if that is None."""
+        context = self._context
+        info = LinkInfo(link, target, target is not None, peer_ip, now)
+        self.infos[link] = info
+        if target is not None:
+            self.send(info, Hello(*context.greeting(to_raftfast=target not in self.valkey_ids)), now)
+            return
+        inbound = [info for info in self.infos.values() if not info.outbound]
+        unknown = [info for info in inbound if info.node_id is None or not self._owner.knows(info.node_id)]
+        # keep the newest: it may be a member that is about to say HELLO
+        if len(unknown) > context.config.max_unknown_links:
+            context.count("links_refused")
+            self.close(choose_victim(unknown, lambda info: info.peer_ip), "too many links from unknown nodes")
+
+    def on_closed(self, link: int, reason: str) -> None:
+        """Removes a link whose connection has ended."""
+        info = self.infos.pop(link, None)
+        if info is not None:
+            self._unbind(info, reason)
+
+    def close(self, info: LinkInfo, reason: str) -> None:
+        """Closes a link from our side. Answers that were due on it are dropped."""
+        if self.infos.pop(info.link, None) is not None:
+            self._context.orders.closes.append((info.link, reason))
+            self._unbind(info, reason)
+
+    def _unbind(self, info: LinkInfo, reason: str) -> None:
+        if info.node_id is not None:
+            table = self.outbound if info.outbound else self.inbound
+            if table.get(info.node_id) is info:
+                del table[info.node_id]
+        self._owner.on_link_lost(info, reason)
+
+    def close_all(self, reason: str) -> None:
+        """Closes every link."""
+        for info in list(self.infos.values()):
+            self.close(info, reason)
+
+    def close_links_of(self, node_id: str, reason: str) -> None:
+        """Closes both links of a node."""
+        for table in (self.outbound, self.inbound):
+            if node_id in table:
+                self.close(table[node_id], reason)
+
+    def is_foreign(self, info: LinkInfo) -> bool:
+        """Returns whether this node and the link's peer belong to two different clusters (PROTOCOL 9)."""
+        context = self._context
+        return info.cluster != context.cluster_id and not {info.cluster, context.cluster_token} & {None, *NO_CLUSTER}
+
+    def close_foreign(self) -> None:
+        """Closes links with nodes of other clusters. Called when this node has just got its cluster id."""
+        for info in list(self.infos.values()):
+            if self.is_foreign(info):
+                self._context.report(f"closed the link with {info.node_id}, which belongs to another cluster")
+                self.close(info, "the peer belongs to another cluster")
+
+    def tick(self, now: float) -> None:
+        """Closes outbound links without answers, and inbound links without HELLO."""
+        timeout = self._context.config.node_timeout
+        for info in list(self.infos.values()):
+            if info.waits and now - min(info.waits.values()) > timeout / 2:
+                self._context.count("links_silent")
+                self.close(info, "no answer within half a node timeout")
+            elif info.node_id is None and not info.outbound and now - info.opened_at > timeout:
+                self.close(info, "no HELLO in time")
+
+    def after_pause(self, now: float) -> None:
+        """Restarts all waits after a pause of this process, because answers may have arrived unread."""
+        for info in self.infos.values():
+            info.restart_waits(now)
+
+    def receiving(self, partial_bytes: Mapping[int, int], now: float) -> list[LinkInfo]:
+        """Returns the inbound links on which more of an incomplete frame has arrived since the last call.
+
+        `partial_bytes` has the arrived bytes of each such frame, by link.
+        """
+        moved = []
+        for info in self.inbound.values():
+            size = partial_bytes.get(info.link, 0)
+            if size and size != info.partial_bytes:
+                if not 0 < info.partial_bytes < size:
+                    info.frame_began_at = now
+                moved.append(info)
+            info.partial_bytes = size
+        return moved
+
+    def level_of(self, node_id: str) -> int:
+        """Returns the highest level that a member agrees to; 1 if this node has no link to it."""
+        if node_id == self._context.node_id:
+            return self._context.own_level
+        info = self.outbound.get(node_id)
+        return 1 if info is None else info.level
+
+    # ------------------------------------------------------------------ sending
+
+    def send(self, info: LinkInfo, message: Message, now: float) -> None:
+        """Sends a message on this link."""
+        self._context.orders.sends.append((info.link, message))
+        if info.outbound and (asked := TRAFFIC[type(message)].asks):
+            info.waits.setdefault(asked, now)
+
+    def send_to(self, node_id: str, message: Message, now: float) -> bool:
+        """Sends on our outbound link to `node_id`, if there is one. Returns whether it was sent."""
+        info = self.outbound.get(node_id)
+        if info is None:
+            return False
+        self.send(info, message, now)
+        return True
+
+    def reply(self, link: int, message: Message, now: float) -> None:
+        """Sends on the link that a request came on. The message is dropped if that link is gone."""
+        info = self.infos.get(link)
+        if info is not None:
+            self.send(info, message, now)
+
+    # ------------------------------------------------------------------ receiving
+
+    def on_message(self, link: int, message: Message, now: float, deliver: Callable[[LinkInfo, Message], None]) -> None:
+        """Takes a message. Those of identified peers go to `deliver`; all others are handled or refused here."""
+        info = self.infos.get(link)
+        if info is None:
+            return
+        if isinstance(message, (Hello, Hi)):
+            self._on_greeting(info, message, now)
+            early = info.early
+            info.early = []
+            info.early_bytes = 0
+            for each in early:
+                self.on_message(link, each, now, deliver)
+        elif isinstance(message, Unknown):
+            self._context.count("messages_unknown")
+        elif info.node_id is None and info.outbound:
+            self.close(info, f"{type(message).__name__} before identification")
+        elif info.node_id is None and isinstance(message, Module) and message.module_id == TOOLS:
+            info.opened_at = now + _TOOL_SILENCE  # a tool never says HELLO, because it must not become a member
+            self.asked(link, message)
+        elif info.node_id is None:
+            self._keep_until_hello(info, message)
+        else:
+            if info.outbound:
+                for kind in TRAFFIC[type(message)].answers:
+                    info.waits.pop(kind, None)
+            deliver(info, message)
+
+    def _keep_until_hello(self, info: LinkInfo, message: Message) -> None:
+        """Keeps a message until its sender is known. Valkey's leaders may send entries or a snapshot before HELLO.
+
+        All links together may keep `max_frame`. Beyond that, links are closed by the rule for unknown links.
+        """
+        info.early.append(message)
+        info.early_bytes += max(len(wire.encode(message)), _MIN_EARLY_BYTES)
+        while True:
+            keeping = [each for each in self.infos.values() if each.early]
+            if sum(each.early_bytes for each in keeping) <= self._context.config.max_frame:
+                return
+            self.close(choose_victim(keeping, lambda each: each.peer_ip), "too much was sent before HELLO")
+
+    def _on_greeting(self, info: LinkInfo, greeting: Hello | Hi, now: float) -> None:
+        """Handles HELLO on an inbound link and HI on an outbound one (PROTOCOL 9)."""
+        if info.outbound is isinstance(greeting, Hello) or info.node_id is not None:
+            self.close(info, f"an unexpected {type(greeting).__name__.upper()}")
+            return
+        self._record_greeting(info, greeting)
+        self._remember_address(greeting.node_id, info.address, is_valkey=greeting.cluster is None)
+        if not info.outbound:  # also before a refusal, because it tells the peer the reason
+            self.send(info, Hi(*self._context.greeting(to_raftfast=greeting.cluster is not None)), now)
+        refusal = self._refusal(info, greeting)
+        if refusal is not None:
+            self._owner.on_link_refused(info, greeting.node_id, refusal)
+            self.close(info, refusal)
+            return
+        info.waits.clear()
+        info.node_id = greeting.node_id
+        self._context.orders.identified.append(info.link)
+        if not info.is_meet:
+            table = self.outbound if info.outbound else self.inbound
+            if info.node_id in table:
+                self.close(table[info.node_id], "replaced by a newer link")
+            table[info.node_id] = info
+        self._owner.on_link_bound(info)
+
+    def _refusal(self, info: LinkInfo, greeting: Hello | Hi) -> str | None:
+        """Returns why the greeting ends the link, or None if it is accepted."""
+        theirs = greeting.cluster
+        ours = self._context.cluster_token
+        if greeting.node_id == self._context.node_id:
+            return "the address leads back to this node itself"
+        if self.is_foreign(info):
+            clusters = f"{theirs or '':.8}…, ours is {ours or '':.8}…"
+            return f"it belongs to another cluster ({clusters}): one of the two must start with an empty folder"
+        if info.outbound and not (info.is_meet or info.is_named) and greeting.node_id != info.target:
+            return f"{info.target} was dialled, but {greeting.node_id} answered"
+        level = self._context.state.level
+        # A former member must still be told that it was forgotten. A fresh node can join the other one's cluster.
+        # `meeting` answers servers of other makes, which name no cluster.
+        if info.level < level and theirs not in (ours, None) and self._context.phase is not Phase.ALONE:
+            release = LEVELS.get(level, VERSION)
+            return f"this cluster is at level {level}: install raftfast {release} or newer there, and check `max_level`"
+        return None
+
+    def _record_greeting(self, info: LinkInfo, greeting: Hello | Hi) -> None:
+        info.cluster = greeting.cluster
+        info.level = max(1, greeting.level)
+        try:
+            address = nodesconf.parse_address(greeting.address)
+        except ParseError as error:
+            self._context.report(f"{greeting.node_id} announces an invalid address: {error.reason}")
+            return
+        aux = dict(address.aux)
+        info.founders = tuple(filter(None, aux.pop("founders", "").split("/")))
+        info.abandoned_foundings = tuple(filter(None, aux.pop("over", "").split("/")))
+        address = replace(address, aux=aux)
+        if address.ip:
+            with suppress(EntryError):  # an address that no entry could contain
+                info.announced = canonical_address(address)[0]
+        else:
+            address = Address(info.peer_ip, address.port, address.cport, address.hostname, address.aux)
+        info.address = address
+
+    def _remember_address(self, node_id: str, address: Address | None, *, is_valkey: bool) -> None:
+        if address is not None:
+            self.heard_addresses.pop(node_id, None)
+            self.heard_addresses[node_id] = address
+            if is_valkey:
+                self.valkey_ids.add(node_id)
+            else:
+                self.valkey_ids.discard(node_id)
+        while len(self.heard_addresses) > 4 * self._context.config.max_unknown_links:
+            oldest = next(iter(self.heard_addresses))
+            del self.heard_addresses[oldest]
+            self.valkey_ids.discard(oldest)

@@ -1,0 +1,147 @@
+"""Linearizable reads on any member: send READ_INDEX to the leader, then wait until the returned index is applied.
+
+The leader's rounds are in `consensus.reads`. A process never uses a number twice, so a leader's answer never confirms
+reads that another leader was asked for (PROTOCOL 5.6).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from raftfast.config import Config
+from raftfast.core.orders import Answer
+from raftfast.errors import NotLinearizable
+from raftfast.hot import batch as hot_batch
+
+__all__ = ["Barriers", "RemoteRead"]
+
+
+class RemoteRead(NamedTuple):
+    """A READ_INDEX from another member, and the link for the answer. Local reads are identified by their number
+    alone."""
+
+    peer: str
+    number: int
+    link: int
+
+
+class _Waiting(NamedTuple):
+    token: Any
+    deadline: float
+    is_forwarded: bool = False
+
+
+class Barriers:
+    """This node's reads: waiting to be sent, sent, or confirmed and waiting for their index to be applied.
+
+    `intake` joins all reads of one turn under one token, as it does for commands. Invariant: each read is in exactly
+    one of these places and is answered once.
+    """
+
+    def __init__(self, config: Config, answer: Callable[[Answer], object], refuse: Callable[[int, int], None]) -> None:
+        """`refuse` raises an error if reads are not accepted."""
+        self._config = config
+        self._answer = answer
+        self.intake = hot_batch.Intake(refuse, 1 << 40, 1 << 60, 1 << 30)
+        self.intake.is_held = True  # a node that was forgotten before it started accepts no reads
+        self.waiting: list[_Waiting] = []
+        self._asked: dict[int, list[_Waiting]] = {}
+        self.confirmed_reads: list[tuple[int, list[_Waiting]]] = []
+        self._number = 0
+        self._not_before = 0.0
+
+    def gather(self, now: float) -> None:
+        """Moves new reads to those that wait to be sent."""
+        for reads in self.intake.take_batches():
+            self.waiting.append(_Waiting(reads, now + self._config.proposal_timeout))
+
+    def add_forwarded(self, token: Any, now: float) -> None:
+        """Adds the read of a client. `token` gets its index once that is committed here: the client applies it."""
+        self.waiting.append(_Waiting(token, now + self._config.proposal_timeout, is_forwarded=True))
+
+    def may_ask(self, now: float) -> bool:
+        """Returns whether to send READ_INDEX now. Only one is outstanding at a time; later reads share the next one."""
+        return bool(self.waiting) and not self._asked and now >= self._not_before
+
+    @property
+    def is_idle(self) -> bool:
+        return not (len(self.intake) or self.waiting or self._asked or self.confirmed_reads)
+
+    def begin_request(self) -> int:
+        """Returns the number for a READ_INDEX that covers all waiting reads."""
+        self._number += 1
+        self._asked[self._number] = self.waiting
+        self.waiting = []
+        return self._number
+
+    def on_confirmed(self, number: int, index: int) -> None:
+        """Marks the reads of `number` as confirmed: they may be answered once `index` is applied.
+
+        They are not answered before the end of the turn, because the node may be reset in it.
+        """
+        batch = self._asked.pop(number, None)
+        if batch is not None:
+            self.confirmed_reads.append((index, batch))
+
+    def serve(self, last_applied: int, commit_index: int = 0) -> None:
+        """Answers the confirmed reads whose index is applied, and the forwarded ones up to `commit_index`.
+
+        Deliver the answers before any other input.
+        """
+        if not self.confirmed_reads:
+            return
+        still = []
+        for index, batch in self.confirmed_reads:
+            left = []
+            for read in batch:
+                if index > (commit_index if read.is_forwarded else last_applied):
+                    left.append(read)
+                else:
+                    self._answer((read.token, index if read.is_forwarded else [index] * read.token.count, None))
+            if left:
+                still.append((index, left))
+        self.confirmed_reads = still
+
+    def on_refused(self, number: int, not_before: float = 0.0) -> None:
+        """Puts the reads of `number` back in the queue. They are sent under another number, after `not_before`."""
+        if number in self._asked:
+            self.waiting = self._asked.pop(number) + self.waiting
+            self._not_before = not_before
+
+    def resend_all(self) -> None:
+        """Sends all outstanding reads again, because the leader or the link to it has changed."""
+        for number in list(self._asked):
+            self.on_refused(number)
+        self._not_before = 0.0
+
+    def take_over(self, former: Barriers, now: float) -> None:
+        """Continues the reads of the client that this process was."""
+        former.gather(now)
+        former.resend_all()
+        self.waiting += former.waiting
+        self.confirmed_reads += former.confirmed_reads
+
+    def expire(self, now: float) -> None:
+        """Answers the reads that no leader has confirmed in time with an error."""
+        if not self.is_idle:
+            self._fail_until(now, now, lambda: NotLinearizable("no leader confirmed the read in time"))
+
+    def fail_all(self, error: Exception) -> None:
+        """Answers all reads with an error, because the node is closed or reset."""
+        self.intake.is_held = True
+        self._fail_until(float("inf"), 0.0, lambda: error)
+
+    def _fail_until(self, deadline: float, now: float, error: Callable[[], Exception]) -> None:
+        """Answers the reads whose time is over at `deadline` with an error."""
+
+        def live(batch: list[_Waiting]) -> list[_Waiting]:
+            for read in batch:
+                if read.deadline <= deadline:
+                    self._answer((read.token, None, error()))
+            return [read for read in batch if read.deadline > deadline]
+
+        self.gather(now)
+        self.waiting = live(self.waiting)
+        self._asked = {number: left for number, batch in self._asked.items() if (left := live(batch))}
+        self.confirmed_reads = [(index, live(batch)) for index, batch in self.confirmed_reads]

@@ -1,0 +1,271 @@
+"""Keeps one outbound link to each wanted node, and dials again with growing delays when a link ends.
+
+The owner decides which nodes are wanted, and when a silent link must be closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import random
+import weakref
+from collections.abc import Callable, Mapping
+from typing import Protocol
+
+from raftfast.config import Config
+from raftfast.errors import NodeClosed
+from raftfast.runtime import descriptors
+
+from .channel import ANOTHER_SECRET, CLOSED, Handshake
+from .link import BEFORE_HI, Link, LinkOwner, call_owner, reason_of
+from .names import is_shared, leads_elsewhere_too, look_up
+from .peer_auth import PeerAuth
+from .stats import LinkStats
+
+__all__ = ["DialOwner", "Dialer", "backoff_delay"]
+
+_FIRST_DELAY = 0.050
+_MAX_DELAY = 1.0
+_DESCRIPTORS_PER_DIAL = 4
+"""Descriptors needed for a dial: one for the link, the others temporarily for name resolution."""
+
+_NO_COMMON_SECRET = "it has no common secret with this node"
+_CLOSED_AT_PROOF = (
+    "closed the link during authentication: it has another secret or none, or no node is behind that port"
+)
+
+_logger = logging.getLogger("raftfast.net")
+
+
+class DialOwner(LinkOwner, Protocol):
+    """A link owner that is also notified of failed dials.
+
+    Each dial leads either to `link_opened`, with a link that has the dialled `key`, or to one `dial_failed`. A dial
+    that `want` or `close` cancels leads to neither.
+    """
+
+    def dial_failed(self, key: str, reason: str, /) -> None: ...
+
+
+def backoff_delay(failures: int, rng: random.Random, first: float, longest: float) -> float:
+    """Returns the seconds to wait before the next dial, after `failures` failed dials in a row.
+
+    The delay is random, in a range that doubles each time: [first, 2 first), [2 first, 4 first), … up to [longest / 2,
+    longest). So nodes that lost the same peer at the same time do not dial it at the same time.
+    """
+    # limits the exponent, since a peer may be away for months
+    upper = min(longest, first * 2.0 ** min(failures + 1, 64))
+    return rng.uniform(max(upper / 2, min(first, longest)), upper)
+
+
+async def _connect(
+    new_protocol: Callable[[], asyncio.Protocol], host: str, port: int, own: list[tuple[str, int]]
+) -> None:
+    """Connects to the first address of a host that accepts. Raises the error of the last one.
+
+    Raises ConnectionError if the host name stands for this machine and for others, such as that of a scaled service.
+    The link could end at any of them, and each process that reached itself would take the name for its own. The same
+    holds if the name has addresses both in `own` and outside it.
+    """
+    ips = await look_up(host)
+    if is_shared(ips):
+        raise ConnectionError(f"{host} leads to {len(ips)} machines, also to this one: give each process its own name")
+    if leads_elsewhere_too(ips, [ip for ip, own_port in own if own_port == port]):
+        reason = f"{host} leads to {len(ips)} addresses, and this process listens on only some of them"
+        raise ConnectionError(f"{reason}: give each process its own name")
+    *others, last = ips
+    loop = asyncio.get_running_loop()
+    for ip in others:
+        with contextlib.suppress(OSError):
+            await loop.create_connection(new_protocol, ip, port)
+            return
+    await loop.create_connection(new_protocol, last, port)
+
+
+class _Target:
+    """An address to which a link is kept."""
+
+    __slots__ = ("address", "failures", "hint", "key", "link", "logged_hint", "task")
+
+    def __init__(self, key: str, address: tuple[str, int]) -> None:
+        self.key = key
+        self.address = address
+        self.failures = 0
+        self.hint = ""
+        """A hint about the secrets from the end of the last dial, or empty."""
+        self.logged_hint = ""
+        """The last hint that was logged. Empty after a HI."""
+        self.link: Link | None = None
+        self.task: asyncio.Task[None] | None = None
+
+
+class Dialer:
+    """Keeps one outbound link to each wanted address.
+
+    - `auth`: if given, a link opens only after its peer has authenticated itself.
+    - `rng`: varies the delays.
+    - `connect_timeout`: seconds for name resolution, TCP, TLS and authentication together. None means T / 2.
+    - `backoff`: the shortest and the longest delay between dials in seconds (PROTOCOL 9).
+
+    Invariants:
+
+    1. Each key has at most one link or one dial in progress.
+    2. After `close`, no task and no socket of the dialer is left.
+    """
+
+    def __init__(
+        self,
+        owner: DialOwner,
+        config: Config,
+        *,
+        rng: random.Random,
+        auth: PeerAuth | None = None,
+        connect_timeout: float | None = None,
+        backoff: tuple[float, float] = (_FIRST_DELAY, _MAX_DELAY),
+    ) -> None:
+        self.stats = LinkStats()
+        self.own_addresses: list[tuple[str, int]] = []
+        """A host name that leads to one of these addresses is dialled only if it leads nowhere else."""
+        self._owner = owner
+        self._config = config
+        self._rng = rng
+        self._auth = auth
+        self._connect_timeout = connect_timeout
+        self._backoff = backoff
+        self._wanted: dict[str, _Target] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        # includes links that no target uses any more, until their sockets are closed
+        self._links: weakref.WeakSet[Link] = weakref.WeakSet()
+        self._handshakes: weakref.WeakSet[Handshake] = weakref.WeakSet()
+        self._closed = False
+
+    def want(self, targets: Mapping[str, tuple[str, int]]) -> None:
+        """Sets which links are kept. `targets` maps keys to (host, bus port).
+
+        New targets are dialled at once. Links to removed or changed targets are closed. **Raises** NodeClosed after
+        `close`.
+        """
+        if self._closed:
+            raise NodeClosed("the dialer is closed")
+        for key, target in list(self._wanted.items()):
+            if key not in targets:
+                self._give_up(self._wanted.pop(key), "no longer wanted")
+            elif target.address != tuple(targets[key]):
+                self._give_up(self._wanted.pop(key), "its address changed")
+        for key, (host, port) in targets.items():
+            if key not in self._wanted:
+                self._wanted[key] = self._start(_Target(key, (host, port)))
+
+    def succeeded(self, key: str) -> None:
+        """Resets the delay for `key`, because its link has received a HI. Unknown keys are ignored."""
+        target = self._wanted.get(key)
+        if target is not None:
+            target.failures = 0
+            target.logged_hint = ""
+            if target.link is not None:
+                target.link.unanswered = False
+
+    async def close(self, reason: str = "the node is closing") -> None:
+        """Stops dialling and closes all links. Returns when all sockets are closed, after at most `LINGER` seconds.
+
+        If the caller is cancelled, the remaining links are cut.
+        """
+        self._closed = True
+        for target in self._wanted.values():
+            self._give_up(target, reason)
+        self._wanted.clear()
+        try:
+            while self._tasks:
+                await asyncio.wait(self._tasks)
+            for link in list(self._links):
+                await link.wait_released()
+        except asyncio.CancelledError:
+            for link in list(self._links):
+                link.abort(reason)
+            raise
+
+    def descriptors(self) -> list[int]:
+        """Returns the file descriptors of all links, including those still connecting."""
+        handshakes = [handshake.descriptor for handshake in self._handshakes]
+        return [*handshakes, *(link.descriptor for link in self._links)]
+
+    def _start(self, target: _Target) -> _Target:
+        task = asyncio.get_running_loop().create_task(self._keep_dialing(target), name=f"raftfast dial {target.key}")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        target.task = task
+        return target
+
+    def _give_up(self, target: _Target, reason: str) -> None:
+        # Close the link before the task ends: it may connect in this turn, and must not reach the owner then.
+        if target.link is not None:
+            target.link.close(reason)
+        if target.task is not None:
+            target.task.cancel()
+
+    async def _keep_dialing(self, target: _Target) -> None:
+        """Dials a target again and again, as long as it is wanted."""
+        while True:
+            await self._dial(target)
+            delay = backoff_delay(target.failures, self._rng, *self._backoff)
+            target.failures += 1
+            await asyncio.sleep(delay)
+
+    async def _dial(self, target: _Target) -> None:
+        """Dials once. Returns when the dial has failed, or when its link has ended."""
+        link = target.link = Link(
+            self._owner,
+            outbound=True,
+            max_frame=self._config.max_frame,
+            max_buffer=self._config.max_link_buffer,
+            key=target.key,
+            stats=self.stats,
+        )
+        self._links.add(link)
+        self.stats.dials += 1
+        try:
+            await self._connect(link, target.address)
+        except BaseException as exc:
+            # any error is a failed dial that is tried again: refused, unknown name, invalid port, …
+            link.abort("no connection in time" if isinstance(exc, TimeoutError) else reason_of(exc))
+            # if a connect is cancelled just as it succeeds, uvloop closes the socket without reporting it
+            link.connection_lost(None)
+            if not isinstance(exc, Exception):
+                raise
+        if link.opened:
+            await link.wait_released()
+            is_mute = link.unanswered and (link.close_reason or "").endswith(BEFORE_HI)
+            self._log_hint(target, f"closed the link{BEFORE_HI}" if is_mute else "")
+            return
+        self.stats.dial_failures += 1
+        is_other = link.close_reason == _NO_COMMON_SECRET
+        self._log_hint(target, _CLOSED_AT_PROOF if is_other else "")
+        call_owner(self._owner.dial_failed, target.key, link.close_reason or "failed")
+
+    def _log_hint(self, target: _Target, hint: str) -> None:
+        """Warns when two dials in a row end with the same hint. Once is normal while a peer starts or stops."""
+        if hint and target.hint == hint != target.logged_hint:
+            target.logged_hint = hint
+            _logger.warning("%s:%d %s", *target.address, hint)
+        target.hint = hint
+
+    async def _connect(self, link: Link, address: tuple[str, int]) -> None:
+        """Connects a link, and authenticates its peer if required."""
+        descriptors.ensure_free(_DESCRIPTORS_PER_DIAL)
+        async with asyncio.timeout(self._connect_timeout or self._config.node_timeout / 2):
+            if self._auth is None:
+                link.unanswered = True
+                await _connect(lambda: link, *address, self.own_addresses)
+                return
+            over: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
+            handshake = Handshake(self._auth, "dialer", lambda: link, over.set_result)
+            self._handshakes.add(handshake)
+            try:
+                await _connect(lambda: handshake, *address, self.own_addresses)
+                reason = await asyncio.shield(over)
+            finally:
+                handshake.end(CLOSED)
+        if reason is not None:
+            no_common = self._auth.keys and reason in (CLOSED, ANOTHER_SECRET)
+            raise ConnectionError(_NO_COMMON_SECRET if no_common else reason)

@@ -1,0 +1,38 @@
+"""Stores a node's data in its folder: `nodes.conf`, the lock file and the app state files.
+
+`Storage` in `store` is the entry point. It builds on `conffile` and `folder`. `snapshot_files` reads and writes
+snapshots, `backup_file` and `repair` serve the command line, and `disk` makes the system calls.
+"""
+
+from __future__ import annotations
+
+from .backup_file import BackupFile, BackupHead, BackupWriter, is_backup
+from .conffile import app_of, inspect, refusal_of
+from .disk import Disk
+from .folder import CONF_NAME, LOCK_NAME, FolderInUse, check_app, refuse_if_in_use
+from .log_store import Loaded, Storage
+from .repair import copy_aside, repair_tail
+from .snapshot_files import IncomingSnapshot, SnapshotFile, SnapshotHead
+
+__all__ = [
+    "CONF_NAME",
+    "LOCK_NAME",
+    "BackupFile",
+    "BackupHead",
+    "BackupWriter",
+    "Disk",
+    "FolderInUse",
+    "IncomingSnapshot",
+    "Loaded",
+    "SnapshotFile",
+    "SnapshotHead",
+    "Storage",
+    "app_of",
+    "check_app",
+    "copy_aside",
+    "inspect",
+    "is_backup",
+    "refusal_of",
+    "refuse_if_in_use",
+    "repair_tail",
+]

@@ -1,0 +1,199 @@
+"""The system calls of the storage, in one object that tests replace.
+
+This module knows neither file names nor contents, and never retries. `store.py` decides what to do about errors.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import stat
+import struct
+import sys
+import time
+from collections.abc import Iterator
+
+from raftfast import portable
+from raftfast.errors import StorageError
+from raftfast.hot import PythonWriter, Writer
+from raftfast.runtime import descriptors
+
+__all__ = ["PIECE_BYTES", "Disk", "check_written", "error_at", "open_new", "read_exactly", "read_pieces", "write_all"]
+
+PIECE_BYTES = 1 << 20
+"""Bytes that are read or copied at a time."""
+
+_EMPTY_PATH = 0x1000
+_BIRTH_TIME = 0x800
+_BIRTH_TIME_AT = 80
+"""Constants of statx(2): the flag for "the descriptor itself", the mask for the birth time, and its offset in the
+result."""
+
+
+class Disk:
+    """The system calls of the storage, one method each.
+
+    Tests replace this object to record calls or to make them fail. Each method raises OSError, and `pwrite` may write
+    less than it was given.
+    """
+
+    def open(self, path: str, flags: int) -> int:
+        return descriptors.use(lambda: os.open(path, flags | os.O_CLOEXEC, 0o600))  # readable by the node's user only
+
+    def close(self, fd: int) -> None:
+        descriptors.close(fd)
+
+    def is_folder(self, path: str) -> bool:
+        return stat.S_ISDIR(os.stat(path).st_mode)
+
+    def is_regular(self, fd: int) -> bool:
+        return stat.S_ISREG(os.fstat(fd).st_mode)
+
+    def size(self, fd: int) -> int:
+        return os.fstat(fd).st_size
+
+    def is_at(self, path: str, fd: int | None = None) -> bool:
+        """Returns whether `path` exists and, if `fd` is given, is the same file."""
+        try:
+            found = os.stat(path)
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        return fd is None or os.path.samestat(found, os.fstat(fd))
+
+    def birth_time(self, fd: int) -> int | None:
+        """Returns when an open file was created, in seconds, or None if that is unknown.
+
+        Some file systems store no fractions.
+        """
+        try:
+            import ctypes  # some builds of Python lack it, and static ones can't open the running program
+
+            statx = getattr(ctypes.CDLL(None), "statx", None)  # neither Python 3.11 nor an old libc has it
+        except (ImportError, OSError):
+            return None
+        found = ctypes.create_string_buffer(256)
+        if statx is None or statx(fd, b"", _EMPTY_PATH, _BIRTH_TIME, found) != 0:
+            return None
+        (known,), (seconds,) = struct.unpack_from("I", found), struct.unpack_from("q", found, _BIRTH_TIME_AT)
+        return int(seconds) if known & _BIRTH_TIME else None
+
+    def pread(self, fd: int, size: int, offset: int) -> bytes:
+        return os.pread(fd, size, offset)
+
+    def pwrite(self, fd: int, data: bytes, offset: int) -> int:
+        return os.pwrite(fd, data, offset)
+
+    def writer(self) -> Writer:
+        """Returns a thread that writes and syncs for an event loop.
+
+        It bypasses `pwrite` and `fdatasync` of this object. A test that replaces them returns `PythonWriter(self)`
+        here.
+        """
+        return descriptors.use(PythonWriter if _has_green_threads() else Writer)
+
+    def ftruncate(self, fd: int, size: int) -> None:
+        os.ftruncate(fd, size)
+
+    def fsync(self, fd: int) -> None:
+        portable.fsync(fd)
+
+    def fdatasync(self, fd: int) -> None:
+        portable.fdatasync(fd)
+
+    def rename(self, source: str, target: str) -> None:
+        os.rename(source, target)
+
+    def unlink(self, path: str) -> None:
+        os.unlink(path)
+
+    def mkdir(self, path: str) -> None:
+        os.mkdir(path, 0o700)
+
+    def names(self, path: str) -> list[str]:
+        return os.listdir(path)
+
+    def fsync_folder(self, path: str) -> None:
+        """Makes the names in a folder durable, after files were created, renamed or removed."""
+        fd = descriptors.use(lambda: os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
+        try:
+            portable.fsync(fd)
+        finally:
+            descriptors.close(fd)
+
+    def free_bytes(self, path: str) -> int:
+        """Returns how many bytes this process may still write to the file system of a folder."""
+        found = os.statvfs(path)
+        return found.f_bavail * found.f_frsize
+
+    def lock(self, fd: int) -> bool:
+        """Tries to lock an open file exclusively, without waiting.
+
+        Returns whether it did. Closing the file unlocks it.
+        """
+        try:
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+        return True
+
+
+def _has_green_threads() -> bool:
+    """Returns whether gevent has replaced threads: all run in one, which the compiled `Writer` would block."""
+    gevent = sys.modules.get("gevent.monkey")
+    return gevent is not None and gevent.is_module_patched("threading")
+
+
+def open_new(disk: Disk, prefix: str) -> tuple[str, int]:
+    """Creates an empty file named `prefix` and an unused number. Returns its path and descriptor. Raises OSError."""
+    stamp = time.time_ns() // 1_000_000
+    while True:
+        path = f"{prefix}{stamp}"
+        try:
+            return path, disk.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        except FileExistsError:
+            stamp += 1
+
+
+def write_all(disk: Disk, fd: int, data: bytes, offset: int) -> None:
+    """Writes all of `data` in one call, or raises OSError."""
+    check_written(disk.pwrite(fd, data, offset), len(data))
+
+
+def check_written(written: int, size: int) -> None:
+    """Raises OSError unless `written`, the result of a write of `size` bytes, is `size`. Negative results are error
+    numbers.
+
+    A short write is an error and is never continued: it means that the disk is full, or that a limit was reached.
+    """
+    if written < 0:
+        raise OSError(-written, os.strerror(-written))
+    if written != size:
+        raise OSError(errno.EIO, f"short write ({written} of {size} bytes): the disk is full, or a limit was reached")
+
+
+def read_exactly(disk: Disk, fd: int, size: int, offset: int) -> bytes:
+    """Returns `size` bytes at `offset`. Raises OSError if the file ends before."""
+    data = disk.pread(fd, size, offset)
+    if len(data) == size:
+        return data
+    parts = [data]
+    left = size - len(data)
+    while data and left:
+        data = disk.pread(fd, left, offset + size - left)
+        parts.append(data)
+        left -= len(data)
+    if left:
+        raise OSError(errno.EIO, f"the file ends {left} bytes too early")
+    return b"".join(parts)
+
+
+def read_pieces(disk: Disk, fd: int, start: int, stop: int) -> Iterator[bytes]:
+    """Yields the bytes from `start` to `stop` in pieces of at most 1 MiB. Raises OSError if the file ends before."""
+    for offset in range(start, stop, PIECE_BYTES):
+        yield read_exactly(disk, fd, min(PIECE_BYTES, stop - offset), offset)
+
+
+def error_at(path: str, error: OSError) -> StorageError:
+    """Returns the StorageError for a failed system call on `path`."""
+    return StorageError(f"{path}: {error.strerror or error}")

@@ -1,0 +1,415 @@
+"""A node's folder: its lock, and its app state files.
+
+All calls block and may be made from any thread. This module knows neither the contents of the app state files nor
+`nodes.conf`, and makes all system calls through `Disk`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import secrets
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+
+from raftfast.errors import InvariantViolation, SnapshotError, StorageError
+from raftfast.hot import nodesconf
+from raftfast.records import AppFile
+from raftfast.runtime import descriptors
+
+from .disk import PIECE_BYTES, Disk, error_at, read_pieces, write_all
+
+__all__ = ["CONF_NAME", "LOCK_NAME", "AppWriter", "Folder", "FolderInUse", "check_app", "refuse_if_in_use"]
+
+CONF_NAME = "nodes.conf"
+LOCK_NAME = "raftfast.lock"
+
+_MARK = re.compile(rb"made [0-9]+\n")
+_TEMPORARY = re.compile(re.escape(CONF_NAME) + r"\.tmp-[0-9]+-[0-9]+")
+_APP_NAME = re.compile(r"app-[0-9]{1,20}-[0-9a-f]{16}")
+
+
+def check_app(directory: str, app: AppFile, disk: Disk | None = None) -> None:
+    """Reads a whole app state file. Raises StorageError if it is missing or does not match `app`."""
+    disk = disk or Disk()
+    path = os.path.join(directory, app.name)
+    try:
+        fd = disk.open(path, os.O_RDONLY)
+    except OSError as error:
+        raise StorageError(f"{path}: can't open the app state file that nodes.conf names: {error.strerror}") from error
+    try:
+        size = disk.size(fd)
+        if size != app.length:
+            raise StorageError(f"{path}: the app state file has {size} bytes, nodes.conf says {app.length}")
+        crc = 0
+        for piece in read_pieces(disk, fd, 0, size):
+            crc = nodesconf.crc64(piece, crc)
+        if crc != app.crc:
+            raise StorageError(
+                f"{path}: the app state file has the checksum {crc:016x}, nodes.conf says {app.crc:016x}"
+            )
+    except OSError as error:
+        raise error_at(path, error) from error
+    finally:
+        disk.close(fd)
+
+
+class FolderInUse(StorageError):
+    """Another process has locked the folder. `pid` is its id, or 0 if that is not known."""
+
+    pid = 0
+
+
+def _lock(disk: Disk, fd: int, folder: str) -> None:
+    if not disk.lock(fd):
+        pid = disk.pread(fd, 32, 0).partition(b"\n")[0]
+        who = f" (pid {pid.decode()})" if pid.isdigit() else ""
+        if pid == b"%d" % os.getppid():
+            error = FolderInUse(
+                f"{folder} is in use by the parent of this process{who}: if a reloader runs the program twice, turn it "
+                'off (Flask: use_reloader=False, Django: --noreload), or pass mode="auto"'
+            )
+        else:
+            error = FolderInUse(
+                f"{folder} is in use by another process{who}: each member needs its own folder; workers that share one "
+                'need mode="auto", and scripts mode="client"'
+            )
+        error.pid = int(pid) if pid.isdigit() else 0
+        raise error
+
+
+def refuse_if_in_use(directory: str) -> None:
+    """Raises StorageError if another process is using the folder. Changes nothing."""
+    disk = Disk()
+    try:
+        fd = disk.open(os.path.join(directory, LOCK_NAME), os.O_RDWR)  # NFS locks only files open for writing
+    except OSError:
+        return
+    try:
+        _lock(disk, fd, directory)
+    finally:
+        disk.close(fd)
+
+
+class Folder:
+    """A folder that this process has locked, and a record of which app state files are still needed.
+
+    Invariants:
+
+    1. The lock is held from the constructor to `close`. The lock file is never renamed or removed.
+    2. An app state file is not removed while it is *held* (being written, or written but neither stored nor discarded),
+       *pinned* (being sent or read) or *current* (named by the durable `nodes.conf`).
+    3. A file that is none of these is never used again: only new names are held, and only needed files are pinned.
+
+    The methods for app state files may be called from any thread.
+    """
+
+    def __init__(self, directory: str | os.PathLike[str], disk: Disk | None = None) -> None:
+        self.directory = os.fspath(directory)
+        self.disk = disk or Disk()
+        self.failed: StorageError | None = None
+        """The error after which the content of the node's file is uncertain. Nothing more is written then."""
+        self.current: AppFile | None = None
+        self._closed = False
+        self._guard = threading.Lock()
+        self._held: set[str] = set()
+        self._pins: Counter[str] = Counter()
+        self._old_lock_fds: list[int] = []
+        """Locks still held on earlier copies of this folder that were moved or deleted."""
+        self._make()
+        self._lock_fd = self._take_lock()
+        descriptors.hold()
+
+    def close(self) -> None:
+        """Closes the lock file, which unlocks the folder. Idempotent."""
+        self._closed = True
+        if self._lock_fd >= 0:
+            left = [*self._old_lock_fds, self._lock_fd]
+            self._lock_fd = -1
+            for fd in left:
+                # the descriptor is closed and the lock is gone in spite of the error
+                with contextlib.suppress(OSError):
+                    self.disk.close(fd)
+            descriptors.release()
+
+    def _refuse_if_unusable(self) -> None:
+        if self.failed is not None:
+            raise StorageError(str(self.failed)) from self.failed
+        if self._closed:
+            raise StorageError(f"{self.directory} is closed")
+
+    def file(self, name: str) -> str:
+        return os.path.join(self.directory, name)
+
+    def _make(self) -> None:
+        """Creates the folder if it does not exist. Does not create its parents, so that a mistyped path is noticed."""
+        try:
+            if not self.disk.is_folder(self.directory):
+                raise StorageError(f"{self.directory} is not a folder")
+            return
+        except FileNotFoundError:
+            pass
+        except OSError as error:
+            raise error_at(self.directory, error) from error
+        try:
+            with contextlib.suppress(FileExistsError):  # another process has just created it: the lock decides
+                self.disk.mkdir(self.directory)
+            self.disk.fsync_folder(os.path.dirname(os.path.abspath(self.directory)))
+        except FileNotFoundError as error:
+            raise StorageError(f"{self.directory}: the folder above it does not exist") from error
+        except OSError as error:
+            raise error_at(self.directory, error) from error
+
+    def _take_lock(self) -> int:
+        path = self.file(LOCK_NAME)
+        try:
+            fd = self.disk.open(path, os.O_RDWR | os.O_CREAT)
+        except OSError as error:
+            raise error_at(path, error) from error
+        try:
+            _lock(self.disk, fd, self.directory)
+            mark = self.disk.pread(fd, 64, 0).partition(b"\n")[2]
+            self._mark = mark if _MARK.fullmatch(mark) else b""  # it was not synced, so a crash may have left anything
+            self._write_lock_file(fd)
+        except BaseException as error:
+            self.disk.close(fd)
+            if isinstance(error, OSError):
+                raise error_at(path, error) from error
+            raise
+        return fd
+
+    def _write_lock_file(self, fd: int) -> None:
+        """Writes the process id and the mark into the lock file."""
+        text = b"%d\n%b" % (os.getpid(), self._mark)
+        write_all(self.disk, fd, text, 0)
+        self.disk.ftruncate(fd, len(text))
+
+    def claim(self, *, is_fresh: bool) -> None:
+        """Marks the folder as this node's, by writing the creation time of the lock file into it.
+
+        Copies of the folder have a lock file with another creation time. Unlike device and inode numbers, the creation
+        time survives mounting a volume again. Raises StorageError if the mark does not match, unless the folder is
+        empty. If the file system does not provide creation times, nothing is marked.
+        """
+        born = self.disk.birth_time(self._lock_fd)
+        mark = b"" if born is None else b"made %d\n" % born
+        if self._mark and mark and self._mark != mark and not is_fresh:
+            raise StorageError(
+                f"{self.directory} is a copy of a node's folder: two nodes with the same id can make the cluster "
+                "lose data. If it was moved here and the original is gone for good, remove "
+                f"{self.file(LOCK_NAME)} and start again; otherwise start in an empty folder, "
+                "and the node joins with a new id"
+            )
+        self._mark = mark
+        self._write_lock_file(self._lock_fd)
+
+    def reclaim(self) -> None:
+        """Creates and locks the folder again after it was removed or moved while the node was running.
+
+        A moved folder stays locked while this node lives, and is marked as a copy. Raises StorageError if another
+        process is using the new folder.
+        """
+        self._make()
+        if not self.disk.is_at(self.file(LOCK_NAME), self._lock_fd):
+            new = self._take_lock()
+            self._mark = b"made 0\n"
+            self._write_lock_file(self._lock_fd)
+            self._old_lock_fds.append(self._lock_fd)
+            self._lock_fd = new
+            self.claim(is_fresh=True)
+
+    # App state files
+
+    def app_file_names(self) -> list[str]:
+        """Returns the names of all existing app state files, whether needed or not."""
+        return sorted(filter(_APP_NAME.fullmatch, self.disk.names(self.directory)))
+
+    def write_app(self, index: int, pieces: Iterable[bytes], cancelled: Callable[[], bool] = lambda: False) -> AppFile:
+        """Writes an app state file durably under a new name. The file is held until it is stored or discarded.
+
+        **Raises** StorageError if the disk fails, and SnapshotError if `cancelled()` returns true. Exceptions of
+        `pieces` pass through. In each case the file is removed, and the storage can still be used.
+        """
+        self._refuse_if_unusable()
+        writer = AppWriter(self, index)
+        try:
+            for piece in pieces:
+                if cancelled():
+                    raise SnapshotError("writing the app state was cancelled")
+                writer.write(piece)
+            return writer.finish()
+        except BaseException:
+            writer.abandon()
+            raise
+
+    def read_app(self, app: AppFile) -> Iterator[bytes]:
+        """Yields the bytes of an app state file in pieces of at most 1 MiB. The file is pinned meanwhile."""
+        self.pin(app)
+        try:
+            path = self.file(app.name)
+            fd = -1
+            try:
+                fd = self.disk.open(path, os.O_RDONLY)
+                yield from read_pieces(self.disk, fd, 0, app.length)
+            except OSError as error:
+                raise error_at(path, error) from error
+            finally:
+                if fd >= 0:
+                    self.disk.close(fd)
+        finally:
+            self.unpin(app)
+
+    def hold_new(self, index: int) -> str:
+        """Returns a new, unique name for an app state file, and holds it."""
+        name = f"app-{index}-{secrets.token_hex(8)}"
+        with self._guard:
+            self._held.add(name)
+        return name
+
+    def is_needed(self, name: str) -> bool:
+        """Returns whether an app state file is held, pinned or current."""
+        with self._guard:
+            return self._is_needed(name)
+
+    def _is_needed(self, name: str) -> bool:
+        return name in self._held or name in self._pins or (self.current is not None and self.current.name == name)
+
+    def hold(self, app: AppFile) -> None:
+        """Holds an app state file that is about to be stored. Raises InvariantViolation if it may have been removed."""
+        with self._guard:
+            if not self._is_needed(app.name):
+                raise InvariantViolation(f"{app.name} was discarded, or never written here, so it can't be stored")
+            self._held.add(app.name)
+
+    def pin(self, app: AppFile) -> None:
+        """Keeps an app state file until `unpin`.
+
+        Calls may be nested. Raises StorageError if the file may have been removed.
+        """
+        with self._guard:
+            if not self._is_needed(app.name):
+                raise StorageError(f"{self.file(app.name)} is no longer kept")
+            self._pins[app.name] += 1
+
+    def unpin(self, app: AppFile) -> None:
+        """Undoes one `pin`, and removes the file if it is not needed any more. Removing a large file may block."""
+        with self._guard:
+            if app.name not in self._pins:
+                raise InvariantViolation(f"{app.name} is not pinned")
+            if self._pins[app.name] == 1:
+                del self._pins[app.name]
+            else:
+                self._pins[app.name] -= 1
+            unneeded = not self._is_needed(app.name)
+        if unneeded:
+            self.remove(app.name)
+
+    def discard_app(self, app: AppFile) -> None:
+        """Marks a written app state file as not to be stored. It is removed as soon as it is no longer pinned.
+
+        Does nothing if the file has been stored.
+        """
+        self.release_name(app.name)
+
+    def release_name(self, name: str) -> None:
+        """Stops holding a name, and removes the file if it is not needed any more."""
+        with self._guard:
+            self._held.discard(name)
+            unneeded = not self._is_needed(name)
+        if unneeded:
+            self.remove(name)
+
+    def adopt(self, app: AppFile | None) -> None:
+        """Records that the durable `nodes.conf` now names `app`. `sweep` removes the previous file."""
+        with self._guard:
+            self.current = app
+            if app is not None:
+                self._held.discard(app.name)
+
+    def sweep(self) -> None:
+        """Removes unneeded app state files, and temporary files that an interrupted rewrite has left.
+
+        Call it only when `nodes.conf` is durable: until then the file that it named before is needed (PROTOCOL 11).
+        Errors are ignored, and the next sweep tries again.
+        """
+        with contextlib.suppress(OSError):
+            for name in sorted(self.disk.names(self.directory)):
+                if _TEMPORARY.fullmatch(name) or (_APP_NAME.fullmatch(name) and not self.is_needed(name)):
+                    self.remove(name)
+
+    def remove(self, name: str) -> None:
+        """Removes an unneeded file. Errors are ignored, and the next sweep tries again."""
+        with contextlib.suppress(OSError):
+            self.disk.unlink(self.file(name))
+
+
+class AppWriter:
+    """Writes an app state file: call `write` for each piece, then `finish` or `abandon`. For one thread at a time."""
+
+    def __init__(self, folder: Folder, index: int) -> None:
+        self._folder = folder
+        self._name = folder.hold_new(index)
+        self._buffer = bytearray()
+        self._written = 0
+        self.crc = 0
+        self._fd = -1
+        try:
+            self._fd = folder.disk.open(folder.file(self._name), os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        except OSError as error:
+            self.abandon()
+            raise error_at(folder.file(self._name), error) from error
+
+    def write(self, piece: bytes) -> None:
+        """Adds a piece. Small pieces are collected, so that a state with many small pieces needs few system calls.
+
+        A large piece is processed in parts, because copying and checksumming it blocks all other threads.
+        """
+        if len(piece) <= PIECE_BYTES:
+            self._buffer_part(piece)
+            return
+        view = memoryview(piece)
+        for start in range(0, len(piece), PIECE_BYTES):
+            self._buffer_part(view[start : start + PIECE_BYTES])
+
+    def _buffer_part(self, part: bytes | memoryview) -> None:
+        self._buffer += part
+        if len(self._buffer) >= PIECE_BYTES:
+            self.flush()
+
+    def flush(self) -> None:
+        """Writes the collected bytes, so that `crc` covers all of them."""
+        if not self._buffer:
+            return
+        data = bytes(self._buffer)
+        self._buffer.clear()
+        try:
+            write_all(self._folder.disk, self._fd, data, self._written)
+        except OSError as error:
+            raise error_at(self._folder.file(self._name), error) from error
+        self._written += len(data)
+        self.crc = nodesconf.crc64(data, self.crc)
+
+    def finish(self) -> AppFile:
+        """Makes the file and its name durable. Raises StorageError; the caller must then call `abandon`."""
+        self.flush()
+        disk = self._folder.disk
+        try:
+            disk.fsync(self._fd)
+            fd = self._fd
+            self._fd = -1
+            disk.close(fd)
+            disk.fsync_folder(self._folder.directory)
+        except OSError as error:
+            raise error_at(self._folder.file(self._name), error) from error
+        return AppFile(self._name, self._written, self.crc)
+
+    def abandon(self) -> None:
+        """Closes and removes the file, unless it has been stored or pinned. Idempotent."""
+        if self._fd >= 0:
+            fd = self._fd
+            self._fd = -1
+            with contextlib.suppress(OSError):
+                self._folder.disk.close(fd)
+        self._folder.release_name(self._name)
