@@ -12,7 +12,7 @@ import pytest
 
 from raftfast.typed import fifo
 from raftfast.typed.fifo import Fifo, in_order
-from raftfast.typed.job_tables import JobTables, names_of
+from raftfast.typed.queue_tables import JobTables, names_of
 
 
 def test_fifo_keeps_the_order_of_an_ordered_dict(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from raftfast.errors import Dropped
-from raftfast.typed import lifetimes
+from raftfast.typed import expiry
 from raftfast.typed.tables import Tables
 
 
@@ -90,7 +90,7 @@ def test_many_keys_that_expire_at_once_are_removed_in_parts() -> None:
 
 
 def test_only_a_leader_removes_expired_keys_and_tries_again_after_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lifetimes, "_PAUSE", 0.0)
+    monkeypatch.setattr(expiry, "_PAUSE", 0.0)
     keys, steps = list(range(10)), list[str]()
 
     async def end(found: list[int]) -> None:
@@ -104,7 +104,7 @@ def test_only_a_leader_removes_expired_keys_and_tries_again_after_an_error(monke
         return len(steps) > 2
 
     async def main() -> None:
-        sweeping = asyncio.ensure_future(lifetimes.sweep(lambda: keys[:5], leads, end))
+        sweeping = asyncio.ensure_future(expiry.sweep(lambda: keys[:5], leads, end))
         while keys:
             await asyncio.sleep(0)
         sweeping.cancel()

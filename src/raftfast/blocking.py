@@ -24,7 +24,7 @@ from . import node as _node
 from .config import Config
 from .core.metadata.view import ClusterView
 from .errors import LeaseLost, NodeClosed, ProposalTimeout, RaftError, TimedOut
-from .node import changes, session, signals
+from .node import cluster_calls, session, signals
 from .node.arguments import NodeOptions
 from .node.environment import with_environment
 from .node.loop_thread import LoopThread, timeout
@@ -365,16 +365,16 @@ class Session(_Wrapper[session.Session]):
 # ---------------------------------------------------------------------- the node
 
 
-class ValkeyCluster(_Wrapper[changes.ValkeyCluster]):
+class ValkeyCluster(_Wrapper[cluster_calls.ValkeyCluster]):
     """The calls that run a cluster of Valkey-compatible servers. Returned by `Node.valkey`."""
 
-    add_slots = _waits(changes.ValkeyCluster.add_slots)
-    del_slots = _waits(changes.ValkeyCluster.del_slots)
-    move_slots = _waits(changes.ValkeyCluster.move_slots)
-    open_slot = _waits(changes.ValkeyCluster.open_slot)
-    replicate = _waits(changes.ValkeyCluster.replicate)
-    failover = _waits(changes.ValkeyCluster.failover)
-    announce = _waits(changes.ValkeyCluster.announce)
+    add_slots = _waits(cluster_calls.ValkeyCluster.add_slots)
+    del_slots = _waits(cluster_calls.ValkeyCluster.del_slots)
+    move_slots = _waits(cluster_calls.ValkeyCluster.move_slots)
+    open_slot = _waits(cluster_calls.ValkeyCluster.open_slot)
+    replicate = _waits(cluster_calls.ValkeyCluster.replicate)
+    failover = _waits(cluster_calls.ValkeyCluster.failover)
+    announce = _waits(cluster_calls.ValkeyCluster.announce)
 
 
 class Node(_Wrapper[_node.Node[Any]], Generic[S]):

@@ -20,7 +20,7 @@ from .errors import NodeClosed
 from .hot import batch
 from .node import Node
 from .node.internals import engine_of, tables_of
-from .typed.job_tables import JobTables, names_of
+from .typed.queue_tables import JobTables, names_of
 from .version import VERSION
 
 __all__ = ["NodeCollector", "look_at"]

@@ -17,7 +17,7 @@ from raftfast.cli import govern, run
 from raftfast.cli.node_process import HOST, NodeProcess, unused_ports
 from raftfast.cli.stored import Stored
 from raftfast.core.member import Origin
-from raftfast.node.desk import AdminRequests
+from raftfast.node.admin_requests import AdminRequests
 from raftfast.records import Address
 from raftfast.runtime import storage
 

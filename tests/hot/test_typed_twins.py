@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from raftfast.typed.encoding import Form
+from raftfast.typed.expiry import Lifetimes
 from raftfast.typed.fifo import Fifo
-from raftfast.typed.lifetimes import Lifetimes
 from twins import load_twin
 
 

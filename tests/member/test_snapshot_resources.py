@@ -12,7 +12,7 @@ from wiring import Host, Wiring
 from raftfast.core.consensus import Standing
 from raftfast.core.member import Capture, Orders, PieceRead
 from raftfast.messages import AppendEntries, Message, SnapshotPiece
-from raftfast.runtime.transfers import Transfers
+from raftfast.runtime.install_snapshot_io import Transfers
 
 PIECE = 50
 LIMITS: dict[str, Any] = {

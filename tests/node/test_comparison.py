@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 import raftfast
-from raftfast.runtime import comparison
+from raftfast.runtime import state_comparison
 from raftfast.testing import Cluster
 from raftfast.valkey.store import KeyValueStore, encode_command
 
@@ -66,8 +66,8 @@ class Changing(Compared):
 
 @pytest.fixture(autouse=True)
 def _often(monkeypatch) -> None:
-    monkeypatch.setattr(comparison, "_PAUSE", 0.05)
-    monkeypatch.setattr(comparison, "_PAUSE_FACTOR", 1)
+    monkeypatch.setattr(state_comparison, "_PAUSE", 0.05)
+    monkeypatch.setattr(state_comparison, "_PAUSE_FACTOR", 1)
 
 
 def counted(cluster: Cluster, name: str) -> int:

@@ -123,9 +123,9 @@ def test_lock_is_lost_in_a_pause_if_its_renewal_is_not_committed(run, tmp_path: 
 
 
 def test_large_states_are_compared_with_one_member_at_a_time(run, tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("raftfast.runtime.comparison._PAUSE", 0.02)
-    monkeypatch.setattr("raftfast.runtime.comparison._PAUSE_FACTOR", 0)
-    monkeypatch.setattr("raftfast.runtime.comparison._PAUSE_AFTER_DIFFERENCE", 0)
+    monkeypatch.setattr("raftfast.runtime.state_comparison._PAUSE", 0.02)
+    monkeypatch.setattr("raftfast.runtime.state_comparison._PAUSE_FACTOR", 0)
+    monkeypatch.setattr("raftfast.runtime.state_comparison._PAUSE_AFTER_DIFFERENCE", 0)
     monkeypatch.setattr("raftfast.core.apply_pause._NOTICE_HEARTBEATS", 0)
 
     async def main() -> None:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftfast.errors import Expired, RaftError, Rejected
-from raftfast.node import changes
+from raftfast.node import cluster_calls
 from raftfast.testing import SimulationFailure
 from raftfast.testing.administrators import Administrators
 from raftfast.testing.change_history import ChangeCall, Goal, check_history
@@ -60,15 +60,15 @@ async def do_not_wait(*args: Any) -> None:
     """Stands for a wait that is left out."""
 
 
-def pause_only_once(call: Any, *args: Any, wait: Callable[..., Any] = changes._wait_for_writes) -> Any:
+def pause_only_once(call: Any, *args: Any, wait: Callable[..., Any] = cluster_calls._wait_for_writes) -> Any:
     is_first = not hasattr(call, "has_paused")
     call.has_paused = True
     return wait(call, *args) if is_first else do_not_wait()
 
 
 BROKEN = {
-    "no barrier": (changes._Call, "_wait_for_commits", do_not_wait, SLOTS, "never held then"),
-    "no second pause": (changes, "_wait_for_writes", pause_only_once, SHARDS, r"lost \d+ writes"),
+    "no barrier": (cluster_calls._Call, "_wait_for_commits", do_not_wait, SLOTS, "never held then"),
+    "no second pause": (cluster_calls, "_wait_for_writes", pause_only_once, SHARDS, r"lost \d+ writes"),
 }
 
 

@@ -9,8 +9,8 @@ from raftfast.testing.callers import Callers
 from raftfast.typed import locks
 from raftfast.typed.ages import Ages
 from raftfast.typed.fifo import Fifo
-from raftfast.typed.job_tables import LAST, Policy
-from raftfast.typed.workers import Workers
+from raftfast.typed.queue_tables import LAST, Policy
+from raftfast.typed.queue_workers import Workers
 
 
 @pytest.mark.raft_seeds(1)

@@ -20,7 +20,7 @@ from raftfast.config import Config
 from raftfast.core.replication.links import TOOLS
 from raftfast.messages import Message, Module
 from raftfast.node.access import Access
-from raftfast.node.desk import ANSWER, PIECE, QUESTION
+from raftfast.node.admin_requests import ANSWER, PIECE, QUESTION
 from raftfast.node.environment import arguments_in_environment
 from raftfast.runtime.net import Dialer, Link, PeerAuth
 from raftfast.runtime.net.link import BEFORE_HI

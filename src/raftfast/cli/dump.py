@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from raftfast.node.access import Access
-from raftfast.typed.job_tables import JobTables, Names, names_of
+from raftfast.typed.queue_tables import JobTables, Names, names_of
 
 from .backup import fetch_from_bus
 from .bus import access_options, open_bus, path_of

@@ -20,8 +20,8 @@ from raftfast.node.environment import arguments_in_environment
 from raftfast.records import Address, NodesConf
 from raftfast.runtime import storage
 from raftfast.typed.encoding import parsed
-from raftfast.typed.job_tables import JobTables
 from raftfast.typed.program import Program
+from raftfast.typed.queue_tables import JobTables
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, split_snapshot
 
 __all__ = ["Stored", "read_stored", "value_of"]

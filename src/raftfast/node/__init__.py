@@ -4,7 +4,7 @@
 environment.
 """
 
-from .changes import ValkeyCluster
+from .cluster_calls import ValkeyCluster
 from .node import Node
 from .session import Session
 

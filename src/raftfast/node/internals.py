@@ -6,7 +6,7 @@ from collections.abc import Awaitable
 from typing import Any
 
 from raftfast.runtime.engine import Engine
-from raftfast.typed.job_tables import JobTables
+from raftfast.typed.queue_tables import JobTables
 
 from .node import Node
 

@@ -29,13 +29,13 @@ from raftfast.hot import COMPILED
 from raftfast.records import NodeRecord, OpenSlots
 from raftfast.runtime import procedures
 from raftfast.runtime.clocks import ClockWatch
-from raftfast.runtime.comparison import Comparison
 from raftfast.runtime.engine import Engine
-from raftfast.runtime.modules import Modules
+from raftfast.runtime.module_messages import Modules
 from raftfast.runtime.net import Listener, PeerAuth, check_free, listen
 from raftfast.runtime.opening import Opened, give_up, new_id, open_member
 from raftfast.runtime.pubsub import Messages, PubSub, encoded, new_message
 from raftfast.runtime.ready import is_ready, leads
+from raftfast.runtime.state_comparison import Comparison
 from raftfast.runtime.storage import refuse_if_in_use
 from raftfast.runtime.wait_uncancelled import wait_uncancelled
 from raftfast.statemachine import StateMachine
@@ -44,6 +44,7 @@ from raftfast.typed.shared import Machine, N, NodeCalls, S, Shared
 
 from . import forked
 from .access import Access, Secret
+from .admin_requests import AdminRequests
 from .arguments import (
     NodeOptions,
     checked_config,
@@ -56,9 +57,8 @@ from .arguments import (
     is_hidden,
 )
 from .backup import Backup
-from .changes import MembershipCalls
+from .cluster_calls import MembershipCalls
 from .context_task import ContextTask
-from .desk import AdminRequests
 from .environment import with_environment
 from .lifespan import lifespan
 from .observe import digest_steps, leader_of, members_of, status_of, unjoined_at

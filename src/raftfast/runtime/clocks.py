@@ -13,7 +13,7 @@ import time
 from raftfast.messages import Module
 
 from .engine import Engine
-from .modules import Modules
+from .module_messages import Modules
 
 __all__ = ["ClockWatch"]
 

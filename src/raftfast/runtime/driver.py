@@ -26,14 +26,14 @@ from raftfast.hot import Offload, batch, lead
 from raftfast.messages import AppendEntries, Message, Module
 from raftfast.statemachine import LeveledMachine, LiveSnapshot
 
+from .client_feeds import Feeds
 from .command_context import new_command_context
 from .compaction import Compaction
 from .disk_space import DiskMonitor, DiskSpace
-from .feeds import Feeds
 from .group_commit import Rewrite, join_jobs
+from .install_snapshot_io import Transfers
 from .node_log import NodeLog
 from .storage import Storage
-from .transfers import Transfers
 from .world import Link, Worker, World
 
 __all__ = ["Driver"]

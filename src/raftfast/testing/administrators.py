@@ -18,7 +18,7 @@ from raftfast.core.membership.roles import DataPlane
 from raftfast.core.metadata.entries import Failover, SlotChange, parse_entry
 from raftfast.core.metadata.members import ClusterMember
 from raftfast.errors import RaftError
-from raftfast.node.changes import MembershipCalls
+from raftfast.node.cluster_calls import MembershipCalls
 from raftfast.runtime.engine import Engine
 
 from .change_history import ChangeCall, Goal, check_history

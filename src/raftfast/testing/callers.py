@@ -14,9 +14,9 @@ from random import Random
 from raftfast.errors import RaftError
 from raftfast.typed.containers import SharedDict
 from raftfast.typed.locks import Lease, Lock, singleton
+from raftfast.typed.queue_workers import hand_back
 from raftfast.typed.router import TABLES
 from raftfast.typed.tables import Tables
-from raftfast.typed.workers import hand_back
 
 from .faults import draw_config, draw_faults
 from .invariants import BrokenInvariant

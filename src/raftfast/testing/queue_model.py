@@ -1,6 +1,6 @@
 """A plain model of queues and expiry, which follows the commands of a simulated cluster.
 
-It shares no code with `typed/job_tables.py`. After each command, it compares its lists with the tables of the member
+It shares no code with `typed/queue_tables.py`. After each command, it compares its lists with the tables of the member
 that applied the command first.
 """
 

@@ -19,7 +19,7 @@ from raftfast.hot import typed
 from raftfast.runtime.engine import Engine
 
 from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH
-from .job_tables import JobTables
+from .queue_tables import JobTables
 from .tables import Item, Tables, Write
 from .values import SetIndex, values_of
 from .watchers import Watcher

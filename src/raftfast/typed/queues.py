@@ -19,10 +19,10 @@ from raftfast.errors import LeaseLost, NodeClosed, RaftError, Rejected
 
 from .containers import TableAccess, Typed, checked_ttl
 from .fifo import in_order
-from .job_tables import FIRST, LAST, Policy
 from .locks import WITHOUT_LEADER, Held
+from .queue_tables import FIRST, LAST, Policy
+from .queue_workers import Offer, Workers
 from .tables import Write
-from .workers import Offer, Workers
 
 __all__ = ["MAX_PAUSE", "PAUSE", "FailedJob", "Job", "SharedQueue"]
 

@@ -15,9 +15,9 @@ from raftfast.hot import typed
 from raftfast.statemachine import LeveledMachine, LiveSnapshot
 from raftfast.version import VERSION
 
-from .job_tables import JobTables
 from .plan import Conversion
 from .program import Program, is_same
+from .queue_tables import JobTables
 from .sizes import MAX_STATE_BYTES, MAX_TABLES_BYTES, SizeWatch
 from .state import State
 from .tables import Item

@@ -21,11 +21,11 @@ from .client_programs import digest_of
 from .commands import CommandSpec
 from .containers import SharedCounter, SharedDict, SharedSet, T, TableAccess, Transaction, transaction
 from .locks import Lease, Lock, singleton
+from .queue_workers import hand_back
 from .queues import SharedQueue
 from .router import OWN, TABLES, Router
 from .state import Call, Link, LinkMany, State
 from .versions import Versions
-from .workers import hand_back
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar  # only for type checkers; a bare `Node` means any state

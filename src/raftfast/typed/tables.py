@@ -15,9 +15,9 @@ from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import leads
 
 from .encoding import Tree, form_of, parsed
+from .expiry import Lifetimes, sweep
 from .fifo import Fifo, in_order
 from .freeing import clear_in_steps
-from .lifetimes import Lifetimes, sweep
 from .pieces import PIECE_BYTES, PieceWriter
 from .state import State, command
 from .watchers import Listener, Watcher, Watchers

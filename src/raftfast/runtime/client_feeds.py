@@ -40,9 +40,9 @@ from raftfast.messages import (
 )
 from raftfast.records import AppFile
 
+from .install_snapshot_io import Transfers
 from .ready import is_ready, waits_for
 from .storage import SnapshotFile, Storage
-from .transfers import Transfers
 from .world import Jobs, Link, World
 
 __all__ = ["Feeds"]

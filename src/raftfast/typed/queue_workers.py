@@ -14,8 +14,8 @@ from weakref import WeakValueDictionary
 from raftfast.errors import RaftError
 
 from .containers import TableAccess
-from .job_tables import JobTables, Policy, names_of
-from .released_jobs import ReleasedJobs
+from .queue_released import ReleasedJobs
+from .queue_tables import JobTables, Policy, names_of
 from .watchers import Watcher
 
 __all__ = ["Offer", "Workers", "hand_back"]

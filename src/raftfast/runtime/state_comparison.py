@@ -15,7 +15,7 @@ from raftfast.messages import Module
 from raftfast.statemachine import LiveSnapshot, StateMachine
 
 from .engine import Engine
-from .modules import Modules
+from .module_messages import Modules
 from .ready import is_ready, leads
 
 __all__ = ["Comparison"]
