@@ -56,7 +56,7 @@ def is_translated(folder):
     Cython would translate them again, because pip installs a new copy of Cython's own files for each build.
     """
     built = [Path(TRANSLATED, folder, f"{module}.c") for module in MODULES]
-    sources = [*folder.glob("*.pyx"), *folder.glob("*.pxi")]
+    sources = [*folder.glob("*.pyx"), *folder.glob("include/*.pxi")]
     changed = max(source.stat().st_mtime for source in sources)
     return all(file.exists() and file.stat().st_mtime > changed for file in built)
 

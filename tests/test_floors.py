@@ -347,7 +347,7 @@ def test_a_tree_that_keeps_the_rules_has_no_faults():
         ("hot/log_c.pyx", "from ..consensus cimport raft", "upwards"),
         ("hot/log_c.pyx", "from raftfast.cluster import (\n  state,\n)", "upwards"),
         ("hot/log_c.pyx", "import raftfast.node", "upwards"),
-        ("hot/lane.pxi", "import raftfast.node", "upwards"),
+        ("hot/include/disk_offload.pxi", "import raftfast.node", "upwards"),
         ("core/consensus/raft.py", "from ..cluster.state import ClusterState", "consensus imports cluster"),
         ("core/metadata/state.py", "import raftfast.core.consensus.raft", "cluster imports consensus"),
         ("core/consensus/raft.py", "import asyncio", "consensus is pure and imports asyncio"),

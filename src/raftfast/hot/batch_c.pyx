@@ -59,8 +59,8 @@ cdef enum:
     LENGTH_BYTES = 8  # the digits of a command's length in an entry, and a comma
     KEY_BYTES = 41  # a client id and a colon
 
-include "escapes.pxi"
-include "reply.pxi"
+include "include/batch_escapes.pxi"
+include "include/batch_reply.pxi"
 
 
 def measure(command):
@@ -326,8 +326,8 @@ def _nobody():
     return None
 
 
-include "proposal.pxi"
-include "session.pxi"
+include "include/batch_proposal.pxi"
+include "include/batch_session.pxi"
 
 
 def unpack(bytes line not None):

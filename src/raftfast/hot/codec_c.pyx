@@ -170,8 +170,8 @@ cdef inline object field_value(_Field field, object record, dict values):
     return getattr(record, field.name, ABSENT) if values is None else values.get(field.name, ABSENT)
 
 
-include "codec_write.pxi"
-include "codec_read.pxi"
+include "include/codec_write.pxi"
+include "include/codec_read.pxi"
 
 
 cdef object copy_value(_Node node, object value, int depth):

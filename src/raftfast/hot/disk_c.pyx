@@ -73,10 +73,10 @@ cdef enum:
     READ_BYTES = 1 << 18
     MAX_STORED_BYTES = 4 << 20  # the limit for stored commands that wait for the event loop
 
-include "log_line.pxi"
-include "durable_write.pxi"
-include "lane.pxi"
-include "lane_cipher.pxi"
+include "include/log_line.pxi"
+include "include/disk_write.pxi"
+include "include/disk_offload.pxi"
+include "include/disk_offload_cipher.pxi"
 
 cdef double WAKE_DELAY = 0.005
 """Seconds after which the event loop hears of messages. It applies several commands together, which takes less time."""

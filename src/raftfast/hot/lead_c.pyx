@@ -19,7 +19,7 @@ from .lead_py import NO_ORDERS, ProgressState
 
 __all__ = ["NO_ORDERS", "LeadershipBase", "ProgressBase", "ProgressState", "SteadyLeader", "Writes", "extend"]
 
-include "fields.pxi"
+include "include/fields.pxi"
 
 cdef Layout _message = layout_of(AppendEntries)
 cdef Py_ssize_t _leader_id = field_place(AppendEntries, "leader_id")

@@ -27,7 +27,7 @@ from libc.string cimport memchr, memcmp
 
 from raftfast.errors import Compacted, InvariantViolation, Unavailable
 
-include "log_blocks.pxi"
+include "include/log_blocks.pxi"
 
 __all__ = ["RaftLog"]
 

@@ -60,9 +60,9 @@ cdef extern from "Python.h":
     unsigned long long PyLong_AsUnsignedLongLong(object number) except? 0xFFFFFFFFFFFFFFFF
 
 
-include "fields.pxi"
-include "log_line.pxi"
-include "nodesconf_bytes.pxi"
+include "include/fields.pxi"
+include "include/log_line.pxi"
+include "include/nodesconf_bytes.pxi"
 
 
 # --- CRC-64 -------------------------------------------------------------------------------------------------------
@@ -94,9 +94,9 @@ def crc64(data: bytes | bytearray | memoryview, crc: int = 0) -> int:
     return crc_of(<const unsigned char *>PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), start)
 
 
-include "nodesconf_nodes.pxi"
-include "nodesconf_write.pxi"
-include "nodesconf_ids.pxi"
+include "include/nodesconf_nodes.pxi"
+include "include/nodesconf_write.pxi"
+include "include/nodesconf_ids.pxi"
 
 
 cdef inline object primary_of(NodeLine *node):

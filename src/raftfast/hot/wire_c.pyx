@@ -147,10 +147,10 @@ cdef bytes MAGIC = b"RAFT"
 cdef str BROKEN_OFF = "an earlier call was interrupted"
 
 
-include "fields.pxi"
-include "wire_forms.pxi"
-include "wire_decode.pxi"
-include "wire_encode.pxi"
+include "include/fields.pxi"
+include "include/wire_forms.pxi"
+include "include/wire_decode.pxi"
+include "include/wire_encode.pxi"
 
 
 # The public functions and classes.

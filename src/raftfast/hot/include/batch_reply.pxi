@@ -1,7 +1,7 @@
 # The futures that `Intake.submit` returns. Included by batch_c.pyx.
 #
-# A `_Reply` is cheaper than an `asyncio.Future`: its creation does not call the event loop, and one callback of the loop
-# wakes all replies of a batch. Otherwise it behaves like one, which tests/hot/test_reply.py checks. It stores only
+# A `_Reply` is cheaper than an `asyncio.Future`: its creation does not call the event loop, and one callback of the
+# loop wakes all replies of a batch. Otherwise it behaves like one, which tests/hot/test_reply.py checks. It stores only
 # answers itself. Errors, cancellation and rare questions are left to a real future, so that the rules of the running
 # Python version apply.
 
@@ -148,7 +148,8 @@ cdef class _Reply:
     def _asyncio_awaited_by(self):
         """The tasks that await this reply, or None. The call graphs of Python 3.14 ask for them.
 
-        asyncio records them only for its own futures. A task that awaits a future adds one of its methods as a callback.
+        asyncio records them only for its own futures. A task that awaits a future adds one of its methods as a
+        callback.
         """
         owners = [getattr(callback, "__self__", None) for callback, _ in self.callbacks()]
         return frozenset([owner for owner in owners if getattr(owner, "_fut_waiter", None) is self]) or None
