@@ -14,7 +14,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[1]
 VECTORS = ROOT / "tests" / "vectors"
-sys.path[:0] = [str(ROOT / "tests" / "hot")]
+sys.path[:0] = [str(ROOT / "tests" / folder) for folder in ("hot", "support")]
 
 from codec_cases import CASES, ODD_TEXTS  # noqa: E402
 from nodesconf_cases import resealed  # noqa: E402

@@ -13,6 +13,10 @@ import random
 import pytest
 from hypothesis import HealthCheck, settings
 
+pytest.register_assert_rewrite("node_fixtures")
+
+from node_fixtures import new_loop, run, run_on_both, writers_go_through_the_disk  # noqa: E402, F401
+
 has_new_seeds = bool(os.environ.get("RAFTFAST_NEW_SEEDS"))
 if not has_new_seeds:
     os.environ.setdefault("RAFTFAST_SEED", "1")

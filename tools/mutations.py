@@ -1,7 +1,7 @@
 """Changes the code in one place at a time, and reports the changes that no test notices.
 
-    python tools/mutations.py                              src/raftfast/core/consensus against tests/consensus
-    python tools/mutations.py core/consensus/elections.py       one file or folder of the package
+    python tools/mutations.py                              core/consensus against tests/core/consensus
+    python tools/mutations.py core/consensus/elections.py  one file or folder of the package
     python tools/mutations.py --only _on_vote#7            the mutants whose name contains this text
     python tools/mutations.py --every 20                   every 20th mutant
     python tools/mutations.py --tests 'tests/testing/test_worlds.py --raft-seed-count 40'
@@ -176,8 +176,9 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="number of parallel runs")
     chosen = parser.parse_args()
     os.chdir(ROOT)
-    tests = shlex.split(chosen.tests or f"tests/{Path(chosen.part).parts[0]}")
     part = PACKAGE / chosen.part
+    folder = part if part.is_dir() else part.parent
+    tests = shlex.split(chosen.tests or f"tests/{folder.relative_to(PACKAGE)}")
     files = sorted(part.rglob("*.py")) if part.is_dir() else [part]
     if os.waitpid(start(None, tests), 0)[1]:
         sys.exit(f"pytest {shlex.join(tests)} fails on the unchanged code, or finds no tests")

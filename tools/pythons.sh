@@ -24,9 +24,9 @@ if [ "${1:-}" = --newest ]; then
   newest=yes
   RAFTFAST_CFLAGS='-O0 -g0'
   versions=(3.14)
-  tests=(tests/hot/test_{disk,log,wire}.py tests/net/test_link.py tests/node/test_node_threads.py
-    tests/server/test_pubsub.py tests/test_blocking.py
-    tests/server/test_client_bounds.py::test_output_for_a_client_that_does_not_read_stays_out_of_the_transport)
+  tests=(tests/hot/test_{disk,log,wire}.py tests/runtime/net/test_link.py tests/node/test_threads.py
+    tests/valkey/server/test_pubsub.py tests/node/test_blocking.py
+    tests/valkey/server/test_client_bounds.py::test_output_for_a_client_that_does_not_read_stays_out_of_the_transport)
   extras=cli,metrics,uvloop
   packages+=(hypothesis pytest pytest-timeout redis trustme)
 fi

@@ -6,10 +6,10 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from client_cluster import Ledger, on_a_loop, sessions_of, site, until
-from node_cluster import Journal
 
 import raftfast
+from client_cluster import Ledger, on_a_loop, sessions_of, site, until
+from node_cluster import Journal
 from raftfast import ConfigError, Node, Rejected, TimedOut, blocking
 from raftfast.core.replication.feed_messages import WINDOW_BYTES
 from raftfast.metrics import NodeCollector

@@ -9,8 +9,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from node_cluster import PATIENCE, Cluster, Journal, cluster_of, error_of, kill, propose_apart, running
 
+from node_cluster import PATIENCE, Cluster, Journal, cluster_of, error_of, kill, propose_apart, running
 from raftfast import Node, NodeClosed, StorageError
 from raftfast.core.metadata.snapshot_format import split_sessions
 from raftfast.errors import SnapshotError

@@ -6,8 +6,8 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from node_cluster import ELECTIONS, PATIENCE, cluster_of, error_of, kill
 
+from node_cluster import ELECTIONS, PATIENCE, cluster_of, error_of, kill
 from raftfast import Busy, Dropped, Node, NodeClosed, ProposalTimeout, UnknownOutcome
 
 

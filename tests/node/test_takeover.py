@@ -7,10 +7,10 @@ import json
 from pathlib import Path
 
 import pytest
-from client_cluster import Ledger, on_a_loop, site, until
-from node_cluster import PATIENCE, Journal
 
 import raftfast
+from client_cluster import Ledger, on_a_loop, site, until
+from node_cluster import PATIENCE, Journal
 from raftfast import Node, Rejected, StorageError
 
 

@@ -1,0 +1,216 @@
+"""How a member whose folder is lost is replaced by the next process with its name (PROTOCOL 8.2)."""
+
+from __future__ import annotations
+
+import pytest
+from test_founding import begun, ids_of, is_one
+
+from raftfast.core.consensus import Standing
+from raftfast.messages import AppendEntries, Hello
+from wiring import Host, Wiring
+
+TYPES = (b"NODE_JOIN", b"ADD_VOTER", b"DEL_VOTER", b"NODE_FORGET")
+
+
+def changes(world: Wiring) -> list[tuple[str, str]]:
+    """Returns the changes of members in the leader's log after the founding, as (type, id) without duplicates."""
+    log = world.leader.member.raft.log
+    lines = [line.split(b" ") for line in log.lines(1, log.last_index + 1)]
+    behind = [(line[1].decode(), line[2].decode()) for line in lines if line[1] in TYPES and line[-1] != b"voter"]
+    return list(dict.fromkeys(behind))
+
+
+def cluster_of(names: str, **knobs: int) -> Wiring:
+    """Returns a cluster in which all of `names` are voters. `z` is not started yet."""
+    world = Wiring(f"{names}z", peers=names, **knobs)
+    world.start(names)
+    world.until(lambda: is_one(world, names))
+    return world
+
+
+def come_back_empty(world: Wiring, names: str) -> None:
+    for name in names:
+        world[name].lose()
+        world[name].start()
+
+
+@pytest.mark.parametrize("name", ["a", "c"], ids=["leader", "follower"])
+def test_lost_voter_is_removed_before_its_replacement_becomes_a_voter(name: str) -> None:
+    """If the replacement were added first, two of four voters might be gone."""
+    world = begun()
+    before = world[name].id
+    come_back_empty(world, name)
+    world.until(lambda: is_one(world))
+    world.until(lambda: changes(world)[-1][0] == "NODE_FORGET")
+    now = world[name].id
+    expected = [("NODE_JOIN", now), ("DEL_VOTER", before), ("ADD_VOTER", now), ("NODE_FORGET", before)]
+    assert changes(world) == expected
+    world.run(5.0)
+    assert changes(world) == expected
+    assert all(host.machine.applied == [b"x"] for host in world.hosts.values())
+
+
+def test_lost_voter_is_replaced_before_the_next_one_is_removed() -> None:
+    """At most one voter is missing at any time."""
+    world = cluster_of("abcde")
+    come_back_empty(world, "de")
+    world.until(lambda: is_one(world, "abcde"), 40.0)
+    kinds = [kind for kind, _ in changes(world) if kind.endswith("VOTER")]
+    assert kinds == ["DEL_VOTER", "ADD_VOTER"] * 2
+
+
+def test_replacement_that_is_lost_too_is_replaced_again() -> None:
+    """The next step follows from voters and names alone."""
+    world = begun()
+    c = world["c"]
+    come_back_empty(world, "c")
+    world.held = lambda sender, to, message: (
+        isinstance(message, AppendEntries) and b"ADD_VOTER" in b"".join(message.lines)
+    )
+    world.until(lambda: len(world["a"].member.state.voters()) == 2)
+    come_back_empty(world, "c")
+    world.release()
+    world.until(lambda: is_one(world), 60.0)
+    world.run(5.0)
+    assert set(c.member.state.nodes) == ids_of(world)
+
+
+def test_second_process_with_a_name_is_not_added_while_the_first_answers() -> None:
+    """Two processes with one name are a deployment mistake, and the first one stays."""
+    world = cluster_of("abc")
+    before, second = ids_of(world), world["z"]
+    second.given("abc", told="c")
+    second.start()
+    world.run(25.0)
+    reported = [text for text in world["a"].said if "two processes have that name" in text]
+    assert len(reported) == 1
+    assert reported[0].startswith("c:17000 has come back without its folder, or ")
+    assert f"{second.id} will be added once {world['c'].id} has been silent for " in reported[0]
+    assert is_one(world)
+    assert ids_of(world) == before
+    assert second.member.raft.standing is Standing.JOINER
+
+
+def replaced_while_cut_off(world: Wiring) -> Host:
+    """Returns `c`, which is cut off. `z` has taken its place."""
+    world.isolate("c")
+    world["z"].given("abc", told="c")
+    world.leads_to["c"] = world["z"]
+    world["z"].start()
+    world.until(lambda: is_one(world, "abz"))
+    world.until(lambda: len(world["a"].member.state.nodes) == 3)
+    return world["c"]
+
+
+def test_replaced_process_that_comes_back_stops_and_does_not_join_again() -> None:
+    """Otherwise the two would replace each other forever."""
+    world = cluster_of("abc")
+    c = replaced_while_cut_off(world)
+    world.heal()
+    world.until(lambda: c.replaced is not None)
+    assert str(c.replaced).startswith("c:17000 was replaced")
+    c.replaced = None
+    c.start()
+    world.until(lambda: c.replaced is not None)
+    world.run(5.0)
+    assert is_one(world, "abz")
+
+
+def test_learner_with_another_name_does_not_replace_a_lost_voter() -> None:
+    world = cluster_of("abc", max_voters=3)
+    further, before = world["z"], ids_of(world)
+    further.given("abcz", told="z")
+    further.start()
+    world.until(lambda: further.member.raft.standing is Standing.MEMBER)
+    world["c"].crash()
+    world.run(30.0)
+    assert world["a"].member.state.voters() == before
+    world["c"].lose()
+    world["c"].start()
+    world.until(lambda: is_one(world))
+    assert further.id in world["a"].member.state.nodes
+
+
+def test_a_learner_that_was_invited_and_never_reached_is_forgotten() -> None:
+    """Its process may have given up that id, and no node will ever answer to it."""
+    world = cluster_of("abc")
+    a, further = world["a"], world["z"]
+    further.given("abcz", told="z")
+    world.held = lambda sender, to, message: isinstance(message, AppendEntries) and to is further
+    further.start()
+    world.until(lambda: further.id in a.member.state.nodes)
+    gone = further.id
+    further.crash()
+    world.run(3.0)
+    assert gone in a.member.state.nodes
+    world.run(2.0)
+    assert gone not in a.member.state.nodes
+
+
+def test_learner_that_has_answered_once_is_not_forgotten() -> None:
+    world = cluster_of("abc", max_voters=3)
+    further = world["z"]
+    further.given("abcz", told="z")
+    further.start()
+    world.until(lambda: further.member.raft.standing is Standing.MEMBER)
+    further.crash()
+    world.run(30.0)
+    assert further.id in world["a"].member.state.nodes
+
+
+def test_learner_that_lost_its_folder_is_replaced_too() -> None:
+    world = cluster_of("abc", max_voters=3)
+    further = world["z"]
+    further.given("abcz", told="z")
+    further.start()
+    world.until(lambda: further.member.raft.standing is Standing.MEMBER)
+    come_back_empty(world, "z")
+    world.until(lambda: set(world["a"].member.state.nodes) == ids_of(world, "abcz"))
+    come_back_empty(world, "zc")
+    world.until(lambda: is_one(world))
+
+
+def test_replacement_is_not_dialled_a_second_time_under_the_lost_id() -> None:
+    """The `peers` of the members lack its name. Both ids have one address, and a second link would end the first."""
+    world = cluster_of("abc")
+    further = world["z"]
+    further.given("abcz", told="z")
+    further.start()
+    world.until(lambda: is_one(world, "abcz"))
+    come_back_empty(world, "z")
+    world.until(lambda: further.id in world["a"].member.links.outbound)
+    world.passed.clear()
+    world.run(3.0)
+    assert not [each for each in world.passed if each[:2] == ("a", "z") and isinstance(each[2], Hello)]
+    world.until(lambda: is_one(world, "abcz"))
+
+
+def test_leader_reaches_a_replacement_while_the_link_to_the_lost_node_seems_open() -> None:
+    """Neither has the name of the other in its `peers`, and the leader must not go on dialling the lost one."""
+    world = Wiring("abcyz", peers="abc")
+    world.start("abc")
+    world.until(lambda: is_one(world, "abc"))
+    for name in "yz":
+        world[name].given(f"abc{name}", told=name)
+        world[name].start()
+    world.until(lambda: is_one(world, "abcyz"))
+    world.until(lambda: world.leader.member.raft.may_lead_next(world["y"].id))
+    world.leader.member.transfer(world["y"].id, world.now)
+    world.until(lambda: world["y"].member.raft.is_leader)
+    world["z"].lose(unnoticed=True)
+    world["z"].start()
+    world.until(lambda: is_one(world, "abcyz"), 40.0)
+
+
+def test_replacement_is_not_forgotten_after_a_restart_of_all_members() -> None:
+    """The leader may not have applied the lost voter yet. It would add the replacement, and forget it immediately."""
+    world = begun()
+    for _ in range(2):
+        come_back_empty(world, "c")
+        world.until(lambda: is_one(world))
+    for name in "ab":
+        world[name].crash()
+    come_back_empty(world, "c")
+    world.start("ab")
+    world.until(lambda: is_one(world) or world["c"].replaced is not None, 40.0)
+    assert world["c"].replaced is None

@@ -1,0 +1,58 @@
+"""A leader keeps its log for a silent member while that is cheaper than a snapshot (PROTOCOL 7)."""
+
+from __future__ import annotations
+
+import pytest
+
+from wiring import Commands, Wiring
+
+STATE_BYTES = 50_000
+
+
+class Sized(Commands):
+    def snapshot_bytes(self) -> int:
+        return STATE_BYTES
+
+
+def write(world: Wiring, nbytes: int) -> None:
+    for _ in range(nbytes // 250):
+        world.leader.propose(b"x" * 200)
+        world.run(0.02)
+
+
+def returns_by_snapshot(world: Wiring, name: str, missed_bytes: int) -> bool:
+    """Restarts a member after a few node timeouts. Returns whether it needed a snapshot."""
+    host = world[name]
+    host.crash()
+    world.run(3.0)
+    write(world, missed_bytes)
+    world.run(1.0)
+    host.start()
+    world.until(lambda: host.machine.applied == world.leader.machine.applied)
+    world.run(1.0)
+    assert len(world.leader.member.raft.log) <= 4
+    return "snapshots_installed" in host.member.counters
+
+
+def filled(machine: type[Commands], **knobs: int) -> Wiring:
+    world = Wiring("abc", machine=machine, trim_keep=2, trim_keep_time=0.0, **knobs)
+    world.form("abc")
+    write(world, STATE_BYTES)
+    return world
+
+
+@pytest.mark.parametrize("machine", [Sized, Commands], ids=["reported size", "unknown size"])
+@pytest.mark.parametrize("name", ["c", "a"], ids=["follower", "former leader"])
+@pytest.mark.parametrize(("missed", "needs_snapshot"), [(STATE_BYTES // 2, False), (2 * STATE_BYTES, True)])
+def test_member_gets_the_cheaper_of_log_and_snapshot(
+    machine: type[Commands], name: str, missed: int, needs_snapshot: bool
+) -> None:
+    assert returns_by_snapshot(filled(machine), name, missed) is needs_snapshot
+
+
+def test_log_for_a_silent_member_stays_within_its_limit() -> None:
+    assert returns_by_snapshot(filled(Sized, max_log_bytes=5_000), "c", STATE_BYTES // 2)
+
+
+def test_cluster_below_level_3_trims_behind_a_silent_member() -> None:
+    assert returns_by_snapshot(filled(Sized, max_level=2), "c", STATE_BYTES // 2)

@@ -1,0 +1,309 @@
+"""How much memory, disk space and traffic snapshots take if they wait, become outdated, or follow each other."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from raftfast.core.consensus import Standing
+from raftfast.core.member import Capture, Orders, PieceRead
+from raftfast.messages import AppendEntries, Message, SnapshotPiece
+from raftfast.runtime.install_snapshot_io import Transfers
+from wiring import Host, Wiring
+
+PIECE = 50
+LIMITS: dict[str, Any] = {
+    "snapshot_piece_bytes": PIECE,
+    "snapshot_inflight": 2,
+    "trim_keep": 0,
+    "trim_keep_time": 0.0,
+    "max_log_bytes": 500,
+}
+
+
+def left_behind(world: Wiring, count: int = 40) -> Host:
+    """Forms a cluster. Returns `c`, which is isolated, and needs a snapshot after `heal`."""
+    world.form("abc")
+    world.isolate("c")
+    tokens = [world["a"].propose(b"x" * 20) for _ in range(count)]
+    world.until(lambda: all(token.ok for token in tokens))
+    return world["c"]
+
+
+def held_writes(host: Host) -> deque[Any]:
+    """Makes the disk of a host hang. Returns the pieces that it should write."""
+    orders: deque[Any] = deque()
+    host.driver.transfers._write_piece = orders.append  # type: ignore[method-assign]
+    return orders
+
+
+def write_one(host: Host, orders: deque[Any]) -> None:
+    Transfers._write_piece(host.driver.transfers, orders.popleft())
+    host.do_jobs()
+
+
+# ---------------------------------------------------------------------- a receiver whose disk hangs
+
+
+@pytest.mark.parametrize("log_hangs", [False, True])
+def test_receiver_that_cannot_write_holds_only_two_windows_of_a_snapshot(log_hangs: bool) -> None:
+    """Its answers to the sender's questions, every T/4, must not bring the whole snapshot into memory."""
+    world = Wiring("abc", **LIMITS)
+    c = left_behind(world)
+    before = c.member.counters["snapshots_installed"]
+    orders = held_writes(c)
+    c.disk_held = log_hangs
+    world.heal()
+    world.until(lambda: len(orders) == 4)
+    assert orders[0].name.total > 20 * PIECE
+    world.passed.clear()
+    world.run(20.0)
+    assert len(orders) == 4
+    # One window was refused; from then on only questions are sent, and no link is closed meanwhile.
+    assert sum(isinstance(message, SnapshotPiece) and bool(message.data) for _, _, message in world.passed) <= 4
+    assert world["a"].member.counters.get("links_silent", 0) == 0
+    c.disk_held = False
+    for _ in range(100):
+        if orders:
+            write_one(c, orders)
+        world.run(0.1)
+        assert len(orders) <= 4
+    assert c.member.counters["snapshots_installed"] == before + 1
+    world.until(lambda: c.member.raft.last_applied == world["a"].member.raft.last_applied)
+    assert c.member.counters.get("snapshots_refused", 0) == 0
+
+
+def test_piece_that_is_larger_than_both_windows_is_accepted_if_nothing_waits() -> None:
+    """The sender may have other settings."""
+    world = Wiring("abc", **LIMITS)
+    c = left_behind(world)
+    before = c.member.counters["snapshots_installed"]
+    c.member.snapshot_receiver._max_waiting = PIECE // 2
+    world.heal()
+    world.until(lambda: c.member.counters["snapshots_installed"] > before)
+
+
+# ---------------------------------------------------------------------- snapshots that follow each other
+
+
+class Handles:
+    """The snapshots that a host has written for sending, and those that it still keeps."""
+
+    def __init__(self, host: Host) -> None:
+        self.written: list[Any] = []
+        self.kept = host.driver.transfers._offloaded
+        write = host.driver.transfers.write_snapshot
+
+        def writing(capture: Capture) -> Any:
+            self.written.append(write(capture))
+            return self.written[-1]
+
+        host.driver.transfers.write_snapshot = writing  # type: ignore[method-assign]
+
+
+def test_new_joiner_does_not_end_the_transfer_to_another_member() -> None:
+    """Each joiner needs a snapshot that names it. If slow members started again with it, they would never finish."""
+    world = Wiring("abcdef", **LIMITS)
+    a, handles = world["a"], Handles(world["a"])
+    c = left_behind(world)
+    before = c.member.counters["snapshots_installed"]
+    handles.written.clear()
+    orders, taken = held_writes(c), 0
+    world.heal()
+    world.until(lambda: bool(orders))
+    name = orders[0].name
+    for joiner in "def":
+        world.done(a.meet(world[joiner]))
+        world.until(lambda: world[joiner].member.raft.standing is Standing.MEMBER)  # noqa: B023
+        assert orders[0].name == name
+        taken += len(orders[0].data)
+        write_one(c, orders)
+    assert len(handles.written) == 4
+    assert taken < name[4] / 2
+    while c.member.counters["snapshots_installed"] == before:
+        world.until(lambda: bool(orders))
+        assert orders[0].name == name
+        write_one(c, orders)
+        world.settle()
+    del c.driver.transfers._write_piece
+    world.until(lambda: c.member.raft.last_applied == a.member.raft.last_applied)
+    world.run(1.0)
+    assert len(handles.kept) <= 1
+    assert world.leader is a
+    world.isolate("a")
+    world.until(lambda: not a.member.raft.is_leader)
+    assert handles.kept == []
+
+
+def test_transfer_starts_again_with_the_newest_snapshot_after_a_lost_link() -> None:
+    world = Wiring("abcd", **LIMITS)
+    a, handles = world["a"], Handles(world["a"])
+    c = left_behind(world)
+    orders = held_writes(c)
+    world.heal()
+    world.until(lambda: bool(orders))
+    name = orders[0].name
+    world.done(a.meet(world["d"]))
+    world.until(lambda: world["d"].member.raft.standing is Standing.MEMBER)
+    assert len(handles.kept) == 2
+    world.cut_all(a, c)
+    world.until(lambda: any(not order.offset and order.name != name for order in orders))
+    assert len(handles.kept) == 1
+    while orders:
+        write_one(c, orders)
+        world.settle()
+    world.until(lambda: c.member.raft.last_applied == a.member.raft.last_applied)
+
+
+def test_leader_deletes_a_snapshot_that_no_transfer_can_use() -> None:
+    """Otherwise its file, as large as the whole state, would stay until the next snapshot is needed."""
+    world = Wiring("abc", **LIMITS)
+    a, handles = world["a"], Handles(world["a"])
+    c = left_behind(world)
+    world.heal()
+    world.until(lambda: c.member.raft.last_applied == a.member.raft.last_applied)
+    assert handles.written
+    tokens = [a.propose(b"x" * 20) for _ in range(40)]
+    world.until(lambda: all(token.ok for token in tokens))
+    world.run(5.0)
+    assert world.leader is a
+    assert handles.kept == []
+
+
+def test_snapshot_that_cannot_be_read_is_deleted_and_replaced() -> None:
+    world = Wiring("abc", **LIMITS)
+    a, handles = world["a"], Handles(world["a"])
+    c = left_behind(world)
+    handles.written.clear()
+    orders = held_writes(c)
+    world.heal()
+    world.until(lambda: bool(orders))
+    (broken,) = handles.kept
+    a.member.snapshot_sender.on_piece_failed(PieceRead(c.id, broken, 0, PIECE))
+    world.settle()
+    assert handles.kept == []
+    world.until(lambda: len(handles.written) == 2)
+    while orders:
+        write_one(c, orders)
+        world.settle()
+    del c.driver.transfers._write_piece
+    world.until(lambda: c.member.raft.last_applied == a.member.raft.last_applied)
+
+
+# ---------------------------------------------------------------------- outdated snapshots at the receiver
+
+
+def half_taken(world: Wiring) -> tuple[Host, list[bool]]:
+    """Returns `c`, which has a part of a snapshot of `a`, and a list that is not empty once `c` has given it up."""
+    world["b"].member.raft._trim = lambda: None  # type: ignore[method-assign]
+    c = left_behind(world)
+    gave_up: list[bool] = []
+    carry_out = c.driver._carry_out
+
+    def carrying_out(orders: Orders) -> None:
+        if orders.abandon_incoming:
+            gave_up.append(True)
+        carry_out(orders)
+
+    c.driver._carry_out = carrying_out  # type: ignore[method-assign]
+    pieces = 0
+
+    def after_some(sender: Host, to: Host, message: Message) -> bool:
+        nonlocal pieces
+        pieces += isinstance(message, SnapshotPiece) and bool(message.data)
+        return isinstance(message, SnapshotPiece) and pieces > 5
+
+    world.held = after_some
+    world.heal()
+    world.until(lambda: pieces > 5)
+    incoming = c.member.snapshot_receiver
+    assert incoming.name is not None
+    assert 0 < incoming.written < incoming.name.total
+    assert not gave_up
+    return c, gave_up
+
+
+def test_partial_snapshot_is_dropped_when_the_term_of_its_leader_ends() -> None:
+    """It is useless then, because a snapshot of the next leader has another name."""
+    world = Wiring("abc", **LIMITS)
+    c, gave_up = half_taken(world)
+    world["a"].crash()
+    world.until(lambda: world["b"].member.raft.is_leader)
+    world.done(world["b"].propose(b"y"))
+    world.until(lambda: c.member.raft.last_applied == world["b"].member.raft.last_applied)
+    world.until(lambda: gave_up == [True])
+    assert c.member.snapshot_receiver.name is None
+
+
+def test_partial_snapshot_is_dropped_when_its_entries_have_arrived() -> None:
+    """This happens in the same term, if the leader still has these entries and sends them again."""
+    world = Wiring("abc", **LIMITS)
+    c, gave_up = half_taken(world)
+    raft, name = c.member.raft, c.member.snapshot_receiver.name
+    assert name is not None
+    log = world["b"].member.raft.log
+    terms, lines = log.entries(raft.log.last_index + 1, log.last_index + 1, 1 << 20)
+    commit, prev = world["b"].member.raft.commit_index, raft.log.last_index
+    message = AppendEntries(name[0], name[1], prev, raft.log.term_at(prev), commit, terms, lines)
+    info = c.member.links.inbound[name[0]]
+    c.member.on_messages(info.link, [message], world.now)
+    c.member.tick(world.now)
+    world.settle()
+    assert raft.commit_index >= name[2]
+    assert raft.current_term == name[1]
+    assert gave_up == [True]
+    assert c.member.snapshot_receiver.name is None
+
+
+@pytest.mark.parametrize("wait", ["its last write", "its install"])
+def test_complete_snapshot_is_not_dropped_because_of_a_new_term(wait: str) -> None:
+    world = Wiring("abc", **LIMITS)
+    c = left_behind(world)
+    before = c.member.counters["snapshots_installed"]
+    orders = held_writes(c)
+    c.install_held = True
+    world.heal()
+    world.until(lambda: bool(orders))
+    while not orders[0].is_last:
+        write_one(c, orders)
+        world.until(lambda: bool(orders))
+    if wait == "its install":
+        write_one(c, orders)
+        assert c.member.installing
+    world["a"].crash()
+    world.held = lambda sender, to, message: isinstance(message, SnapshotPiece)  # that of the next leader
+    world.until(lambda: world["b"].member.raft.is_leader and c.member.raft.leader_id == world["b"].id)
+    world.run(0.1)
+    name = c.member.snapshot_receiver.name
+    assert name is not None
+    assert name[1] < c.member.raft.current_term
+    while orders:
+        write_one(c, orders)
+    c.install_held = False
+    world.until(lambda: c.member.counters["snapshots_installed"] > before)
+    assert c.member.raft.last_applied >= name[2]
+    world.release()
+    del c.driver.transfers._write_piece
+    world.until(lambda: c.member.raft.last_applied == world["b"].member.raft.last_applied)
+
+
+def test_piece_is_not_written_if_its_snapshot_is_dropped_in_the_same_turn() -> None:
+    """Otherwise it would begin a new file that is never finished."""
+    world = Wiring("abc", **LIMITS)
+    c = left_behind(world)
+    world.held = lambda sender, to, message: isinstance(message, SnapshotPiece) and to is c
+    world.heal()
+    world.until(lambda: bool(world.kept))
+    asked = world.kept[0][1]
+    assert isinstance(asked, SnapshotPiece)
+    info = c.member.links.inbound[asked.leader_id]
+    raft = c.member.raft
+    c.member.on_messages(info.link, [replace(asked, data=b"x" * PIECE)], world.now)
+    assert len(c.member.orders.piece_writes) == 1
+    raft.current_term += 1
+    c.member.tick(world.now)
+    assert c.member.orders.abandon_incoming
+    assert c.member.orders.piece_writes == []

@@ -1,0 +1,175 @@
+"""Primaries and replicas: what the cluster decides, and which calls a `DataPlane` gets."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from node_cluster import Cluster, cluster_of, error_of, meet
+from raftfast import ClusterMember, DataPlane, Dropped, Node, Rejected
+from raftfast.records import OpenSlots
+
+
+class Data(DataPlane):
+    """Records the calls that it gets. `pause_writes` ends the primary's writes at once."""
+
+    def __init__(self, offset: int = 1) -> None:
+        self.at = offset
+        self.told: list[object] = []
+        self.paused = asyncio.Event()
+
+    def offset(self) -> int:
+        return self.at
+
+    def pause_writes(self, seconds: float) -> None:
+        assert seconds > 0
+        self.paused.set()
+
+    def lead(self, myself: ClusterMember) -> None:
+        self.told.append(myself.slots)
+
+    def follow(self, primary: ClusterMember) -> None:
+        self.told.append(primary.address.port)
+
+
+@asynccontextmanager
+async def shard(folder: Path) -> AsyncIterator[tuple[Cluster, list[Node], list[Data]]]:
+    """Gives a cluster with a primary of the slots 0 to 9, and two nodes without slots."""
+    async with cluster_of(folder, 0) as cluster:
+        planes = [Data(), Data(), Data()]
+        nodes = [(await cluster.start(number, data_plane=data))[0] for number, data in enumerate(planes)]
+        for node in nodes[1:]:
+            await meet(nodes[0], node)
+        await nodes[0].add_slots(range(10))
+        await cluster.until(lambda: cluster.voters_agreed(3), "3 voters everywhere")
+        yield cluster, nodes, planes
+
+
+def test_failover_waits_until_the_replica_has_all_data_of_the_primary(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with shard(tmp_path) as (cluster, (primary, replica, other), (ahead, behind, _)):
+            for node in (replica, other):
+                await node.replicate(primary.node_id)
+                await node.replicate(primary.node_id)  # it does so already, which is no error
+            assert isinstance(await error_of(primary.failover()), Rejected)
+            assert isinstance(await error_of(primary.replicate(replica.node_id)), Rejected)
+            ahead.at = 100
+            waiting = asyncio.create_task(replica.failover())
+            await ahead.paused.wait()
+            await cluster.until(lambda: replica._engine.member.roles.paused_at == 100, "the replica is answered")
+            assert replica.cluster.primary_of(replica.node_id) == primary.node_id
+            behind.at = 100
+            await waiting
+            await cluster.converge()
+            state = other.cluster
+            assert state.slots_of(replica.node_id) == ((0, 9),)
+            assert state.replicas_of(replica.node_id) == sorted([primary.node_id, other.node_id])
+            assert len(state.shards) == 1
+            assert ahead.told[-2:] == [((0, 9),), replica.port]
+            assert behind.told[-2:] == [primary.port, ((0, 9),)]
+            await other.replicate(None)
+            assert other.cluster.is_primary(other.node_id)
+            assert len(other.cluster.shards) == 2
+
+    run(main())
+
+
+def test_failover_of_a_replica_that_lacks_data_fails_unless_it_is_forced(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with shard(tmp_path) as (_, (primary, replica, _), (ahead, _, _)):
+            await replica.replicate(primary.node_id)
+            ahead.at = 100
+            replica.set_node_timeout(0.5)
+            assert isinstance(await error_of(replica.failover()), Dropped)
+            assert replica.cluster.primary_of(replica.node_id) == primary.node_id
+            await replica.failover(force=True)
+            assert replica.cluster.slots_of(replica.node_id) == ((0, 9),)
+
+    run(main())
+
+
+def test_each_member_learns_the_replication_offsets_of_all(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with shard(tmp_path) as (cluster, nodes, planes):
+            for offset in (7, 70):
+                for number, data in enumerate(planes):
+                    data.at = offset + number
+                wanted = {node.node_id: offset + number for number, node in enumerate(nodes)}
+                await cluster.until(lambda wanted=wanted: all(n.repl_offsets == wanted for n in nodes), "all offsets")
+
+    run(main())
+
+
+def test_concurrent_changes_of_one_shard_are_made_one_after_the_other(run, tmp_path: Path) -> None:
+    """Each change raises the shard's epoch. The others were proposed for the old epoch, and so are proposed again."""
+
+    async def main() -> None:
+        async with shard(tmp_path) as (cluster, (primary, *others), _):
+            for _ in range(3):
+                await asyncio.gather(*(node.replicate(primary.node_id) for node in others))
+                await cluster.converge()
+                assert len(primary.cluster.replicas_of(primary.node_id)) == 2
+                await asyncio.gather(*(node.replicate(None) for node in others))
+                await cluster.converge()
+                assert len(primary.cluster.shards) == 3
+
+    run(main())
+
+
+def test_move_slots_moves_free_slots_and_those_of_any_member(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with shard(tmp_path) as (cluster, (first, second, third), _):
+            await second.add_slots([20])
+            await third.move_slots([5, 20, 30], second.node_id)
+            assert third.cluster.slots_of(second.node_id) == ((5, 5), (20, 20), (30, 30))
+            await third.move_slots([5, 20, 30], second.node_id)
+            assert isinstance(await error_of(third.move_slots([5], "x" * 40)), Rejected)
+            await cluster.converge()
+            assert first.cluster.slots_of(first.node_id) == ((0, 4), (6, 9))
+
+    run(main())
+
+
+def test_node_that_lags_can_open_a_slot_that_has_moved_to_it(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with shard(tmp_path) as (_, (first, second, _), _):
+            engine = second._engine
+            engine.driver.schedule()
+            engine.member.begin_pause(engine.clock())  # it applies nothing
+            await first.move_slots([5], second.node_id)
+            opening = asyncio.create_task(second.open_slot(5, to=first.node_id))
+            await asyncio.sleep(0)
+            engine.member.pause.end(engine.clock())
+            await opening
+            assert second.open_slots == OpenSlots(((5, first.node_id),), ())
+
+    run(main())
+
+
+@pytest.mark.slow
+def test_open_slot_is_stored_until_the_slot_has_moved(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with shard(tmp_path) as (cluster, (first, second, _), _):
+            for error in (first.open_slot(5, source=second.node_id), first.open_slot(20, to=second.node_id)):
+                assert isinstance(await error_of(error), Rejected)
+            await first.open_slot(5, to=second.node_id)
+            await first.open_slot(6, to=second.node_id)
+            await first.open_slot(20, source=second.node_id)
+            await first.open_slot(6)
+            wanted = OpenSlots(((5, second.node_id),), ((20, second.node_id),))
+            assert first.open_slots == wanted
+            file = tmp_path / "node-0" / "nodes.conf"
+            await cluster.until(lambda: f"[5->-{second.node_id}]" in file.read_text(), "it is stored")
+            await cluster.kill(0)
+            (first,) = await cluster.start(0)
+            assert first.open_slots == wanted
+            await second.move_slots([5], second.node_id)
+            await cluster.until(lambda: first.open_slots == OpenSlots((), wanted.importing), "the slot has arrived")
+            await first.reset()
+            assert first.open_slots == OpenSlots()
+
+    run(main())

@@ -1,0 +1,46 @@
+# Cases for deploy/prometheus-alerts.yaml: promtool test rules tests/project/alert_cases.yaml
+rule_files: [../deploy/prometheus-alerts.yaml]
+evaluation_interval: 1m
+tests:
+  - name: all members of one cluster stop answering, while another cluster and another program go on
+    interval: 1m
+    input_series:
+      - {series: 'raftfast_ready{job="shop", instance="a"}', values: 1 1 1 stale}
+      - {series: 'up{job="shop", instance="a"}', values: 1 1 1 0x20}
+      - {series: 'raftfast_ready{job="mail", instance="b"}', values: 1x23}
+      - {series: 'up{job="mail", instance="b"}', values: 1x23}
+      - {series: 'up{job="other", instance="c"}', values: 0x23}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RaftfastClusterDown, exp_alerts: []}
+      - eval_time: 18m
+        alertname: RaftfastClusterDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: shop}
+            exp_annotations: {summary: no process of shop answers}
+      - eval_time: 18m
+        alertname: RaftfastProcessDown
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, instance: a}
+            exp_annotations: {summary: "a does not answer; it is down, or waits for the others at its start"}
+  - name: the cluster never starts
+    interval: 1m
+    input_series:
+      - {series: 'up{job="shop", instance="a"}', values: 0x5}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: RaftfastClusterDown
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: no process of any cluster answers}
+  - name: governed servers lose their primary
+    interval: 1m
+    input_series:
+      - {series: 'raftfast_governed_primary{job="cache", server="a:6379"}', values: 1 1 1 0x5}
+      - {series: 'raftfast_governed_primary{job="cache", server="b:6379"}', values: 0x8}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RaftfastNoPrimary, exp_alerts: []}
+      - eval_time: 6m
+        alertname: RaftfastNoPrimary
+        exp_alerts:
+          - exp_labels: {severity: critical, job: cache}
+            exp_annotations: {summary: "the servers of cache have no primary, so they accept no writes"}

@@ -1,0 +1,107 @@
+"""Every Python block of the documentation runs: page by page, in order, on a real node.
+
+A block may use `await`, the names of earlier blocks, and `node`, a running node. If it defines `main`, that is called.
+A block that begins with a comment such as `# stock.py` is saved as that file, too. Two pages have tests of their own:
+README.md in processes/test_examples.py, and docs/testing.md in testing/test_document.py.
+"""
+
+from __future__ import annotations
+
+import ast
+import asyncio
+import inspect
+import re
+import subprocess
+import sys
+from pathlib import Path
+from textwrap import indent
+from types import ModuleType
+from typing import Any
+
+import pytest
+from prometheus_client import CollectorRegistry
+
+import raftfast
+from raftfast.cli.node_process import HOST, unused_ports
+
+ROOT = Path(__file__).parents[2]
+
+
+def blocks_of(page: Path) -> list[str]:
+    return re.findall(r"^```python\n(.*?)^```", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
+
+
+def save(block: str, folder: Path) -> bool:
+    """Writes the file that the block's first line names. Returns False if it names none."""
+    found = re.match(r"# (\w+\.py)\n", block)
+    if found:
+        (folder / found[1]).write_text(block, encoding="utf-8")
+    return found is not None
+
+
+PAGES = {page.stem: blocks for page in sorted((ROOT / "docs").glob("*.md")) if (blocks := blocks_of(page))}
+del PAGES["testing"]
+
+
+@pytest.fixture
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The current folder of the examples, with an environment for `Node.from_env`."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("RAFTFAST_DIR", "from-env")
+    monkeypatch.setenv("RAFTFAST_LISTEN", f"{HOST}:{unused_ports(1)[0]}")
+    monkeypatch.setattr("prometheus_client.REGISTRY", CollectorRegistry())
+    return tmp_path
+
+
+@pytest.mark.parametrize("page", PAGES)
+@pytest.mark.raft_seeds(seeds=[11])
+def test_the_python_of_a_page_runs(page: str, folder: Path, raft_sim: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    module = ModuleType(f"page_{page}")
+    monkeypatch.setitem(sys.modules, module.__name__, module)  # type hints are looked up there
+    names = vars(module)
+
+    async def run() -> None:
+        async with raftfast.Node("running") as node:
+            for block in PAGES[page]:
+                names["node"] = node
+                before = dict(names)
+                save(block, folder)
+                code = compile(block, f"{page}.md", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+                if inspect.isawaitable(done := eval(code, names)):
+                    await done
+                if names.get("main") is not before.get("main"):
+                    await names["main"]()
+                if names.get("app") is not before.get("app"):
+                    async with names["app"].router.lifespan_context(names["app"]):
+                        pass
+
+    asyncio.run(run())
+    for name, function in names.items():
+        if name.startswith("test_"):
+            function(raft_sim)
+
+
+@pytest.mark.slow
+def test_type_checkers_accept_the_pages_and_the_examples(tmp_path: Path) -> None:
+    for page, blocks in PAGES.items():
+        if page == "store":  # redis-py lacks some types
+            continue
+        body = indent("\n".join(["pass", *(block for block in blocks if not save(block, tmp_path))]), "    ")
+        text = f"from typing import Any\nimport raftfast\nasync def page(node: raftfast.Node[Any]) -> None:\n{body}"
+        (tmp_path / f"page_{page.replace('-', '_')}.py").write_text(text)
+    cache = ROOT / ".mypy_cache"  # has most of it already, if the package was checked
+    command = [
+        sys.executable,
+        "-m",
+        "mypy",
+        "--strict",
+        "--exclude",
+        "test_|django_site|celery_tasks",  # Django and Celery have no type hints
+        "--cache-dir",
+        str(cache),
+        ".",
+        str(ROOT / "examples"),
+    ]
+    checked = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path, check=False)
+    assert checked.returncode == 0, checked.stdout

@@ -1,0 +1,236 @@
+"""Tests of followers whose disk thread has the leader's link (`Driver._begin_offload`), on both event loops.
+
+Each write offloads the link again here, so that every other event takes it back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import random
+import threading
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
+from contextlib import asynccontextmanager
+from functools import partialmethod
+from pathlib import Path
+
+import pytest
+
+from node_cluster import CONFIG, PATIENCE, Cluster, cluster_of
+from raftfast import Node, nodesconf
+from raftfast.runtime.engine import Engine
+from raftfast.runtime.net.cipher import Cipher
+from raftfast.runtime.storage import Disk
+from real_nodes import settled
+from twins import IMPLEMENTATIONS, load_twin
+
+pytestmark = pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="only the compiled thread can be offloaded")
+
+
+@pytest.fixture(autouse=True)
+def each_write_offloads_the_link(writers_go_through_the_disk: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Disk, "writer", lambda disk: load_twin("c", "disk").Writer())
+    monkeypatch.setattr(Engine, "offload_after", property(lambda engine: 1, lambda engine, value: None), raising=False)
+
+
+@pytest.fixture(autouse=True, params=["plain", "encrypted"])
+def links(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Runs each test also with a secret, and checks that each cipher is used only by the thread that has it."""
+    wrong = []
+
+    def watched(call: Callable[..., bytes]) -> Callable[..., bytes]:
+        def method(cipher: Cipher, *args: bytes) -> bytes:
+            result = call(cipher, *args)
+            if cipher.is_offloaded != (threading.current_thread().name == "raftfast-writer"):
+                wrong.append(call.__name__)
+            return result
+
+        return method
+
+    if request.param == "encrypted":
+        monkeypatch.setattr(Cluster, "make", partialmethod(Cluster.make, secret="the secret of this test"))
+        for name in ("encrypt", "decrypt", "take_output"):
+            monkeypatch.setattr(Cipher, name, watched(getattr(Cipher, name)))
+    yield
+    assert not wrong
+
+
+def is_offloaded(node: Node) -> bool:
+    return node._engine is not None and node._engine.driver._offload is not None
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    """Checks the condition in each step of the event loop, because a turn takes the link back."""
+    async with asyncio.timeout(PATIENCE):
+        while not condition():
+            await asyncio.sleep(0)
+
+
+@asynccontextmanager
+async def loaded(folder: Path) -> AsyncIterator[tuple[Cluster, Node]]:
+    """Yields a cluster, and one of its followers, while clients send commands to the leader.
+
+    At the end, the files of all nodes that still run must have the same entries.
+    """
+    cluster = Cluster(folder, CONFIG)
+    await cluster.form(3)
+    leader = await cluster.leader()
+
+    async def send() -> None:
+        while True:
+            await leader.submit(b"x" * 50)
+
+    clients = [asyncio.create_task(send()) for _ in range(4)]
+    try:
+        yield cluster, (await cluster.followers())[0]
+        for client in clients:
+            client.cancel()
+        await cluster.converge()
+        await compare_files([node._engine for node in cluster.live if node._engine is not None])
+    finally:
+        for client in clients:
+            client.cancel()
+        await asyncio.wait(clients)
+        await cluster.close()
+
+
+async def compare_files(engines: list[Engine]) -> None:
+    entries = set()
+    for engine in engines:
+        await settled(engine)
+        storage = engine.driver.storage
+        storage.check()
+        assert storage.is_filled
+        assert storage.last_index == engine.member.raft.log.last_index
+        entries.update(nodesconf.parse(Path(storage.path).read_bytes()).entries)
+    assert len(entries) == len({index for index, _, _ in entries})
+
+
+def test_node_aborted_while_its_link_was_offloaded_still_has_its_id(run_on_both, tmp_path):
+    async def main() -> None:
+        async with loaded(tmp_path) as (_, node):
+            node_id = node.node_id
+            await until(lambda: is_offloaded(node))
+            await node.abort()
+            assert not is_offloaded(node)
+            assert (node.node_id, node.is_leader) == (node_id, False)
+
+    run_on_both(main())
+
+
+def test_a_procedure_begins_after_the_link_was_taken_back(run, tmp_path):
+    """A reset changes the log in its first step."""
+
+    def procedure(node: Node) -> Generator[None, None, bool]:
+        yield from ()
+        return is_offloaded(node)
+
+    async def main() -> None:
+        async with loaded(tmp_path) as (_, node):
+            await until(lambda: is_offloaded(node))
+            assert node._engine is not None
+            assert not await node._engine.run_procedure(procedure(node))
+            await until(lambda: is_offloaded(node))
+            await node.reset()
+            assert node.failure is None
+            await node.abort()
+
+    run(main())
+
+
+def test_each_message_is_counted_once(run, tmp_path):
+    async def main() -> None:
+        async with cluster_of(tmp_path, 3) as cluster:
+            leader = await cluster.leader()
+            for _ in range(100):
+                await leader.submit(b"x")
+
+            def are_equal() -> bool:
+                mine = leader.status().counters
+                theirs = [node.status().counters for node in cluster.live if node is not leader]
+                return all(
+                    mine[f"messages_{one}_{kind}"] == sum(each[f"messages_{other}_{kind}"] for each in theirs)
+                    for one, other, kind in (("out", "in", "AppendEntries"), ("in", "out", "AppendEntriesAck"))
+                )
+
+            await cluster.until(are_equal, "what was sent has arrived")
+
+    run(main())
+
+
+def test_late_events_of_an_offloaded_link_change_nothing(run_on_both, tmp_path):
+    """When the link is taken back, the event loop may have seen the thread's call already, or may still have to read
+    what the thread left."""
+
+    async def main() -> None:
+        async with loaded(tmp_path) as (_, node):
+            engine = node._engine
+            assert engine is not None
+            for _ in range(20):
+                await until(lambda: is_offloaded(node))
+                link = engine._offloaded
+                assert link is not None
+                engine.driver.end_offload()
+                engine._on_written()
+                assert link.begin_offload() == -1
+
+    run_on_both(main())
+
+
+def test_a_node_without_a_free_descriptor_goes_on_without_offloading(run, tmp_path, monkeypatch):
+    refused = 0
+
+    def refuse(*_: object) -> int:
+        nonlocal refused
+        refused += 1
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    async def main() -> None:
+        async with loaded(tmp_path) as (_, node):
+            with monkeypatch.context() as patch:
+                patch.setattr(os, "dup", refuse)
+                await until(lambda: refused > 20)
+            await until(lambda: is_offloaded(node))
+
+    run(main())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_all_logs_are_equal_after_links_were_cut_while_they_were_offloaded(run_on_both, tmp_path, seed):
+    async def main() -> None:
+        rng = random.Random(seed)
+        async with loaded(tmp_path) as (cluster, _):
+            for _ in range(20):
+                node = rng.choice(await cluster.followers())
+                await until(lambda: is_offloaded(node))  # noqa: B023
+                for _ in range(rng.randrange(20)):
+                    await asyncio.sleep(0)
+                assert node._engine is not None
+                rng.choice(list(node._engine.links.values())).abort("cut by the test")
+
+    run_on_both(main())
+
+
+def test_commands_go_on_beside_a_thread_that_computes(run, tmp_path):
+    """The disk's thread then waits for the GIL while it has the offload's lock, and the event loop for that lock."""
+    is_over = threading.Event()
+
+    def compute() -> None:
+        while not is_over.is_set():
+            pass
+
+    async def main() -> None:
+        async with loaded(tmp_path) as (_, node):
+            await until(lambda: is_offloaded(node))
+            first = node.status().last_applied
+            thread = threading.Thread(target=compute)
+            thread.start()
+            try:
+                await until(lambda: node.status().last_applied > first + 5)
+            finally:
+                is_over.set()
+                thread.join()
+
+    run(main())

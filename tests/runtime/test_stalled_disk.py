@@ -1,0 +1,119 @@
+"""Disks that hang: the event loop goes on, a leader that can't commit steps down, and all recover with the disk."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import AsyncExitStack
+
+import pytest
+
+from hanging_disk import Hang, hanging
+from node_cluster import PATIENCE, Cluster, cluster_of
+from raftfast import Node
+from raftfast.messages import Role
+from real_nodes import settled
+
+TURNS = 4
+"""Turns and heartbeats to wait for while the disk hangs: fewer than a leader makes before it steps down."""
+
+
+@pytest.fixture
+def hang(monkeypatch: pytest.MonkeyPatch) -> Iterator[Hang]:
+    yield from hanging(monkeypatch, 2 * PATIENCE)
+
+
+def heard(node: Node, kind: str) -> int:
+    return node.status().counters[f"messages_in_{kind}"]
+
+
+async def turns_on(cluster: Cluster, node: Node, leader: Node, follower: Node) -> None:
+    """Checks that the node's loop makes turns while a disk hangs, and that heartbeats are sent and answered."""
+    turned = 0
+    sent, answered = heard(follower, "AppendEntries"), heard(leader, "AppendEntriesAck")
+    async with asyncio.timeout(PATIENCE):
+        while turned < TURNS:
+            await node._engine.turn()
+            turned += 1
+            await asyncio.sleep(0)
+    await cluster.until(lambda: heard(follower, "AppendEntries") >= sent + TURNS, "heartbeats are sent")
+    await cluster.until(lambda: heard(leader, "AppendEntriesAck") >= answered + TURNS, "heartbeats are answered")
+
+
+def test_leader_steps_down_if_hanging_disks_prevent_all_commits(run, tmp_path, hang: Hang, caplog) -> None:
+    """PROTOCOL 10. The disks of two of three voters hang, so nothing commits, though all answer."""
+
+    async def main() -> None:
+        async with cluster_of(tmp_path, 3, node_timeout=2.0) as cluster, AsyncExitStack() as closing:
+            leader, (follower, _) = await cluster.leader(), await cluster.followers()
+            await leader.propose(b"before")
+            closing.callback(hang.release)
+            hang.begin([leader, follower], "fdatasync", "nodes.conf")
+            waiting = leader.submit(b"hangs")
+            await cluster.until(lambda: hang.began, "the disk hangs")
+            await turns_on(cluster, leader, leader, follower)
+            assert not waiting.done()
+            await cluster.until(lambda: leader.status().role is not Role.LEADER, "the leader steps down")
+            assert "the disk has stopped responding: stepping down as leader" in caplog.text
+            assert leader._engine.driver.jobs_done < leader._engine.driver.jobs_queued, "the disk still hangs"
+            assert leader.status().durable_index < leader.status().last_index
+            hang.release()
+            again = await cluster.leader()
+            await again.propose(b"after")
+            await cluster.converge()
+            await asyncio.wait([waiting])
+            for journal in cluster.journals.values():
+                assert journal.commands[0] == b"before"
+                assert b"after" in journal.commands
+                assert len(journal.commands) == len(set(journal.commands))
+            error = waiting.exception()
+            assert error is not None or b"hangs" in cluster.journals[0].commands
+            assert leader.failure is None
+
+    run(main())
+
+
+def test_follower_whose_disk_hangs_answers_heartbeats_but_acknowledges_nothing(run, tmp_path, hang: Hang) -> None:
+    async def main() -> None:
+        async with cluster_of(tmp_path, 2) as cluster, AsyncExitStack() as closing:
+            leader, (follower,) = await cluster.leader(), await cluster.followers()
+            await leader.propose(b"before")
+            closing.callback(hang.release)
+            hang.begin([follower], "fdatasync", "nodes.conf")
+            waiting = leader.submit(b"needs both")
+            await cluster.until(lambda: hang.began, "the disk hangs")
+            durable = follower.status().durable_index
+            await turns_on(cluster, follower, leader, follower)
+            assert not waiting.done()
+            assert follower.status().durable_index == durable
+            hang.release()
+            assert await waiting == b"2"
+
+    run(main())
+
+
+@pytest.mark.parametrize(("call", "part"), [("fsync", "/app-"), ("fsync", ".tmp-"), ("rename", ".tmp-")])
+def test_event_loop_goes_on_while_a_compaction_hangs(run, tmp_path, hang: Hang, call: str, part: str) -> None:
+    """Appends go on too while the app file is written, but wait for a rewrite of nodes.conf (PROTOCOL 11)."""
+
+    async def main() -> None:
+        async with (
+            cluster_of(tmp_path, 2, rewrite_min_bytes=1) as cluster,
+            AsyncExitStack() as closing,
+        ):
+            leader, (follower,) = await cluster.leader(), await cluster.followers()
+            await leader.propose(b"before")
+            await settled(leader._engine)
+            closing.callback(hang.release)
+            hang.begin([leader], call, part)
+            leader._engine.driver.compaction.start(moves=False)
+            await cluster.until(lambda: hang.began, "the disk hangs")
+            if part == "/app-":
+                for number in range(5):
+                    await leader.propose(b"%d" % number)
+            await turns_on(cluster, leader, leader, follower)
+            hang.release()
+            await leader.propose(b"after")
+            await cluster.converge()
+
+    run(main())

@@ -1,0 +1,78 @@
+"""Fixtures for tests with real nodes. `run` runs a coroutine, and fails for whatever it leaves behind."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any
+
+import pytest
+import uvloop
+
+from raftfast.hot import disk_py
+from raftfast.runtime.storage import Disk
+from real_nodes import no_thread_left
+
+MAX_TEST_SECONDS = 300.0
+"""Seconds that one test may take, whatever it waits for."""
+
+LOOPS: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {
+    "asyncio": asyncio.new_event_loop,
+    "uvloop": uvloop.new_event_loop,
+}
+
+Run = Callable[[Coroutine[Any, Any, None]], None]
+
+
+def runner_on(loop_name: str) -> Run:
+    """Returns a function that runs a coroutine, and fails if it leaves tasks, threads or unhandled errors."""
+    unhandled: list[dict[str, Any]] = []
+
+    async def run_and_check_leftovers(coroutine: Coroutine[Any, Any, None]) -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda loop, context: unhandled.append(context))
+        async with asyncio.timeout(MAX_TEST_SECONDS):
+            await coroutine
+        await asyncio.sleep(0)
+        gc.collect()  # an error that nobody fetched is reported when its future is deleted
+        left = asyncio.all_tasks() - {asyncio.current_task()}
+        assert not left, f"tasks left behind: {left}"
+
+    def run(coroutine: Coroutine[Any, Any, None]) -> None:
+        with no_thread_left():
+            with asyncio.Runner(loop_factory=LOOPS[loop_name]) as runner:
+                runner.run(run_and_check_leftovers(coroutine))
+            assert not unhandled, f"errors that reached the loop: {unhandled}"
+
+    return run
+
+
+@pytest.fixture
+def run(writers_go_through_the_disk: None) -> Iterator[Run]:
+    gc.freeze()
+    yield runner_on("asyncio")
+    gc.unfreeze()
+
+
+@pytest.fixture(params=sorted(LOOPS))
+def run_on_both(request: pytest.FixtureRequest, writers_go_through_the_disk: None) -> Iterator[Run]:
+    """As `run`, once under the standard loop and once under uvloop."""
+    gc.freeze()
+    yield runner_on(request.param)
+    gc.unfreeze()
+
+
+@pytest.fixture(params=sorted(LOOPS))
+def new_loop(
+    request: pytest.FixtureRequest, writers_go_through_the_disk: None
+) -> Iterator[Callable[[], asyncio.AbstractEventLoop]]:
+    """Makes a loop, of both kinds in turn, for tests of what is left after a loop has ended."""
+    gc.freeze()
+    yield LOOPS[request.param]
+    gc.unfreeze()
+
+
+@pytest.fixture
+def writers_go_through_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes a node's writer call the methods of `Disk`, which tests here replace to fail, stall or count."""
+    monkeypatch.setattr(Disk, "writer", lambda disk: disk_py.Writer(disk))

@@ -1,0 +1,143 @@
+"""A `State` that is too large for the event loop, on real nodes: its snapshots pause the member, not its callers."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+import raftfast
+from client_cluster import site
+from node_cluster import CONFIG
+from raftfast import Node
+from raftfast.statemachine import LiveSnapshot
+from raftfast.testing import Cluster
+
+RECORDS = 20_000
+
+
+class Users(raftfast.State):
+    names: dict[str, str]
+
+    @raftfast.command
+    def fill(self, count: int) -> None:
+        self.names.update((f"user:{number}", f"name {number}") for number in range(count))
+
+    @raftfast.command
+    def put(self, key: str, name: str) -> None:
+        self.names[key] = name
+
+
+@asynccontextmanager
+async def paused(node: Node[Users], monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[None]:
+    """Compacts the node's log, and holds the thread that reads its state until the end of the block."""
+    go_on = threading.Event()
+    freeze = LiveSnapshot.freeze
+    monkeypatch.setattr(LiveSnapshot, "freeze", lambda *args: go_on.wait(60) and freeze(*args))
+    await node.barrier()
+    try:
+        assert node._engine.driver.compaction.start()
+        yield
+        assert node._engine.member.pause.readers
+    finally:
+        go_on.set()
+
+
+def test_snapshot_has_the_state_of_its_index_while_commands_go_on(run, tmp_path: Path, monkeypatch) -> None:
+    async def main() -> None:
+        async with Cluster(3, state=Users, directory=tmp_path, config=CONFIG) as cluster:
+            node, other, _ = cluster.nodes
+            await node.state.fill(RECORDS)
+            await cluster.wait_until(lambda: node.ready)
+            async with paused(node, monkeypatch):
+                own = asyncio.ensure_future(node.state.put("own", "1"))
+                await other.state.put("other", "2")
+                assert len(node.state.names) == RECORDS
+                assert node.ready
+            await own
+            await cluster.wait_until(lambda: node._engine.driver.compaction.in_progress is None)
+            storage = node._engine.driver.storage
+            stored = b"".join(storage.read_app(storage.stored_state.app))
+            assert stored.count(b'"name ') == RECORDS
+            assert b'"other"' not in stored
+            await cluster.wait_until(cluster.converged)
+
+    run(main())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("leads", [False, True])
+def test_lock_and_job_outlast_a_pause_of_twice_their_time_to_live(
+    run, tmp_path: Path, monkeypatch, leads: bool
+) -> None:
+    ttl = 2.0
+
+    async def main() -> None:
+        async with Cluster(3, state=Users, directory=tmp_path, config=CONFIG) as cluster:
+            node = next(node for node in cluster.nodes if node.is_leader is leads)
+            other = next(each for each in cluster.nodes if each is not node)
+            await node.state.fill(RECORDS)
+            jobs = node.queue("jobs", str)
+            await jobs.put("work")
+            async with node.lock("lock", ttl=ttl) as lease, jobs.take(ttl=ttl) as job:
+                async with paused(node, monkeypatch):
+                    await asyncio.sleep(2 * ttl)
+                    assert await other.lock("lock").try_acquire() is None
+                await node.barrier()
+                assert await lease.renew()
+                assert await job.renew()
+
+    run(main())
+
+
+def test_client_renews_its_lock_while_its_member_pauses(run, tmp_path: Path, monkeypatch) -> None:
+    async def main() -> None:
+        async with site(tmp_path, 1, each=lambda: {"state": Users()}) as s:
+            (member,) = s.members
+            await member.state.fill(RECORDS)
+            client = await s.client(state=Users())
+            lease = await client.lock("lock", ttl=60).acquire()
+            async with paused(member, monkeypatch):
+                assert await lease.renew()
+
+    run(main())
+
+
+def test_lock_is_lost_in_a_pause_if_its_renewal_is_not_committed(run, tmp_path: Path, monkeypatch) -> None:
+    async def main() -> None:
+        async with Cluster(3, state=Users, directory=tmp_path, config=CONFIG) as cluster:
+            node, *others = cluster.nodes
+            await node.state.fill(RECORDS)
+            lease = await node.lock("lock", ttl=1.0).acquire()
+            async with paused(node, monkeypatch):
+                await asyncio.gather(*(other.abort() for other in others))
+                await asyncio.sleep(1.0)
+                with pytest.raises(raftfast.LeaseLost):
+                    lease.check()
+
+    run(main())
+
+
+def test_large_states_are_compared_with_one_member_at_a_time(run, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("raftfast.runtime.state_comparison._PAUSE", 0.02)
+    monkeypatch.setattr("raftfast.runtime.state_comparison._PAUSE_FACTOR", 0)
+    monkeypatch.setattr("raftfast.runtime.state_comparison._PAUSE_AFTER_DIFFERENCE", 0)
+    monkeypatch.setattr("raftfast.core.apply_pause._NOTICE_HEARTBEATS", 0)
+
+    async def main() -> None:
+        async with Cluster(3, state=Users, directory=tmp_path, config=CONFIG) as cluster:
+            leader = next(node for node in cluster.nodes if node.is_leader)
+            odd = next(node for node in cluster.nodes if node is not leader)
+            await odd.state.fill(RECORDS)
+            odd.state.names[f"user:{RECORDS - 1}"] = "another name"
+            counters = leader._engine.member.counters
+            while not 2 <= counters.get("states_different", 0) < counters.get("states_compared", 0):
+                await leader.state.put("key", "name")
+                assert not all(node._engine.member.pause.readers for node in cluster.nodes)
+                await asyncio.sleep(0.01)
+
+    run(main())

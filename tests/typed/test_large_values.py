@@ -1,0 +1,181 @@
+"""Large typed state without nodes: its snapshots, its replacement, its conversion and the warning about its size."""
+
+from __future__ import annotations
+
+import copy
+import gc
+import sys
+import tracemalloc
+from collections.abc import Callable
+from dataclasses import dataclass
+from random import Random
+from typing import Any
+
+import pytest
+from test_updates import agree
+
+import raftfast
+from raftfast import statemachine
+from raftfast.typed import router as routers
+from raftfast.typed.encoding import form_of
+from raftfast.typed.freeing import free
+from raftfast.typed.router import OWN, TABLES, Router
+from raftfast.typed.tables import Tables
+
+
+def with_dict(count: int, text: str) -> Router:
+    router = Router(None, longest=60)
+    router.apply(1, TABLES + Tables.write.encode("dict:a", {}, dict.fromkeys(map(str, range(count)), text), 0.0))
+    return router
+
+
+def test_tables_are_not_held_twice_while_they_are_written_and_read() -> None:
+    router = with_dict(400, "x" * 20_000)
+    other = Router(None)
+    tracemalloc.start()
+    try:
+        other.restore(router.snapshot())
+        held, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert held > 8_000_000
+    assert peak < 1.4 * held
+    assert b"".join(other.snapshot()) == b"".join(router.snapshot())
+
+
+def test_frozen_state_is_held_compressed_beyond_a_size(monkeypatch) -> None:
+    def pieces() -> Any:
+        yield from (b"%d" % number * 100_000 for number in range(10))
+        yield from (Random(1).randbytes(1000), b"end")
+
+    monkeypatch.setattr(statemachine, "_MAX_PLAIN_BYTES", 200_000)
+    live = statemachine.LiveSnapshot([b"fixed"], pieces())
+    tracemalloc.start()
+    try:
+        live.freeze()
+        held, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert 200_000 < held < 300_000
+    assert list(live) == [b"fixed", *pieces()]
+
+
+@pytest.mark.parametrize("size", [1, 7, 64])
+def test_tables_are_read_from_pieces_that_are_cut_anywhere(size: int) -> None:
+    data = b"".join(with_dict(5, 'a "line"\n,é').snapshot())
+    other = Router(None)
+    other.restore(data[at : at + size] for at in range(0, len(data), size))
+    assert b"".join(other.snapshot()) == data
+
+
+@pytest.mark.skipif(not raftfast.COMPILED, reason="the pure twin has ordinary objects")
+def test_garbage_collector_does_not_visit_the_items_of_tables() -> None:
+    assert not gc.is_tracked(with_dict(1, "").tables.table("dict:a")["0"])
+
+
+@dataclass
+class Leaf:
+    number: int
+
+    def __del__(self) -> None:
+        caller = sys._getframe(1)
+        STEPS.append((id(caller), len(caller.f_locals.get("values", ()))))
+
+
+@dataclass
+class Box:
+    leaves: dict[int, tuple[str, list[Leaf]]] | None
+
+
+STEPS: list[tuple[int, int]] = []
+"""For each leaf that was freed, the frame that did it and the length of its list."""
+
+
+def test_large_container_inside_others_is_freed_in_steps_and_never_changed() -> None:
+    kept = [Leaf(-1)]
+    held = [[Box({1: ("", [Leaf(number) for number in range(5000)]), 2: ("", kept)}), Box(None), "wrong"]]
+    STEPS.clear()
+    free(form_of(list[Box]).shape, held)
+    assert len(STEPS) == 5000
+    assert max(map(STEPS.count, set(STEPS))) <= 1000
+    assert len(kept) == 1
+
+
+def test_node_warns_once_before_its_state_reaches_the_limit(monkeypatch, caplog) -> None:
+    monkeypatch.setattr(routers, "MAX_STATE_BYTES", 400_000)
+    monkeypatch.setattr(routers, "MAX_TABLES_BYTES", 1000)
+
+    def warnings(work: Callable[[], object]) -> list[str]:
+        caplog.clear()
+        work()
+        return [record.getMessage().partition(" is ")[0] for record in caplog.records]
+
+    router = Router(shop(1)(), longest=60)
+    router.apply(1, OWN + b"fill [12000]")
+    assert not warnings(lambda: list(router.snapshot()))
+    router.apply(2, OWN + b"fill [8000]")
+    assert warnings(lambda: list(router.snapshot())) == ["the size of the State"]
+    assert not warnings(lambda: list(router.snapshot()))
+    assert warnings(lambda: Router(shop(1)()).restore(router.snapshot())) == ["the size of the State"]
+    assert warnings(lambda: list(with_dict(1, "x" * 800).snapshot())) == [
+        "the size of the shared dicts, sets and queues"
+    ]
+
+
+def shop(release: int) -> Any:
+    """Returns a class whose records have a further field in release 2, which `fill` sets to 5."""
+
+    @dataclass
+    class Order:
+        number: int
+        if release > 1:
+            discount: int = 0
+
+    def fill(self: Any, count: int) -> None:
+        self.orders.extend(Order(1000 + number, *[5][: release - 1]) for number in range(count))
+
+    def discounts(self: Any) -> int:
+        return sum(getattr(order, "discount", 0) for order in self.orders)
+
+    body = {"fill": raftfast.command(fill), "discounts": raftfast.command(discounts)}
+    return type("Shop", (raftfast.State,), {"__annotations__": {"orders": list[Order]}, **body})
+
+
+@pytest.mark.parametrize("first", ["work", "command", "snapshot"])
+def test_agreement_defers_the_conversion_of_a_large_state_and_nothing_sees_the_old_values(first: str) -> None:
+    router = Router(shop(2)(), longest=60)
+    deferred: list[Callable[[], None]] = []
+    router.defer = deferred.append
+    for index, command in enumerate([agree(shop(1)), OWN + b"fill [10000]", agree(shop(2))], 1):
+        router.apply(index, command)
+    (work,) = deferred
+    assert router.own.orders[0].discount == 5
+    if first == "work":
+        work()
+        assert router.own.orders[0].discount == 0
+    elif first == "snapshot":
+        assert b'"discount":5' not in b"".join(router.snapshot())
+    assert router.apply(4, OWN + b"discounts []") == b"0"
+    router.apply(5, OWN + b"fill [1]")
+    work()
+    assert router.apply(6, OWN + b"discounts []") == b"5"
+
+
+def test_copy_of_a_state_has_its_own_fields() -> None:
+    state = shop(1)()
+    state.apply(1, b"fill [1]")
+    other = copy.deepcopy(state)
+    other.apply(2, b"fill [1]")
+    assert (len(state.orders), len(other.orders)) == (1, 2)
+
+
+def test_state_with_its_own_apply_gets_each_command() -> None:
+    seen = []
+
+    class Logged(shop(1)):
+        def apply(self, index: int, command: bytes) -> bytes | None:
+            seen.append(command)
+            return super().apply(index, command)
+
+    assert Router(Logged()).apply(1, OWN + b"discounts []") == b"0"
+    assert seen == [b"discounts []"]

@@ -1,0 +1,272 @@
+"""Locks on real nodes: one holder at a time, and a holder that loses its lock learns of it."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from pathlib import Path
+
+import pytest
+
+from node_cluster import CONFIG, error_of
+from raftfast import Lease, LeaseLost, Node, NodeClosed, State
+from raftfast.testing import Cluster
+from raftfast.typed import locks
+from raftfast.typed.locks import Once
+
+
+class Nothing(State):
+    """An empty state: these tests only need locks."""
+
+
+def test_lock_has_one_holder_at_a_time_with_increasing_tokens(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Cluster(3, state=Nothing, directory=tmp_path, config=CONFIG) as cluster:
+            inside: list[int] = []
+            tokens: list[int] = []
+
+            async def work(node: Node) -> None:
+                async with node.lock("x", ttl=60) as lease:
+                    assert not inside
+                    inside.append(lease.token)
+                    await node.barrier()
+                    lease.check()
+                    tokens.append(inside.pop())
+
+            await asyncio.gather(*(work(cluster.nodes[n % 3]) for n in range(12)))
+            assert len(tokens) == 12
+            assert tokens == sorted(set(tokens))
+            one, two, _ = cluster.nodes
+            held = await one.lock("x").try_acquire()
+            assert held is not None
+            assert held.token > tokens[-1]
+            assert await two.lock("x").try_acquire() is None
+            assert await two.lock("y").try_acquire() is not None
+            await held.release()
+            with pytest.raises(LeaseLost, match="the lock x could not be renewed"):
+                held.check()
+            async with two.lock("x"):
+                assert await one.lock("x").try_acquire() is None
+            for ttl in (0, -1, float("inf"), float("nan"), None):
+                with pytest.raises(ValueError, match="ttl must be a positive number of seconds"):
+                    one.lock("x", ttl=ttl)
+
+    run(main())
+
+
+def test_holder_that_cannot_renew_is_cancelled_before_the_next_one_begins(run, tmp_path: Path) -> None:
+    """All nodes share a loop, so their timers are in order however slow the machine is."""
+
+    async def main() -> None:
+        async with Cluster(3, state=Nothing, directory=tmp_path, config=CONFIG) as cluster:
+            (one, two), told = await cluster.followers(), list[str]()
+
+            async def cut_off(command: bytes) -> bytes:
+                raise await asyncio.get_running_loop().create_future()
+
+            async def hold() -> None:
+                async with one.lock("x", ttl=0.5):
+                    one._machine.access().tables._inner.link = cut_off
+                    told.append("one holds it")
+                    try:
+                        await asyncio.get_running_loop().create_future()
+                    except asyncio.CancelledError:
+                        told.append("one is cancelled")
+                        raise
+
+            holding = asyncio.create_task(hold())
+            while not told:
+                await asyncio.sleep(0)
+            async with two.lock("x", ttl=60):
+                told.append("two holds it")
+            assert isinstance(await error_of(holding), LeaseLost)
+            assert told == ["one holds it", "one is cancelled", "two holds it"]
+
+    run(main())
+
+
+def test_lease_check_fails_at_once_after_the_machine_slept(run, tmp_path: Path) -> None:
+    """The event loop's clock stops meanwhile. By that clock, `check` would pass while another holder has the lock."""
+
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+            engine = node._engine
+            lease = await node.lock("x", ttl=60).acquire()
+            lease.check()
+            awake = engine.lease_clock
+            engine.lease_clock = lambda: awake() + 60
+            with pytest.raises(LeaseLost):
+                lease.check()
+            before = time.clock_gettime(time.CLOCK_BOOTTIME)
+            assert before <= awake() <= time.clock_gettime(time.CLOCK_BOOTTIME)
+
+    run(main())
+
+
+def test_body_is_cancelled_as_soon_as_a_renewal_finds_the_lease_gone(run, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(locks, "_RENEWALS", 600)
+
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+
+            async def hold() -> None:
+                async with node.lock("x", ttl=120) as lease:
+                    await node._machine.access().tables.write("lock:x", {}, {lease._key: None}, 0.0)
+                    await asyncio.get_running_loop().create_future()
+
+            async with asyncio.timeout(30):
+                assert isinstance(await error_of(hold()), LeaseLost)
+
+    run(main())
+
+
+@pytest.mark.slow
+def test_a_lease_is_renewed_for_as_long_as_it_is_held(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+            async with node.lock("x", ttl=1.0) as lease:
+                tables = node._machine.access().tables
+                revisions = {lease.token}
+                while len(revisions) < 6:  # as many as in twice its ttl
+                    revisions |= {item.rev for item in tables.table("lock:x").values()}
+                    await node.barrier()
+                lease.check()
+            assert not tables.table("lock:x")
+
+    run(main())
+
+
+def test_singleton_runs_on_another_member_after_its_member_died(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Cluster(3, state=Nothing, directory=tmp_path, config=CONFIG) as cluster:
+            works: asyncio.Queue[int] = asyncio.Queue()
+
+            def job(number: int) -> asyncio.Task[None]:
+                async def work(lease: Lease) -> None:
+                    works.put_nowait(number)
+                    await asyncio.get_running_loop().create_future()
+
+                return asyncio.create_task(cluster.nodes[number].singleton("report", work, ttl=0.5))
+
+            await cluster.leader()
+            follower = next(number for number, node in enumerate(cluster.nodes) if not node.is_leader)
+            jobs = {follower: job(follower)}
+            assert await works.get() == follower
+            jobs.update((number, job(number)) for number in range(3) if number != follower)
+            await cluster.kill(cluster.nodes[follower])
+            assert await works.get() != follower
+            for task in jobs.values():
+                task.cancel()
+            ended = await asyncio.gather(*jobs.values(), return_exceptions=True)
+            assert all(isinstance(each, (asyncio.CancelledError, NodeClosed)) for each in ended)
+
+    run(main())
+
+
+def test_singleton_with_once_is_not_repeated_by_others_or_after_a_restart(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Cluster(3, state=Nothing, directory=tmp_path, config=CONFIG) as cluster:
+            done = list[str]()
+
+            async def nightly(node: Node, day: str) -> None:
+                async def report(lease: Lease) -> None:
+                    await node.barrier()
+                    done.append(day)
+
+                await node.singleton("nightly", report, ttl=60, once=day)
+
+            for day in ("monday", "tuesday"):
+                await asyncio.gather(*(nightly(node, day) for node in cluster.nodes))
+            assert done == ["monday", "tuesday"]
+            again = await cluster.restart((await cluster.followers())[0])
+            await nightly(again, "monday")
+            assert done == ["monday", "tuesday"]
+
+            async def fail(lease: Lease) -> None:
+                raise ZeroDivisionError
+
+            with pytest.raises(ZeroDivisionError):
+                await again.singleton("nightly", fail, once="friday")
+            await nightly(again, "friday")
+            assert done[-1] == "friday", "work that fails is not done"
+
+    run(main())
+
+
+def test_finished_singleton_is_not_repeated_if_its_lease_is_lost_before_the_record(
+    run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+            done = list[int]()
+            record = Once.record
+
+            async def lose_first(once: Once) -> None:
+                monkeypatch.setattr(Once, "record", record)
+                raise LeaseLost
+
+            async def work(lease: Lease) -> None:
+                done.append(lease.token)
+
+            monkeypatch.setattr(Once, "record", lose_first)
+            for _ in range(2):
+                await node.singleton("nightly", work, once="monday")
+            assert len(done) == 1
+
+    run(main())
+
+
+def test_abandoned_lease_expires(run, tmp_path: Path) -> None:
+    """A caller abandons a lease if it gives up waiting in the very moment in which it gets the lock."""
+
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+            await node.lock("x", ttl=0.3).acquire()
+            async with node.lock("x", ttl=60):
+                pass
+
+    run(main())
+
+
+def test_body_does_not_begin_with_an_expired_lease(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+            lease = await node.lock("x", ttl=0.1).acquire()
+            time.sleep(0.1)  # nothing else runs, as in a process that was suspended
+            with pytest.raises(LeaseLost):
+                async with lease:
+                    pytest.fail("somebody else may have it")
+            assert not node._machine.access().tables._tables
+
+    run(main())
+
+
+def test_lock_can_be_released_by_another_task(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+            lock = node.lock("x")
+            await asyncio.create_task(lock.__aenter__())
+            await lock.__aexit__(None, None, None)
+            assert not node._machine.access().tables._tables
+
+    run(main())
+
+
+def test_singleton_waits_while_the_disk_is_full(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+            proposals, done = node._engine.member.proposals, list[int]()
+
+            async def work(lease: Lease) -> None:
+                done.append(lease.token)
+
+            proposals.low_disk_reason = "the disk is full"
+            working = asyncio.create_task(node.singleton("x", work))
+            for _ in range(10):
+                await asyncio.sleep(0)
+            assert not working.done()
+            proposals.low_disk_reason = ""
+            await working
+            assert done
+
+    run(main())

@@ -1,0 +1,159 @@
+"""Rolling updates of the user's program on real nodes: what works while members run different versions."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from node_cluster import CONFIG, error_of
+from raftfast import Rejected
+from raftfast.runtime.engine import Engine
+from raftfast.runtime.ready import is_ready
+from raftfast.testing import Cluster
+from raftfast.typed.commands import CommandSpec
+from raftfast.typed.released import shape_of
+from raftfast.typed.tables import Tables
+from releases import release
+
+
+class Rollout:
+    """A cluster whose members can each run another release."""
+
+    def __init__(self, cluster: Cluster, releases: list[int]) -> None:
+        self.cluster = cluster
+        self.releases = releases
+
+    async def update(self, member: int, number: int) -> None:
+        self.releases.append(number)
+        await self.cluster.restart(self.cluster.nodes[member])
+        await self.cluster.wait_until(lambda: self.cluster.nodes[member].ready)
+
+    def state(self, member: int) -> Any:
+        return self.cluster.nodes[member].state
+
+
+def rollout(folder: Path, *releases: int) -> Rollout:
+    waiting = list(releases)
+    cluster = Cluster(len(releases), state=lambda: release(waiting.pop(0)).Flags(), directory=folder, config=CONFIG)
+    return Rollout(cluster, waiting)
+
+
+def test_new_fields_and_arguments_are_rejected_until_all_members_have_them(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        rolling = rollout(tmp_path, 0, 0, 0)
+        async with rolling.cluster as cluster:
+            old, new = release(0), release(4)
+            assert await rolling.state(0).put("a", old.Flag()) == 1
+            await rolling.update(2, 4)
+            assert await rolling.state(2).put("b", new.Flag(new.Stage.ON)) == 2
+            for flag, by, name in (
+                (new.Flag(owner="ann"), "", "Flag.owner"),
+                (new.Flag(), "ann", "the argument by of put"),
+                (new.Flag(new.Stage.BETA), "", "Stage.BETA"),
+            ):
+                error = await error_of(rolling.state(2).put("c", flag, by))
+                assert isinstance(error, Rejected)
+                assert f"runs another version of the program that lacks {name}: update it first" in str(error)
+            await rolling.update(2, 0)
+            assert await rolling.state(2).put("b", old.Flag()) == 3
+            for member in (2, 1, 0):
+                await rolling.update(member, 4)
+                assert await rolling.state(member).put("b", new.Flag()) == 6 - member
+            assert await rolling.state(0).put("c", new.Flag(new.Stage.BETA, owner="ann"), "ann") == 7
+            await cluster.wait_until(cluster.converged)
+            notes = [rolling.state(member).notes for member in range(3)]
+            assert notes[0] == notes[1] == notes[2]
+            assert "c" in notes[0]
+            assert "a" not in notes[0]
+
+    run(main())
+
+
+@pytest.mark.slow
+def test_rolling_updates_and_a_rollback_of_each_work_under_load(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        rolling = rollout(tmp_path, 0, 0, 0)
+        done = [0, 0, 0]
+        running = {0, 1, 2}
+
+        async def load(member: int) -> None:
+            while True:
+                if member in running:
+                    module = sys.modules[type(rolling.state(member)).__module__]
+                    await rolling.state(member).put(f"{member}", module.Flag(module.Stage.ON, done[member]))
+                    done[member] += 1
+                await asyncio.sleep(0.001)
+
+        async def update(member: int, number: int) -> None:
+            running.remove(member)
+            await asyncio.sleep(0.1)  # its last call returns
+            await rolling.update(member, number)
+            running.add(member)
+            before = done.copy()
+            await rolling.cluster.wait_until(lambda: all(done[other] > before[other] for other in range(3)))
+
+        async with rolling.cluster, asyncio.TaskGroup() as tasks:
+            loads = [tasks.create_task(load(member)) for member in range(3)]
+            for number in range(1, 5):
+                await update(2, number)
+                await update(2, number - 1)
+                for member in range(3):
+                    await update(member, number)
+            for task in loads:
+                task.cancel()
+
+    run(main())
+
+
+class OldVersions:
+    """Does what raftfast 0.1 has in place of `Versions`."""
+
+    is_published = True
+
+    def __init__(self, tables: Tables, engine: Engine, state: Any) -> None:
+        self._tables = tables
+        self._engine = engine
+        self._shapes = [shape_of(spec, spec.tree()) for spec in state._inner.forms.commands.values()]
+        state._inner.adapt = self.encode
+        engine.loop.create_task(self._keep_publishing())
+
+    async def encode(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+        own = shape_of(spec, spec.tree())
+        for node_id, item in self._tables.table("versions").items():
+            if node_id != self._engine.member.node_id and own not in item.text.split(" "):
+                raise Rejected("another member runs another version of the program")
+        return spec.encode(args, kwargs)
+
+    async def publish(self) -> None:
+        """Does nothing: such a member does not wait until it has published its commands."""
+
+    async def _keep_publishing(self) -> None:
+        while not is_ready(self._engine.member) or len(self._engine.member.state.nodes) == 1:
+            await asyncio.sleep(0.01)
+        await self._tables.write("versions", {}, {self._engine.member.node_id: " ".join(self._shapes)}, 0.0)
+
+
+def test_members_with_raftfast_0_1_work_beside_updated_members(run, tmp_path: Path, monkeypatch) -> None:
+    async def main() -> None:
+        rolling = rollout(tmp_path, 0, 0, 0)
+        monkeypatch.setattr("raftfast.typed.shared.Versions", OldVersions)
+        async with rolling.cluster as cluster:
+            tables = cluster.nodes[0]._machine.access().tables
+            await cluster.wait_until(lambda: len(tables.table("versions")) == 3)
+            monkeypatch.undo()
+            old, new = release(0), release(4)
+            for member in (2, 1):
+                await rolling.update(member, 4)
+                assert await rolling.state(member).put("a", new.Flag(new.Stage.ON)) == 5 - 2 * member
+                assert await rolling.state(0).put("a", old.Flag()) == 6 - 2 * member
+                error = await error_of(rolling.state(member).put("a", new.Flag(), "ann"))
+                assert "lacks the argument by of put: update it first" in str(error)
+            await rolling.update(0, 4)
+            assert await rolling.state(0).put("a", new.Flag(owner="ann"), "ann") == 5
+            await cluster.wait_until(cluster.converged)
+
+    run(main())
