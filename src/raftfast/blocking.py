@@ -32,7 +32,8 @@ from .runtime.pubsub import Message
 from .status import Status
 from .typed import containers, locks, queues
 from .typed.containers import D, T, Transaction, TransactionDict
-from .typed.queues import MAX_PAUSE, PAUSE, FailedJob
+from .typed.queue_retries import MAX_PAUSE, PAUSE
+from .typed.queues import FailedJob
 from .typed.state import BlockingState as State
 from .typed.state import Call
 

@@ -9,7 +9,7 @@ from raftfast.testing.callers import Callers
 from raftfast.typed import locks
 from raftfast.typed.ages import Ages
 from raftfast.typed.fifo import Fifo
-from raftfast.typed.queue_tables import LAST, Policy
+from raftfast.typed.queue_retries import LAST, RetryPolicy
 from raftfast.typed.queue_workers import Workers
 
 
@@ -44,7 +44,7 @@ def _youngest_first(self: Fifo[object]) -> str:
     return next(reversed(self))
 
 
-def _same_pause(self: Policy, attempt: int) -> str:
+def _same_pause(self: RetryPolicy, attempt: int) -> str:
     return LAST if 0 < self.max_attempts <= attempt else repr(self.pause)
 
 
@@ -53,7 +53,7 @@ def _same_pause(self: Policy, attempt: int) -> str:
     ("where", "name", "value", "reason"),
     [
         (Fifo, "first", _youngest_first, "but the model (gives|has)"),
-        (Policy, "pause_after", _same_pause, "but the model has"),
+        (RetryPolicy, "pause_after", _same_pause, "but the model has"),
         (Ages, "reader", lambda _: lambda rev: 100.0, "expires after .* but has a ttl"),
         (Ages, "reader", lambda _: lambda rev: 0.0, "is still there after . single restarts"),
         (Workers, "changed", lambda *_: None, "no worker takes"),

@@ -25,20 +25,16 @@ from raftfast.runtime.engine import Engine
 
 from .ages import Ages
 from .fifo import Fifo
+from .queue_retries import FIRST, LAST, RetryPolicy
 from .state import command
 from .tables import Item, Tables
 
-__all__ = ["FIRST", "LAST", "JobTables", "Names", "Policy", "names_of"]
+__all__ = ["JobTables", "Names", "names_of"]
 
 _T = TypeVar("_T")
 
-FIRST = "first"
-LAST = "last"
-"""Instead of the seconds of a pause: the job is the first that is due, or it has had its last attempt."""
-
 _READ_TRIES = 20
 _MAX_POPPED_BYTES = 1 << 18
-_MAX_DOUBLINGS = 100
 
 _EXPIRED = "LeaseLost: the worker ended, hung or was cut off"
 
@@ -60,21 +56,6 @@ class Names(NamedTuple):
 def names_of(queue: str) -> Names:
     """Returns the tables of the queue with this name."""
     return Names(*(f"{table}:{queue}" for table in Names._fields))
-
-
-class Policy(NamedTuple):
-    """The arguments of `SharedQueue.take`. `max_attempts` is 0 if there is no limit."""
-
-    ttl: float
-    max_attempts: int
-    pause: float
-    max_pause: float
-
-    def pause_after(self, attempt: int) -> str:
-        """Returns the seconds for which a job pauses if this attempt fails, or LAST."""
-        if 0 < self.max_attempts <= attempt:
-            return LAST
-        return repr(min(self.pause * (1 << min(attempt - 1, _MAX_DOUBLINGS)), self.max_pause))
 
 
 class JobTables(Tables):
@@ -161,7 +142,7 @@ class JobTables(Tables):
     ) -> tuple[int, list[str]]:
         """Gives the next `count` due jobs a lease, or fewer if no more are due. Returns their token and their keys."""
         names = names_of(queue)
-        policy = Policy(ttl, max_attempts, pause, max_pause)
+        policy = RetryPolicy(ttl, max_attempts, pause, max_pause)
         keys = []
         for key, item in self._remove_due(names, count):
             self._put(names.taken, key, item.text)

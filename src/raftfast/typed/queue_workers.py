@@ -15,7 +15,8 @@ from raftfast.errors import RaftError
 
 from .containers import TableAccess
 from .queue_released import ReleasedJobs
-from .queue_tables import JobTables, Policy, names_of
+from .queue_retries import RetryPolicy
+from .queue_tables import JobTables, names_of
 from .watchers import Watcher
 
 __all__ = ["Offer", "Workers", "hand_back"]
@@ -54,7 +55,7 @@ class Workers(Watcher):
         self.jobs = WeakValueDictionary[tuple[str, int], _Holder]()
         """The jobs that workers hold, by key and token."""
         self._tables = access.tables
-        self._waiting = OrderedDict[_Waiter, Policy | None]()
+        self._waiting = OrderedDict[_Waiter, RetryPolicy | None]()
         self._asked = 0
         """Number of jobs that the commands under way ask for."""
         self._unreadable = set[str]()
@@ -67,7 +68,7 @@ class Workers(Watcher):
         """The writes to use instead of the commands of level 3, or None if the cluster has that level."""
         return None if self._tables.level() >= 3 else ReleasedJobs(self._tables, self.names)
 
-    async def next(self, policy: Policy | None) -> Offer:
+    async def next(self, policy: RetryPolicy | None) -> Offer:
         """Waits for a due job. Gives it a lease, or removes it for good if `policy` is None.
 
         Raises RaftError if the command fails.
@@ -170,7 +171,7 @@ class Workers(Watcher):
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
 
-    async def _serve(self, waiters: list[_Waiter], policy: Policy | None, ahead: int) -> None:
+    async def _serve(self, waiters: list[_Waiter], policy: RetryPolicy | None, ahead: int) -> None:
         """Gives each waiter a job, or puts it back at the front of the line. Other commands ask for `ahead` jobs."""
         try:
             offers = await self._fetch(len(waiters), policy, ahead)
@@ -189,7 +190,7 @@ class Workers(Watcher):
             self._waiting.move_to_end(waiter, last=False)
         await self._give_back(offers[served:])
 
-    async def _fetch(self, count: int, policy: Policy | None, ahead: int) -> list[Offer]:
+    async def _fetch(self, count: int, policy: RetryPolicy | None, ahead: int) -> list[Offer]:
         sent = self.access.running().lease_clock()
         if (released := self.released) is not None:
             claimed = await released.claim(self._readable(ahead + count)[ahead:], policy and policy.ttl)

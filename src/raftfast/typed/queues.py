@@ -20,17 +20,13 @@ from raftfast.errors import LeaseLost, NodeClosed, RaftError, Rejected
 from .containers import TableAccess, Typed, checked_ttl
 from .fifo import in_order
 from .locks import WITHOUT_LEADER, Held
-from .queue_tables import FIRST, LAST, Policy
+from .queue_retries import FIRST, LAST, MAX_PAUSE, PAUSE, RetryPolicy
 from .queue_workers import Offer, Workers
 from .tables import Write
 
-__all__ = ["MAX_PAUSE", "PAUSE", "FailedJob", "Job", "SharedQueue"]
+__all__ = ["FailedJob", "Job", "SharedQueue"]
 
 T = TypeVar("T")
-
-PAUSE = 1.0
-MAX_PAUSE = 300.0
-"""The defaults of `SharedQueue.take`, in seconds."""
 
 _CLOSING_TTL = 2.0
 """Seconds for which a job stays taken after its node has closed, so that a thread can end the step that it is in."""
@@ -111,7 +107,7 @@ class SharedQueue(Typed[T]):
         if max_attempts is not None and not (type(max_attempts) is int and max_attempts > 0):
             raise ValueError(f"max_attempts must be a positive integer or None, not {max_attempts!r}")
         max_pause = max(_checked_seconds("pause", pause), _checked_seconds("max_pause", max_pause))
-        policy = Policy(checked_ttl(ttl), max_attempts or 0, pause, max_pause)
+        policy = RetryPolicy(checked_ttl(ttl), max_attempts or 0, pause, max_pause)
         while True:
             try:
                 offer, item = await self._next(policy)
@@ -134,7 +130,7 @@ class SharedQueue(Typed[T]):
         """
         return (await self._next(None))[1]
 
-    async def _next(self, policy: Policy | None) -> tuple[Offer, T]:
+    async def _next(self, policy: RetryPolicy | None) -> tuple[Offer, T]:
         """Waits for a job that this program can read."""
         while True:
             offer = await self._workers.next(policy)
@@ -207,7 +203,7 @@ class Job(Held, Generic[T]):
     `attempt` is 1 the first time. Each attempt that began counts, however it ended.
     """
 
-    def __init__(self, workers: Workers, offer: Offer, item: T, policy: Policy) -> None:
+    def __init__(self, workers: Workers, offer: Offer, item: T, policy: RetryPolicy) -> None:
         super().__init__(workers.access, policy.ttl)
         self.item = item
         self.id = int(offer.key)
