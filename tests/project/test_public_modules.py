@@ -1,4 +1,4 @@
-"""`raftfast.wire` and `raftfast.nodesconf` can be imported as modules, both compiled and in plain Python."""
+"""The import paths of the releases work: `raftfast.store`, and `wire` and `nodesconf` with either twin."""
 
 from __future__ import annotations
 
@@ -38,3 +38,16 @@ def test_wire_and_nodesconf_can_be_imported_as_modules(impl: str) -> None:
     program = f"IMPL = {impl!r}\n{PROGRAM}"
     ran = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=False)
     assert ran.returncode == 0, ran.stderr
+
+
+RELEASED_NAMES_OF_STORE = """
+COMMANDS Encoded Key KeyValueStore MAX_KEY_BYTES Members NO_LIST NO_SCRIPTS OK Over Push ReplyError Row SCRIPTS Status
+Text Value View check_keys check_pattern decode_command decode_result digest_of encode_command encode_reply find
+integer now_ms pack parse_int pieces_of put read_reply size_of split text
+"""
+
+
+def test_store_has_the_names_of_all_releases() -> None:
+    names: dict[str, object] = {}
+    exec("from raftfast.store import *", names)
+    assert set(RELEASED_NAMES_OF_STORE.split()) - set(names) == set()

@@ -32,7 +32,7 @@ log_command = commands("log")
 _MAX_LOADED_BYTES = 16 << 20
 """Longest total length of the scripts that clients have loaded."""
 
-_NO_SCRIPTS = (
+NO_SCRIPTS = (
     "ERR only the scripts of these clients are supported: Lock (redis-py, valkey-py), Celery 5.7 with kombu 5.7, "
     "rq 2.12 to 3.1, and Huey 3.5"
 )
@@ -315,7 +315,7 @@ def eval_(db: Keyspace, script: bytes, numkeys: KeyCount, *arguments: bytes) -> 
     """Runs a known script: script numkeys [key ...] [arg ...]."""
     digest = digest_of(script)
     if digest not in SCRIPTS:
-        raise ReplyError(_NO_SCRIPTS)
+        raise ReplyError(NO_SCRIPTS)
     return evalsha(db, digest, numkeys, *arguments)
 
 
