@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 import redis
@@ -207,11 +208,34 @@ class RealGroup:
                 and all(each.get("master_port") == self.link_ports[primary] for each in replicas)
                 and all(each["master_link_status"] == "up" for each in replicas)
                 and self.min_replicas(primary) == len(self.ports) // 2
+                and self._all_count()
             )
 
         until(is_settled, "the group is settled", within)
-        time.sleep(0.3)  # the last server is admitted
+        time.sleep(0.3)  # the other members hear of it
         return found[0]
+
+    def _all_count(self) -> bool:
+        """Returns whether the data of all servers counts. Sentinels make no such difference."""
+        if "--http-port" not in self.members[0].command:
+            return True
+        counted = [line for line in self.metrics() if re.fullmatch(r"raftfast_governed_counted\S+ 1\.0", line)]
+        return len(counted) == len(self.ports)
+
+    def metrics(self) -> list[str]:
+        """Returns the lines of the first member's metrics."""
+        with urlopen(f"http://{HOST}:{self.http_port}/metrics", timeout=5) as answer:
+            return answer.read().decode().splitlines()
+
+    def wait_for_files(self) -> None:
+        """Waits until the append-only files have all that the servers have. A slow disk delays that."""
+        pending = ("aof_rewrite_in_progress", "aof_rewrite_scheduled", "aof_buffer_length")
+
+        def is_written(number: int) -> bool:
+            info = self.client(number).info("persistence")
+            return not any(info[name] for name in pending)
+
+        until(lambda: all(map(is_written, range(len(self.ports)))), "the files are written")
 
     def __enter__(self) -> RealGroup:
         return self

@@ -155,6 +155,8 @@ class SimulatedConnection:
                     raise ConnectionRefusedError
                 if not server.is_frozen:
                     return server
+            elif world.rejects:
+                raise ConnectionRefusedError
             await asyncio.sleep(TICK)
         raise TimeoutError
 
@@ -214,6 +216,8 @@ class World:
         self.leader = 0
         self.closed: set[frozenset[int]] = set()
         """The pairs of machines that can't reach each other."""
+        self.rejects = False
+        """Whether a connection between such machines is refused, as by some firewalls."""
         self.both_wrote: list[float] = []
         """The times at which two servers took writes."""
         made = [SimulatedServer(self, number) for number in range(servers)]

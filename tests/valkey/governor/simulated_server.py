@@ -103,6 +103,7 @@ class SimulatedServer:
             fork=self.fork,
             cannot_save=self.cannot_save,
             priority=self.priority,
+            has_log=bool(self.world.appendfsync),
             syncs_each_write=self.world.appendfsync == "always",
         )
 

@@ -333,11 +333,28 @@ def test_comparison_counts_only_for_the_data_that_was_compared():
     assert choose(made, seen, equal).rivals == (A, B, C)
 
 
-@pytest.mark.parametrize(("has_logged_writes", "best"), [(False, A), (True, "")])
-def test_server_whose_keys_were_deleted_is_not_taken_for_a_new_one(has_logged_writes: bool, best: str):
+@pytest.mark.parametrize(("has_log", "best"), [(False, A), (True, "")])
+def test_server_whose_keys_may_have_been_deleted_is_not_taken_for_a_new_one(has_log: bool, best: str):
+    """After a rewrite, its append-only file is like that on a new disk. The operator may choose either server."""
     made = deposed(A, B, members=TWO)
-    seen = {**restarted(made, keys=0, has_logged_writes=has_logged_writes), A: restarted(made)[A]}
+    seen = {**restarted(made, keys=0, has_log=has_log), A: restarted(made)[A]}
     assert choose(made, seen).address == best
+    assert objection(made, seen, TWO, A) == ""
+    assert (objection(made, seen, TWO, B) == "") is has_log
+
+
+@pytest.mark.parametrize(("has_logged_writes", "best"), [(False, A), (True, "")])
+def test_empty_server_is_new_before_the_first_primary_unless_it_has_logged_writes(has_logged_writes: bool, best: str):
+    made = group()
+    seen = {**restarted(made, keys=0, has_log=True, has_logged_writes=has_logged_writes), A: restarted(made)[A]}
+    assert choose_first(made, seen, MEMBERS).address == best
+
+
+def test_empty_files_need_no_operator_if_all_are_empty_or_the_replicas_still_run():
+    made = deposed(A, B, C)
+    empty = restarted(made, keys=0, has_log=True)
+    assert choose(made, empty).address == A
+    assert choose(made, {**empty, **reports(made, server(B, NOWHERE), server(C, NOWHERE, 90))}).address == B
 
 
 @pytest.mark.parametrize(

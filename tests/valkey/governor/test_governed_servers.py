@@ -8,7 +8,6 @@ import time
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 import redis
@@ -165,12 +164,12 @@ def test_a_planned_switch_loses_no_write(group: RealGroup) -> None:
 
 
 def test_metrics_show_the_state_of_each_server(group: RealGroup) -> None:
-    with urlopen(f"http://{HOST}:{group.http_port}/metrics") as answer:
-        lines = answer.read().decode().splitlines()
+    expected = set()
     for number, port in enumerate(group.link_ports):
         server = f'{{server="{HOST}:{port}"}}'
-        assert f"raftfast_governed_up{server} 1.0" in lines
-        assert f"raftfast_governed_primary{server} {float(number == group.primary())}" in lines
+        expected.add(f"raftfast_governed_up{server} 1.0")
+        expected.add(f"raftfast_governed_primary{server} {float(number == group.primary())}")
+    until(lambda: expected <= set(group.metrics()), f"the metrics have {expected}")
 
 
 def test_a_server_that_was_changed_by_hand_is_put_back(group: RealGroup) -> None:
@@ -272,7 +271,8 @@ def test_primary_and_its_data_stay_if_all_processes_restart(tmp_path: Path) -> N
         client = group.sentinel().master_for("mymaster")
         client.set("confirmed", 1)
         assert client.wait(2, 5000) == 2
-        for process in (*group.servers, *group.members):
+        group.wait_for_files()
+        for process in (*group.members, *group.servers):
             process.kill()
         for process in (*group.servers, *group.members):
             process.start()
@@ -289,7 +289,7 @@ def test_newer_file_of_a_replica_survives_a_crash_of_all_and_a_promotion_by_hand
         client.mset({"first": 1, "last": 1})
         client.set("last", "confirmed")
         assert client.wait(2, 5000) == 2
-        until(lambda: not any(group.client(each).info()["aof_rewrite_in_progress"] for each in range(3)), "the files")
+        group.wait_for_files()
         for server in group.servers:
             server.kill()
         (file,) = (tmp_path / "server0").glob("*/*.incr.aof")
@@ -312,6 +312,30 @@ def test_newer_file_of_a_replica_survives_a_crash_of_all_and_a_promotion_by_hand
         until(lambda: admin.execute_command("SENTINEL", "PROMOTE", "mymaster", f"{HOST}:{group.link_ports[1]}"), "OK")
         assert group.wait_settled() == 1
         assert [group.client(each).get("last") for each in range(3)] == [b"confirmed"] * 3
+
+
+def test_deletion_of_all_keys_survives_a_rewrite_and_a_crash_of_all(tmp_path: Path) -> None:
+    with RealGroup(tmp_path, 2, 1, options=["--appendonly", "yes"]) as group:
+        group.wait_settled()
+        client = group.client(0)
+        client.set("deleted", 1)
+        client.delete("deleted")
+        assert client.wait(1, 5000) == 1
+        group.wait_for_files()
+        group.client(1).bgrewriteaof()
+        group.wait_for_files()
+        for server in group.servers:
+            server.kill()
+        (file,) = (tmp_path / "server0").glob("*/*.incr.aof")
+        file.write_bytes(file.read_bytes()[:-5])
+        for server in group.servers:
+            server.start()
+        until(lambda: any("differ in the key 'deleted'" in each.log.read_text() for each in group.members), "the log")
+
+        member = redis.Redis(HOST, group.member_ports[2])
+        until(lambda: member.execute_command("SENTINEL", "PROMOTE", "mymaster", f"{HOST}:{group.link_ports[1]}"), "OK")
+        assert group.wait_settled() == 1
+        assert client.dbsize() == 0
 
 
 def test_group_can_replace_its_sentinels_with_raftfast(tmp_path: Path) -> None:

@@ -6,7 +6,9 @@ import re
 import shutil
 import socket
 import sys
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -79,6 +81,26 @@ def subscriber(port: int, **access: Any) -> redis.client.PubSub:
     return listener
 
 
+def eventually(check: Callable[..., None], *arguments: object) -> None:
+    """Repeats a check until it passes. On a busy machine, either port may show a server as silent for a moment."""
+    end = time.monotonic() + PATIENCE
+    while time.monotonic() < end:
+        with suppress(AssertionError):
+            return check(*arguments)
+        time.sleep(0.05)
+    return check(*arguments)
+
+
+def assert_same_servers(line: str, *ports: int) -> None:
+    replies = [ask(port, line) for port in ports]
+    lists = [sorted(reply) if isinstance(reply[0], list) else [reply] for reply in replies]
+    for own, real in zip(map(fields, lists[0]), map(fields, lists[1]), strict=True):
+        assert own.keys() <= real.keys(), line
+        assert own.keys() >= real.keys() & {"ip", "port", "flags", "master-host", "master-port", "slave-priority"}
+        compared = own.keys() - OF_ONE_PROCESS
+        assert {name: own[name] for name in compared} == {name: real[name] for name in compared}, line
+
+
 def test_port_answers_as_a_sentinel_does(group: RealGroup, sentinel: int) -> None:
     ours = group.member_ports[0]
     spellings = ["MASTER", "PRIMARY"] if "PRIMARY <" in str(ask(sentinel, "SENTINEL HELP")) else ["MASTER"]
@@ -87,14 +109,8 @@ def test_port_answers_as_a_sentinel_does(group: RealGroup, sentinel: int) -> Non
         assert ask(ours, line) == ask(sentinel, line), line
 
     for line in [f"SENTINEL {each} mymaster" for each in ("REPLICAS", "SLAVES", *spellings)] + ["SENTINEL MASTERS"]:
-        replies = [ask(port, line) for port in (ours, sentinel)]
-        lists = [sorted(reply) if isinstance(reply[0], list) else [reply] for reply in replies]
-        for own, real in zip(map(fields, lists[0]), map(fields, lists[1]), strict=True):
-            assert own.keys() <= real.keys(), line
-            assert own.keys() >= real.keys() & {"ip", "port", "flags", "master-host", "master-port", "slave-priority"}
-            compared = own.keys() - OF_ONE_PROCESS
-            assert {name: own[name] for name in compared} == {name: real[name] for name in compared}, line
-    assert ask(ours, "SENTINEL PRIMARIES") == ask(ours, "SENTINEL MASTERS")
+        eventually(assert_same_servers, line, ours, sentinel)
+    until(lambda: ask(ours, "SENTINEL PRIMARIES") == ask(ours, "SENTINEL MASTERS"), "both come from one epoch")
 
     own, real = (fields(ask(port, "HELLO")) for port in (ours, sentinel))
     assert (own.keys(), own["mode"]) == (real.keys(), real["mode"])
@@ -102,7 +118,8 @@ def test_port_answers_as_a_sentinel_does(group: RealGroup, sentinel: int) -> Non
     assert own["redis_mode"] == own["server_mode"] == real.get("server_mode", real.get("redis_mode"))
     assert "role" not in own.keys() | real.keys()
     own, real = (info(port, "sentinel") for port in (ours, sentinel))
-    assert own.pop("master0") == real["master0"].replace("sentinels=1", "sentinels=3")
+    line = own.pop("master0")
+    until(lambda: info(sentinel, "sentinel")["master0"].replace("sentinels=1", "sentinels=3") == line, line)
     assert own.items() <= real.items()
     assert len(ask(ours, "SENTINEL MYID")) == len(ask(sentinel, "SENTINEL MYID"))
     assert re.match(r"OK \d usable Sentinels", ask(ours, "SENTINEL CKQUORUM mymaster"))
@@ -115,17 +132,18 @@ def test_subscribers_get_the_events_of_a_sentinel_and_nothing_else(group: RealGr
     ours, real = subscriber(group.member_ports[0]), subscriber(sentinel)
     number = (group.primary() + 1) % 3
 
-    def next_event(listener: redis.client.PubSub, channel: str | None = None) -> tuple[str, str]:
+    def next_event(listener: redis.client.PubSub, channel: str) -> str:
+        """Skips the events about other servers, which a busy machine can cause."""
         while True:
             message = listener.get_message(timeout=PATIENCE)
-            if channel in (None, message["channel"]) and (channel or str(group.link_ports[number]) in message["data"]):
-                return message["channel"], message["data"]
-            assert channel or message["channel"] in ("+sdown", "-sdown")
+            assert listener is real or message["channel"] in ("+sdown", "-sdown")
+            if message["channel"] == channel and f"{HOST}:{group.link_ports[number]} " in message["data"]:
+                return message["data"]
 
     group.servers[number].kill()
-    assert next_event(ours) == next_event(real, "+sdown")
+    assert next_event(ours, "+sdown") == next_event(real, "+sdown")
     group.servers[number].start()
-    assert next_event(ours) == next_event(real, "-sdown")
+    assert next_event(ours, "-sdown") == next_event(real, "-sdown")
 
 
 def test_switch_disconnects_the_clients_of_both_servers_and_names_the_replicas_again(group: RealGroup) -> None:

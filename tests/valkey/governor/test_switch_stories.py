@@ -234,14 +234,39 @@ def test_last_replica_takes_over_by_itself_if_the_other_is_known_to_have_ended(
         if absence != "server ends":
             world.processes[absent.number].stop()
         absent.is_frozen = absence == "machine is silent"
+        is_known = absence == "server ends"
         absent.is_alive = absent.is_frozen
         await asyncio.sleep(9)
-        assert (f"while {absent.address} may return unseen" in caplog.text) is absent.is_frozen
+        assert (f"while {absent.address} may return unseen" in caplog.text) is not is_known
         old.kill()
-        assert await world.until(lambda: world.primary is last, 5) is not absent.is_frozen
-        if absent.is_frozen:
+        assert await world.until(lambda: world.primary is last, 5) is is_known
+        if not is_known:
             await world.processes[last.number].governor.promote(last.address)
             assert await is_replaced(world, old)
+
+    simulate(story)
+
+
+def test_replica_behind_a_firewall_that_rejects_connections_is_not_taken_for_ended() -> None:
+    async def story(world: World) -> None:
+        await fill(world)
+        old = world.primary
+        slow, hidden = world.replicas
+        world.rejects = True
+        world.closed = {frozenset((hidden.number, each.number)) for each in (old, slow)}
+        await asyncio.sleep(8)
+        world.processes[hidden.number].hangs = True
+        slow.lag = 1
+        await asyncio.sleep(1)
+        world.closed.remove(frozenset((hidden.number, old.number)))
+        assert await world.until(lambda: max(world.confirmed) not in slow.writes)
+        world.closed.add(frozenset((hidden.number, old.number)))
+        old.kill()
+        assert not await is_replaced(world, old)
+        world.closed.clear()
+        world.processes[hidden.number].hangs = False
+        assert await is_replaced(world, old)
+        assert world.confirmed <= world.primary.writes
 
     simulate(story)
 

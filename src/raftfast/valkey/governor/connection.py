@@ -153,6 +153,7 @@ def parse_info(infos: Sequence[bytes], settings: dict[str, str]) -> ServerInfo:
         cannot_save=(needs_snapshots and info.get("rdb_last_bgsave_status") == "err")
         or (has_log and info.get("aof_last_write_status") == "err"),
         priority=int(settings.get("replica-priority", 100)),
+        has_log=has_log,
         syncs_each_write=has_log and is_synced,
         is_rewriting="1" in (info.get("aof_rewrite_in_progress"), info.get("aof_rewrite_scheduled")),
         has_logged_writes=int(info.get("aof_current_size", 0)) > int(info.get("aof_base_size", 0)),

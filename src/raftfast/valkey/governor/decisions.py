@@ -138,15 +138,14 @@ def promotion(group: Group, reports: Mapping[str, Report], address: str, keeps_l
 
 
 def unattended(group: Group, reports: Mapping[str, Report]) -> set[str]:
-    """Returns the replicas that an election would wait for, now or later, because the process beside them is down.
+    """Returns the replicas that an election would wait for, because the process beside them is down.
 
     The primary is left to its own process, which may only hang, and then still send the order to take writes.
     """
+    if not group.is_vacant or group.heir:
+        return set()
     attended = {address for address, report in reports.items() if not report.is_visited}
-    found = set(group.servers) - attended - {group.primary}
-    if group.is_vacant:
-        return set() if group.heir else found
-    return found & (group.enrolled.keys() - group.synced.keys())
+    return set(group.servers) - attended - {group.primary}
 
 
 def _switch(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) -> Decision:

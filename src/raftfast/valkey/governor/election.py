@@ -222,7 +222,10 @@ def _covers(group: Group, servers: Mapping[str, ServerInfo], address: str, other
     if own_position is not None and other_position is not None:
         return own_position >= other_position
     if other_position is None and other.is_blank and not _is_running_primary(group, other_address, other):
-        return True
+        # An append-only file that was rewritten after all keys were deleted looks like that on a new disk.
+        may_have_deleted = bool(group.primary) and other.has_log
+        if not may_have_deleted or not one.keys:
+            return True
     if other.history in group.lineage.outdated and _has_floor(group, address, one):
         return True
     if one.parent == other.history and min(one.fork, one.offset) >= other.offset:

@@ -148,14 +148,14 @@ class Governor:
         return unattended(self.group, self.reports) if self.node.is_leader else set()
 
     async def _visit(self, address: str) -> None:
-        """Stands in for the process beside a server: in an election fully, and else to find out if it has ended."""
+        """Stands in for the process beside a server during an election."""
         connection = self._connection.to(address)
         keeper = Keeper(self.node, address, connection)
         try:
             while address in self._unattended():
                 with suppress(RaftError):
-                    report = await (keeper.poll() if self.group.is_vacant else keeper.probe())
-                    if report.server is not None or report.is_gone:
+                    report = await keeper.poll()
+                    if report.server is not None:  # a refused connection proves nothing here: a firewall may reject it
                         self._receive(address, replace(report, is_visited=True))
                 await asyncio.sleep(_ASK_SECONDS)
         finally:

@@ -76,15 +76,6 @@ class Keeper:
             self._trouble.note(f"the server {self._address} does not answer")
         return Report(self._carried_out, None)
 
-    async def probe(self) -> Report:
-        """Returns a report that only says whether the server has ended. It gives no orders."""
-        epoch = self._node.state.epoch
-        try:
-            await self._connection.ask()
-        except (OSError, ReplyError) as error:
-            return Report(epoch, None, is_gone=isinstance(error, ConnectionRefusedError))
-        return Report(epoch, None)
-
     async def _give(self, told: Orders, epoch: int) -> bool:
         """Sends orders to the server. Stops and returns False if the group has made another decision meanwhile."""
         if self._carried_out == epoch:

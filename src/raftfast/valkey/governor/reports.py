@@ -49,8 +49,10 @@ class ServerInfo:
     """Whether it refuses writes because it can't write to its disk."""
     priority: int = 100
     """`replica-priority`: a lower number is preferred, and 0 means that it must not become the primary."""
+    has_log: bool = False
+    """Whether it has an append-only file."""
     syncs_each_write: bool = False
-    """Whether it syncs each write to an append-only file before a client or a replica hears of it."""
+    """Whether it syncs each write to that file before a client or a replica hears of it."""
     is_rewriting: bool = False
     """Whether it is rewriting that file. After a full copy, the file has the former data until then."""
     has_logged_writes: bool = False
