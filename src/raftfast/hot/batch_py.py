@@ -474,7 +474,7 @@ class SessionRecord:
 
 
 class SessionTable:
-    """The open sessions, and what each entry with commands does to them. `cluster.sessions` adds everything else."""
+    """The open sessions, and what each entry with commands does to them. `metadata.sessions` adds everything else."""
 
     __slots__ = ("_mask", "_max_result_bytes", "_sessions", "_window", "revision")
 

@@ -1,6 +1,6 @@
 """The secrets or certificates that authenticate members on the bus, including their replacement while the node runs.
 
-`net.trust` does the authentication. Secrets never appear in logs or errors.
+`net.peer_auth` does the authentication. Secrets never appear in logs or errors.
 """
 
 from __future__ import annotations

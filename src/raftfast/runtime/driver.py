@@ -2,7 +2,7 @@
 
 The driver does no I/O itself. It gets its clock, timer, workers and links from a `World`, either asyncio's (`engine`)
 or a simulated one (`testing`). The protocol's decisions are made in `member`. The driver's parts are in `compaction`,
-`disk_space`, `transfers` and `feeds`. Operations that take several turns are in `procedures`.
+`disk_space`, `install_snapshot_io` and `client_feeds`. Operations that take several turns are in `procedures`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The ready-made queue, whose jobs come back if their worker fails.
 
-`job_tables` has the replicated part, and `workers` fetches jobs for the tasks that wait.
+`queue_tables` has the replicated part, and `queue_workers` fetches jobs for the tasks that wait.
 """
 
 from __future__ import annotations

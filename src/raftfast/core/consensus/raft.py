@@ -1,6 +1,6 @@
 """The Raft state machine: its inputs, its output, and the decisions of a leader.
 
-The code follows figure 3.1 of the dissertation, in four files that build on each other: `core` (the state),
+The code follows figure 3.1 of the dissertation, in four files that build on each other: `base` (the state),
 `elections`, `following`, and this one. Each rule names its source, and each deviation names the PROTOCOL section that
 requires it.
 

@@ -1,8 +1,4 @@
-"""One member of a cluster, without any I/O: the order of a turn, and the names that other folders use.
-
-`membership` decides who belongs to the cluster, `replica` what happens to the log, and `runtime` carries it out. The
-three folders do not use asyncio, os, time, logging or random, so a simulator can drive them in virtual time.
-"""
+"""One member of a cluster, without any I/O: the order of a turn, and the names that other folders use."""
 
 from raftfast.core.membership.roles import DataPlane
 from raftfast.core.orders import Capture, Event, Orders, PieceRead, PieceWrite, StoreJob

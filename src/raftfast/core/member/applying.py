@@ -1,6 +1,6 @@
 """Applies committed entries in the order of their indexes, each once, and equally on every member (PROTOCOL 5.5).
 
-The effect of an entry on the cluster is in `cluster.state`, that of a command in the state machine, and the meaning of
+The effect of an entry on the cluster is in `metadata.state`, that of a command in the state machine, and the meaning of
 an entry for this node in `lifecycle`. This file keeps the order and answers waiting callers.
 """
 

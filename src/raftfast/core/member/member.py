@@ -1,7 +1,7 @@
 """One member: combines the links, Raft, the cluster state, and this node's proposals and reads.
 
 It has no I/O: inputs are methods, `take_orders()` returns the output, and the time is an argument. This file passes
-each input to the parts that need it. The rules are in the other files of this folder, in `consensus` and in `cluster`.
+each input to the parts that need it. The rules are in the other files of this folder, in `consensus` and in `metadata`.
 """
 
 from __future__ import annotations

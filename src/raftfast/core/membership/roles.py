@@ -2,7 +2,7 @@
 migrated.
 
 It tells the data plane what the applied entries say, and the other nodes how far the data plane is. How and when a role
-changes is decided elsewhere: see `cluster.state`.
+changes is decided elsewhere: see `metadata.state`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,1 @@
-"""The replication of one member's log: links, proposals, reads and snapshots, without any I/O.
-
-It has the data that all parts of a member share, and never imports `membership`.
-"""
+"""The replication of one member's log: links, proposals, reads and snapshots, without any I/O."""

@@ -1,7 +1,7 @@
 """This node's commands: each proposal gets an identity, is sent, is sent again if necessary, and is answered.
 
 Commands enter through `intake`, which joins them into batches. Here a batch is one proposal, and so is a command of a
-user's session. Work per command is done in `hot/batch`, never in this file. Cluster entries are in `changes`.
+user's session. Work per command is done in `hot/batch`, never in this file. Cluster entries are in `cluster_changes`.
 """
 
 from __future__ import annotations

@@ -207,7 +207,8 @@ cdef class _Awaiting:
         return self.__next__()
 
     def throw(self, kind, value=None, traceback=None):
-        return Future(loop=self.reply.loop).__await__().throw(*[each for each in (kind, value, traceback) if each is not None])
+        given = [each for each in (kind, value, traceback) if each is not None]
+        return Future(loop=self.reply.loop).__await__().throw(*given)
 
     def close(self):
         pass

@@ -29,7 +29,7 @@ cdef class SessionRecord:
 
 
 cdef class SessionTable:
-    """The open sessions, and what each entry with commands does to them. `cluster.sessions` adds everything else."""
+    """The open sessions, and what each entry with commands does to them. `metadata.sessions` adds everything else."""
 
     cdef readonly object _sessions
     cdef readonly uint64_t _window

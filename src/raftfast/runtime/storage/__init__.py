@@ -1,6 +1,6 @@
 """Stores a node's data in its folder: `nodes.conf`, the lock file and the app state files.
 
-`Storage` in `store` is the entry point. It builds on `conffile` and `folder`. `snapshot_files` reads and writes
+`Storage` in `log_store` is the entry point. It builds on `conffile` and `folder`. `snapshot_files` reads and writes
 snapshots, `backup_file` and `repair` serve the command line, and `disk` makes the system calls.
 """
 

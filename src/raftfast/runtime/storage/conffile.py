@@ -1,6 +1,6 @@
 """Converts between the text of `nodes.conf` and the stored state of a node.
 
-`store.py` decides what is written when, and `hot.nodesconf` parses and formats the text.
+`log_store.py` decides what is written when, and `hot.nodesconf` parses and formats the text.
 """
 
 from __future__ import annotations

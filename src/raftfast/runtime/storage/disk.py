@@ -1,6 +1,6 @@
 """The system calls of the storage, in one object that tests replace.
 
-This module knows neither file names nor contents, and never retries. `store.py` decides what to do about errors.
+This module knows neither file names nor contents, and never retries. `log_store.py` decides what to do about errors.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """An open `nodes.conf`: appends, cuts and copies log lines, and knows where each of them is.
 
-`store.py` decides what is written when, and what follows from an error. The methods here raise OSError.
+`log_store.py` decides what is written when, and what follows from an error. The methods here raise OSError.
 """
 
 from __future__ import annotations

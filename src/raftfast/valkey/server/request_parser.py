@@ -1,6 +1,6 @@
 """Parses client requests as their bytes arrive, and defines the types of replies and the limits for clients.
 
-This module does no I/O. `store.replies` encodes the replies.
+This module does no I/O. `resp.replies` encodes the replies.
 """
 
 from __future__ import annotations
