@@ -26,7 +26,7 @@ from raftfast.hot import nodesconf, wire
 from raftfast.messages import Hello
 from raftfast.node.arguments import NodeOptions, check_length, checked_peers
 from raftfast.records import Address
-from raftfast.runtime import node_log, opening
+from raftfast.runtime import log_messages, opening
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.net import Dialer, dialer, names
 
@@ -106,7 +106,7 @@ def test_no_node_leads_or_accepts_commands_before_the_cluster_is_founded(run, tm
 def test_start_that_times_out_names_missing_peers_and_frees_port_and_folder(
     run, tmp_path: Path, caplog, monkeypatch
 ) -> None:
-    monkeypatch.setattr(node_log, "_FIRST_PAUSE", 0.01)
+    monkeypatch.setattr(log_messages, "_FIRST_PAUSE", 0.01)
 
     async def main() -> None:
         async with Peers(tmp_path) as peers:
@@ -136,7 +136,7 @@ def test_node_whose_only_peer_is_another_node_waits_for_it(run, tmp_path: Path) 
 
 
 def test_node_that_is_not_among_its_peers_logs_this(run, tmp_path: Path, caplog, monkeypatch) -> None:
-    monkeypatch.setattr(node_log, "_FIRST_PAUSE", 0.01)
+    monkeypatch.setattr(log_messages, "_FIRST_PAUSE", 0.01)
 
     async def main() -> None:
         async with Peers(tmp_path) as peers:

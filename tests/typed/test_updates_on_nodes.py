@@ -15,7 +15,7 @@ from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import is_ready
 from raftfast.testing import Cluster
 from raftfast.typed.commands import CommandSpec
-from raftfast.typed.released import shape_of
+from raftfast.typed.compat import shape_of
 from raftfast.typed.tables import Tables
 from releases import release
 

@@ -19,7 +19,7 @@ from raftfast.statemachine import LeveledMachine, StateMachine
 
 from .disk_space import DiskSpace
 from .group_commit import Rewrite
-from .node_log import NodeLog
+from .log_messages import NodeLog
 from .storage import Storage
 from .world import Jobs, World
 

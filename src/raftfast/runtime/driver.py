@@ -32,7 +32,7 @@ from .compaction import Compaction
 from .disk_space import DiskMonitor, DiskSpace
 from .group_commit import Rewrite, join_jobs
 from .install_snapshot_io import Transfers
-from .node_log import NodeLog
+from .log_messages import NodeLog
 from .storage import Storage
 from .world import Link, Worker, World
 

@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 from raftfast.errors import RaftError
 
 from .containers import TableAccess
-from .queue_released import ReleasedJobs
+from .queue_compat import ReleasedJobs
 from .queue_retries import RetryPolicy
 from .queue_tables import JobTables, names_of
 from .watchers import Watcher

@@ -7,7 +7,7 @@ used, and it is the same on all members.
 
 A client neither publishes nor records. Its member speaks for it: see `client_programs`.
 
-Members with raftfast 0.1 publish checksums instead (see `released`), and read those of others.
+Members with raftfast 0.1 publish checksums instead (see `compat`), and read those of others.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from raftfast.runtime.ready import is_ready
 
 from .client_programs import ClientPrograms, digest_of
 from .commands import CommandSpec
+from .compat import program_of, shape_of
 from .encoding import Lacking, Tree, Unwritten
 from .program import Program, common, is_same, with_recorded_defaults
-from .released import program_of, shape_of
 from .router import AGREED, PROGRAM
 from .state import State
 from .tables import Tables, Write

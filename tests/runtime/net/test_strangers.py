@@ -14,7 +14,7 @@ import pytest
 from recorder import CONFIG, NoSocket, Recorder, new_link
 
 from loop_turns import turns
-from raftfast.core.eviction import choose_victim, source_of
+from raftfast.core.connection_eviction import choose_victim, source_of
 from raftfast.runtime.net import Dialer, LinkStats, PeerAuth, listen, strangers
 from raftfast.runtime.net.strangers import Stranger, Strangers
 

@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
+from raftfast.core.connection_eviction import choose_victim
 from raftfast.core.context import Context
-from raftfast.core.eviction import choose_victim
 from raftfast.core.metadata.members import canonical_address
 from raftfast.core.phase import Phase
 from raftfast.errors import EntryError, ParseError

@@ -14,7 +14,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Literal, Protocol
 
-from raftfast.core.eviction import source_of
+from raftfast.core.connection_eviction import source_of
 from raftfast.errors import ConfigError
 
 from .link import Link

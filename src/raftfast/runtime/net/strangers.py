@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 
 from raftfast.config import Config
-from raftfast.core.eviction import choose_victim, source_of
+from raftfast.core.connection_eviction import choose_victim, source_of
 
 from .channel import CLOSED, Handshake
 from .link import Link, ip_of

@@ -9,7 +9,7 @@ from raftfast.valkey.resp import OK, ReplyError, StatusReply, Text, Value, integ
 from .command import Client, commands
 from .info import COMPATIBLE_VERSION
 from .pubsub_commands import unsubscribe_all
-from .replication import role_of
+from .role_command import role_of
 from .users import User
 
 __all__ = ["COMMANDS"]

@@ -36,7 +36,7 @@ from . import (
     config_commands,
     info,
     pubsub_commands,
-    replication,
+    role_command,
     server_commands,
     transaction,
 )
@@ -67,7 +67,7 @@ def command_table(*, with_store: bool, more: Iterable[Row] = ()) -> dict[bytes, 
         config_commands,
         info,
         pubsub_commands,
-        replication,
+        role_command,
         server_commands,
         transaction,
     ]

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from raftfast.valkey.resp import Text, Value, text
 from raftfast.version import VERSION
 
-from . import replication
+from . import role_command
 from .command import Client, commands
 from .pubsub_commands import pubsub_lines
 
@@ -143,7 +143,7 @@ _SECTIONS: dict[str, Callable[[Client], Lines]] = {
     "Clients": _clients,
     "Memory": _memory,
     "Stats": _stats,
-    "Replication": replication.lines,
+    "Replication": role_command.lines,
     "CPU": _cpu,
     "Cluster": _cluster,
     "Raftfast": _raftfast,

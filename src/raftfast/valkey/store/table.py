@@ -1,11 +1,11 @@
 """The table of the store's commands. To add one, write a function with `@command(...)` in the module of its type.
 
-A function takes the keyspace and its arguments. It returns a value for `commands.replies`, or raises ReplyError before
+A function takes the keyspace and its arguments. It returns a value for `resp.replies`, or raises ReplyError before
 it has changed anything. The time of the command is `db.now`. A function must not use a clock, randomness (except
 `db.random`) or anything else that could make two members differ. While it runs, it blocks the event loop of every
 member.
 
-`commands.table` says how the function's name, parameters and docstring become a row.
+`resp.table` says how the function's name, parameters and docstring become a row.
 """
 
 from __future__ import annotations
