@@ -29,11 +29,10 @@ from .metadata.snapshot_format import node_lines, session_part
 from .orders import Answer, Capture, Event, Orders
 from .origin import Origin, PeerNames
 from .phase import Phase, phase_of
+from .severity import INFO, WARNING
 
 __all__ = ["Context"]
 
-_INFO = 20
-_WARNING = 30
 
 _ENTRIES_PER_STEP = 50_000
 """The number of log entries to load in one step, so that other threads can run in between."""
@@ -274,9 +273,9 @@ class Context:
             if once in self._reported:
                 return
             self._reported.add(once)
-        self.log(text, _WARNING)
+        self.log(text, WARNING)
 
-    def log(self, text: str, severity: int = _INFO) -> None:
+    def log(self, text: str, severity: int = INFO) -> None:
         """Adds a line to the node's log."""
         self.orders.log.append((severity, text))
 

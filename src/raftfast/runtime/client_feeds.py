@@ -25,6 +25,7 @@ from raftfast.core.replication.feed_messages import (
     module,
 )
 from raftfast.core.replication.links import TOOLS
+from raftfast.core.severity import WARNING
 from raftfast.errors import EntryError, NodeClosed, RaftError, Rejected, StorageError
 from raftfast.hot import batch
 from raftfast.messages import (
@@ -47,7 +48,6 @@ from .world import Jobs, Link, World
 
 __all__ = ["Feeds"]
 
-_WARNING = 30
 
 _SEND_PAUSE = 0.01
 """Seconds between two rounds of entries to the clients that do not wait for any. Fewer messages take less time."""
@@ -483,7 +483,7 @@ class Feeds:
 
     def _note_failure(self, reason: str) -> None:
         self._failure = (reason, self._clock() + _RETRY_TIMEOUTS * self._config.node_timeout)
-        self._driver.world.log(_WARNING, f"this member refuses a client: {reason}")
+        self._driver.world.log(WARNING, f"this member refuses a client: {reason}")
 
     def _recent_failure(self) -> str:
         """Returns why a snapshot has failed lately, or an empty text."""

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any
 
 from raftfast.core.member import Capture, Member
+from raftfast.core.severity import CRITICAL, WARNING
 from raftfast.errors import SnapshotError, StorageError
 from raftfast.hot.nodesconf_filled import FILL_LEVEL
 from raftfast.records import AppFile, StoredState
@@ -25,8 +26,6 @@ from .world import Jobs, World
 
 __all__ = ["Compaction", "try_storing"]
 
-_WARNING = 30
-_CRITICAL = 50
 
 _MIN_RETRY_DELAY = 1.0
 """Seconds after a failed attempt to write the state before the next one may begin."""
@@ -156,7 +155,7 @@ class Compaction:
         if self._member.phase.is_outside:
             raise StorageError(text)
         if self.in_progress is None:
-            self._node_log.repeated(_CRITICAL, text, "writing all files again", self._world.clock())
+            self._node_log.repeated(CRITICAL, text, "writing all files again", self._world.clock())
             self._jobs.run("disk", self._storage.reclaim, self._on_reclaimed)
 
     def _on_reclaimed(self, _: None) -> None:
@@ -272,7 +271,7 @@ class Compaction:
         now = self._world.clock()
         self._retry_at = now + max(_MIN_RETRY_DELAY, 10 * (now - began))
         self._node_log.repeated(
-            _WARNING,
+            WARNING,
             "the state can't be stored now, so the log keeps growing",
             str(error) or repr(error),
             now,

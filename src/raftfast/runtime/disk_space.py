@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from raftfast.core.member import Member
+from raftfast.core.severity import WARNING
 from raftfast.errors import StorageError
 
 from .storage import Storage
@@ -15,7 +16,6 @@ from .world import Jobs, World
 
 __all__ = ["DiskMonitor", "DiskSpace"]
 
-_WARNING = 30
 
 _CHECK_INTERVAL = 1.0
 """Seconds between two checks of a disk to which the node writes nothing."""
@@ -136,4 +136,4 @@ class DiskMonitor:
         self.max_unchecked_bytes = min(self._member.config.rewrite_min_bytes / 8, space.spare_bytes)
         if proposals.low_disk_reason != space.shortage:
             proposals.low_disk_reason = space.shortage
-            self._world.log(_WARNING, space.shortage or "the disk has enough space again: commands are accepted")
+            self._world.log(WARNING, space.shortage or "the disk has enough space again: commands are accepted")

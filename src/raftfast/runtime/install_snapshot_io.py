@@ -12,6 +12,7 @@ from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.snapshot_format import UNNAMED_LEVEL, node_lines
 from raftfast.core.metadata.state import ClusterState
 from raftfast.core.orders import SnapshotName
+from raftfast.core.severity import WARNING
 from raftfast.errors import SnapshotError, StorageError
 from raftfast.records import AppFile, StoredState
 
@@ -22,8 +23,6 @@ from .storage import IncomingSnapshot, SnapshotFile, Storage
 from .world import Jobs, World
 
 __all__ = ["Transfers"]
-
-_WARNING = 30
 
 
 def _head_of(stored: StoredState) -> bytes:
@@ -146,7 +145,7 @@ class Transfers:
     def _read_piece(self, order: PieceRead) -> None:
         def done(data: bytes | StorageError) -> None:
             if isinstance(data, StorageError):
-                self._world.log(_WARNING, f"sending a snapshot was aborted: {data}")
+                self._world.log(WARNING, f"sending a snapshot was aborted: {data}")
                 self._member.snapshot_sender.on_piece_failed(order)
             else:
                 self._member.snapshot_sender.on_piece_read(order, data, self._world.clock())
@@ -173,7 +172,7 @@ class Transfers:
         if not order.offset:
             self._held.clear()
             if not self._space.fits(name.total):
-                self._world.log(_WARNING, f"a snapshot of {name.total} bytes waits for space on the disk")
+                self._world.log(WARNING, f"a snapshot of {name.total} bytes waits for space on the disk")
                 self._held.append(order)
                 return
         if self._held:

@@ -6,13 +6,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from raftfast.core.member import Event, Member
+from raftfast.core.severity import INFO, WARNING
 
 from .ready import CATCHING_UP, is_ready, waits_for
 
 __all__ = ["NodeLog"]
 
-_INFO = 20
-_WARNING = 30
 
 _SILENCE = 60.0
 """Seconds for which a repeated line is only counted. Also the longest pause between two `not ready` lines."""
@@ -73,7 +72,7 @@ class NodeLog:
         is_new = event.index > self._old and (serves or node_id == self._member.node_id)
         is_own_membership = node_id == self._member.node_id and event.kind in ("member-joined", "member-forgotten")
         if text is not None and is_new and not is_own_membership:  # those are logged where they happen
-            self._log(_INFO, text.format(self._called(node_id)))
+            self._log(INFO, text.format(self._called(node_id)))
         if event.kind == "member-forgotten":
             self._names.pop(node_id, None)
 
@@ -97,12 +96,12 @@ class NodeLog:
     def link_ended(self, node_id: str, reason: str, now: float) -> None:
         """Logs that our link to a current member has ended."""
         if self._member.phase.is_inside and self._member.knows(node_id):
-            self.repeated(_INFO, f"the link to {self._called(node_id)} has ended", reason, now)
+            self.repeated(INFO, f"the link to {self._called(node_id)} has ended", reason, now)
 
     def slow(self, what: str, seconds: float, now: float) -> None:
         """Logs that `what` took `seconds`, if that is longer than the heartbeat interval."""
         if seconds > self._member.config.heartbeat_interval:
-            self.repeated(_WARNING, what, f"{seconds:.2f} s", now, seconds)
+            self.repeated(WARNING, what, f"{seconds:.2f} s", now, seconds)
 
     def repeated(self, severity: int, what: str, how: str, now: float, seconds: float = 0.0) -> None:
         """Logs `what` and `how` at most once a minute. Repetitions are counted and logged as one line."""
@@ -122,7 +121,7 @@ class NodeLog:
         if is_ready(self._member):
             self._serves_in = self._member.raft.reset_count
             if self._said_at > self._ready_at:
-                self._log(_WARNING, f"ready after {waited:.0f} s")
+                self._log(WARNING, f"ready after {waited:.0f} s")
             self._ready_at = self._said_at = now
             self._pause = _FIRST_PAUSE
             self._log_left_over()
@@ -132,7 +131,7 @@ class NodeLog:
             self._reason = reason
             self._said_at = now
             self._pause = min(2 * self._pause, _PROGRESS_PAUSE if shows_progress else _SILENCE)
-            self._log(_WARNING, f"not ready for {waited:.0f} s: {reason}")
+            self._log(WARNING, f"not ready for {waited:.0f} s: {reason}")
 
     def _log_left_over(self) -> None:
         """Warns of failed members that are no longer listed in `peers` but still count for the majority."""
@@ -143,7 +142,7 @@ class NodeLog:
         left_over = sorted(node.name for node in nodes if node.failed and node.name not in ("", *listed))
         if left_over and left_over != self._left_over:
             who = f"failed, and not in `peers`: {', '.join(left_over)}"
-            self._log(_WARNING, f"{who}; forget nodes that are gone for good: their votes still count")
+            self._log(WARNING, f"{who}; forget nodes that are gone for good: their votes still count")
         self._left_over = left_over
 
     def tick(self, now: float) -> None:

@@ -38,6 +38,7 @@ from raftfast.core.replication.links import LinkInfo, Links
 from raftfast.core.replication.message_table import TRAFFIC
 from raftfast.core.replication.proposals import Proposals
 from raftfast.core.replication.read_barriers import Barriers, RemoteRead
+from raftfast.core.severity import CRITICAL
 from raftfast.errors import Busy, Forgotten, Rejected, StorageError
 from raftfast.records import Address
 from raftfast.statemachine import StateMachine
@@ -46,7 +47,6 @@ from .applying import Applier
 
 __all__ = ["Member"]
 
-_CRITICAL = 50
 _NO_NAMES = PeerNames()
 
 
@@ -584,7 +584,7 @@ class Member(Context):
                 )
                 self.links.close(info, reason)
         for text in update.critical:
-            self.log(text, _CRITICAL)
+            self.log(text, CRITICAL)
         if update.reads or update.reads_failed:
             self._on_read_results(update, now)
         if not self.installing:  # another thread is replacing the state machine

@@ -1,0 +1,5 @@
+"""The levels of log messages, as in `logging`, which code without I/O must not import."""
+
+INFO = 20
+WARNING = 30
+CRITICAL = 50
