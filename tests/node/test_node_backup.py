@@ -191,7 +191,7 @@ def test_cancelled_backup_leaves_no_file_and_no_descriptor(run, tmp_path: Path, 
             else:
                 await engine.loop.run_in_executor(engine.workers["state"], lambda: None)
                 assert await node.propose(b"y") == b"2"
-                assert engine.driver.transfers._offloaded == []
+                assert engine.driver.transfers._in_use == []
                 await engine.loop.run_in_executor(engine.workers["pieces"], lambda: None)  # this worker closes the file
             assert kept(folder) == before
 
@@ -246,7 +246,7 @@ def test_node_that_ends_closes_and_removes_the_snapshot_to_send(run_on_both, tmp
                 before = outgoing.source
                 engine.driver.transfers._build()
                 await cluster.until(lambda before=before: outgoing.source is not before, "it is written")
-            assert [file.total for file in engine.driver.transfers._offloaded] == [outgoing.source.total]
+            assert [file.total for file in engine.driver.transfers._in_use] == [outgoing.source.total]
             if how == "failure":
                 engine.driver.fail(StorageError("a disk"))
             await (node.abort() if how == "abort" else node.close())

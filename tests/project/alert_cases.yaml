@@ -1,5 +1,5 @@
 # Cases for deploy/prometheus-alerts.yaml: promtool test rules tests/project/alert_cases.yaml
-rule_files: [../deploy/prometheus-alerts.yaml]
+rule_files: [../../deploy/prometheus-alerts.yaml]
 evaluation_interval: 1m
 tests:
   - name: all members of one cluster stop answering, while another cluster and another program go on

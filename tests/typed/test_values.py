@@ -30,7 +30,7 @@ from raftfast.typed.program import with_recorded_defaults
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
 from raftfast.typed.tables import Tables
 from raftfast.typed.values import values_of
-from twins import IMPLEMENTATIONS, leaf
+from twins import IMPLEMENTATIONS, load_twin
 
 T = TypeVar("T")
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -38,7 +38,7 @@ BERLIN = ZoneInfo("Europe/Berlin")
 
 @pytest.fixture(params=IMPLEMENTATIONS)
 def form(request: pytest.FixtureRequest) -> Any:
-    return lambda hint, *more: Form(hint, *more, twin=leaf(request.param, "codec"))
+    return lambda hint, *more: Form(hint, *more, twin=load_twin(request.param, "codec"))
 
 
 def again(form: Form, value: Any) -> Any:

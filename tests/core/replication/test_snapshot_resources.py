@@ -94,7 +94,7 @@ class Handles:
 
     def __init__(self, host: Host) -> None:
         self.written: list[Any] = []
-        self.kept = host.driver.transfers._offloaded
+        self.kept = host.driver.transfers._in_use
         write = host.driver.transfers.write_snapshot
 
         def writing(capture: Capture) -> Any:

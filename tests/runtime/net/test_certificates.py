@@ -86,7 +86,8 @@ def test_key_with_a_pass_phrase_is_refused_without_a_prompt(tmp_path: Path) -> N
     plain = serialization.load_pem_private_key(Path(key).read_bytes(), None)
     locked = serialization.BestAvailableEncryption(b"secret")
     Path(key).write_bytes(plain.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, locked))
-    call = f"from pathlib import *; from raftfast.net import *; PeerAuth.by_certificates(*map(Path, {[cert, key, ca]}))"
+    paths = [cert, key, ca]
+    call = f"from pathlib import *; from raftfast.runtime.net import *; PeerAuth.by_certificates(*map(Path, {paths}))"
     # without a terminal, the pass phrase would be read from standard input
     asked = subprocess.run(
         [sys.executable, "-c", call], input=b"secret\n", stderr=subprocess.PIPE, start_new_session=True, check=False

@@ -827,7 +827,7 @@ def test_two_processes_cannot_share_a_folder(tmp_path):
 def test_error_mentions_reloaders_if_the_parent_process_uses_the_folder(tmp_path):
     """Flask and Django run a program twice during development."""
     storage = opened(tmp_path)
-    program = "import sys; from raftfast.storage import Storage; Storage.open(sys.argv[1])"
+    program = "import sys; from raftfast.runtime.storage import Storage; Storage.open(sys.argv[1])"
     child = subprocess.run([sys.executable, "-c", program, tmp_path], capture_output=True, text=True, timeout=60)
     assert f"is in use by the parent of this process (pid {os.getpid()}): if a reloader" in child.stderr
     storage.close()
