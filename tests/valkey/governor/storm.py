@@ -205,7 +205,7 @@ class Run:
         """Crashes all servers and their processes, and starts them again. Otherwise it works as `play` does."""
         group = self.group
         group.wait_settled(self.patience)
-        until(lambda: not any(group.client(each).info()["aof_rewrite_in_progress"] for each in range(3)), "the files")
+        group.wait_for_files()
         self.longest = 0.0
         self.is_paused = is_quiet
         time.sleep(1)

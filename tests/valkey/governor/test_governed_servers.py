@@ -306,10 +306,15 @@ def test_newer_file_of_a_replica_survives_a_crash_of_all_and_a_promotion_by_hand
         for member in group.members:
             member.thaw()
 
+        promotion = ("SENTINEL", "PROMOTE", "mymaster", f"{HOST}:{group.link_ports[1]}")
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            redis.Redis(HOST, group.member_ports[2]).execute_command(*promotion)
         admin = redis.Redis(HOST, group.member_ports[2], username="admin", password="secret")
-        with pytest.raises(redis.ResponseError, match="not promoted: the servers of the group are"):
-            admin.execute_command("SENTINEL", "PROMOTE", "mymaster", "1")
-        until(lambda: admin.execute_command("SENTINEL", "PROMOTE", "mymaster", f"{HOST}:{group.link_ports[1]}"), "OK")
+        until(lambda: admin.execute_command("SENTINEL", "CKQUORUM", "mymaster"), "the members have a leader again")
+        for address in (b"", b"1", b"\xff\r\n"):
+            with pytest.raises(redis.ResponseError, match="not promoted: the servers of the group are"):
+                admin.execute_command("SENTINEL", "PROMOTE", "mymaster", address)
+        until(lambda: admin.execute_command(*promotion), "the group accepts the choice")
         assert group.wait_settled() == 1
         assert [group.client(each).get("last") for each in range(3)] == [b"confirmed"] * 3
 
