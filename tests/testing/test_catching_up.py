@@ -156,3 +156,13 @@ def test_simulator_detects_a_healthy_follower_that_is_not_ready_under_load() -> 
 def test_simulator_detects_wrong_readiness_under_random_faults() -> None:
     with pytest.raises(SimulationFailure, match=r"BrokenInvariant: node \d+ is (no longer )?ready"):
         search_seeds()
+
+
+def test_cluster_has_not_converged_while_a_write_from_before_healing_lasts() -> None:
+    simulation, leader, slow = formed()
+    slow.stall_disk(4.5)
+    write(simulation, leader, 10)
+    simulation.run_for(0.1)
+    simulation.heal()
+    simulation.converge()
+    assert slow.disk.last_index == leader.disk.last_index
