@@ -19,7 +19,12 @@ MEMBERS = {"a": A, "b": B, "c": C}
 TWO = {"a": A, "b": B, "c": ""}
 UNPAUSE = ("CLIENT", "UNPAUSE")
 DISCONNECT = [("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KILL", "TYPE", "pubsub")]
-LEADS = {"min-replicas-to-write": "1", "min-replicas-max-lag": "2", "repl-ping-replica-period": "1"}
+LEADS = {
+    "min-replicas-to-write": "1",
+    "min-replicas-max-lag": "2",
+    "repl-ping-replica-period": "1",
+    "repl-backlog-ttl": "0",
+}
 
 
 def group(*synced: str, members: dict[str, str] = MEMBERS, enrolled: tuple[str, ...] = ()) -> Group:

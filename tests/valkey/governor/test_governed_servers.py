@@ -210,6 +210,26 @@ def test_last_of_two_servers_takes_writes_and_is_not_replaced(pair: RealGroup) -
     assert pair.client(1).get("alone") == b"1"
 
 
+def test_lone_primary_that_deleted_all_keys_wins_over_an_older_replica(tmp_path: Path) -> None:
+    """Without its history, the primary's empty snapshot would look like a server that has never had data."""
+    with RealGroup(tmp_path, 2, 1, options=["--repl-backlog-ttl", "1"]) as pair:
+        pair.wait_settled()
+        client = pair.client(0)
+        client.set("deleted", 1)
+        assert client.wait(1, 5000) == 1
+        pair.client(1).save()
+        pair.servers[1].kill()
+        until(lambda: pair.min_replicas(0) == 0, "the primary goes on alone")
+        time.sleep(3)
+        assert client.delete("deleted") == 1
+        client.save()
+        pair.servers[0].kill()
+        pair.servers[0].start()
+        pair.servers[1].start()
+        assert pair.wait_settled() == 0
+        assert pair.client(1).get("deleted") is None
+
+
 def test_replica_takes_over_in_a_group_of_two_servers(pair: RealGroup) -> None:
     sentinels = [(HOST, port) for port in pair.member_ports]
     client = valkey.sentinel.Sentinel(sentinels, socket_timeout=0.5).master_for("mymaster")

@@ -49,7 +49,7 @@ def test_keeper_checks_the_epoch_again_before_each_command(is_outdated: bool) ->
     node: Any = SimpleNamespace(state=group, barrier=barrier)
     asyncio.run(Keeper(node, "a:1", server).poll())  # type: ignore[arg-type]
     assert (("REPLICAOF", "NO", "ONE") in server.told) is not is_outdated
-    assert len(server.told) == (1 if is_outdated else 7)
+    assert len(server.told) == (1 if is_outdated else 8)
 
 
 def test_server_that_restarts_as_a_primary_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:

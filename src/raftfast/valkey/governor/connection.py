@@ -25,6 +25,7 @@ _QUESTIONS: tuple[Order, ...] = (
     ("INFO", "keyspace"),
     ("CONFIG", "GET", "min-replicas-*"),
     ("CONFIG", "GET", "repl-ping-replica-period"),
+    ("CONFIG", "GET", "repl-backlog-ttl"),
     ("CONFIG", "GET", "replica-priority"),
     ("CONFIG", "GET", "masteruser"),
     ("CONFIG", "GET", "*appendfsync*"),

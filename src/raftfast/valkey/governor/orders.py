@@ -70,6 +70,7 @@ def _orders_to_lead(group: Group, server: ServerInfo, is_new: bool) -> Orders:
         "min-replicas-to-write": str(_UNREACHABLE_REPLICAS if group.is_interim(server) else group.required),
         "min-replicas-max-lag": str(MAX_LAG),
         "repl-ping-replica-period": "1",  # so that replicas notice soon if their primary is silent
+        "repl-backlog-ttl": "0",  # or else a primary without replicas drops its history, and its snapshots have none
     }
     now = server.settings or {}
     told: Orders = [[("CONFIG", "SET", name, value)] for name, value in wanted.items() if now.get(name) != value]
