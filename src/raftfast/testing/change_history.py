@@ -2,7 +2,7 @@
 
 A call lasts from the commit index at its start to the one at its end. The rules are:
 
-1. What a successful call asked for holds at some index while it lasts.
+1. The change of a successful call holds at some index during the call.
 2. Each change in the log belongs to one call that lasted then, and no call has the same effect twice. A call with an
    unknown outcome lasts forever. One whose error says that it has no effect has none.
 3. If a node refuses a call by its own state, the reason holds at some index while the call lasts.
