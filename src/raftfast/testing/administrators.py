@@ -52,12 +52,14 @@ class _SimulatedServer(MembershipCalls, DataPlane):
         self.node_id = self.member.node_id
         self.schedule = node.driver.schedule
         self.position = 0
-        self.written = 0
-        """The position of this server's last write as a primary."""
+        self.written: dict[str, int] = {}
+        """The position of this server's last write as a primary, by shard."""
         self.reliable_since = -inf if node.life == 1 else node.simulation.timeline.now
         """Since when the process has run without a restart or a long break. Both may end a pause of its writes."""
         self._run = run
         self._primary_id = self.member.state.primary_of(self.node_id)
+        mine = self.member.state.nodes.get(self.node_id)
+        self._shard_id = "" if mine is None else mine.shard_id
         self._paused_until = 0.0
         self.member.roles.data_plane = self
 
@@ -75,6 +77,7 @@ class _SimulatedServer(MembershipCalls, DataPlane):
 
     def follow(self, primary: ClusterMember) -> None:
         self._primary_id = primary.id
+        self._shard_id = primary.shard_id
         self._paused_until = 0.0
         self.position = 0
 
@@ -85,9 +88,13 @@ class _SimulatedServer(MembershipCalls, DataPlane):
         if old is not None and max(old.reliable_since, self.reliable_since) < long_ago:
             epoch = self.member.state.shard_epoch(myself.shard_id) - 1
             entry = Failover(myself.id, old.node_id, myself.shard_id, max(epoch, 0))
-            self._run.lost_writes[entry] = old.written - self.position
+            self._run.lost_writes[entry] = old.written.get(myself.shard_id, 0) - self.position
         self._primary_id = None
-        self.written = self.position
+        self._shard_id = myself.shard_id
+        self.written[myself.shard_id] = self.position
+
+    def leads(self, shard_id: str) -> bool:
+        return self._primary_id is None and self._shard_id == shard_id
 
     async def serve(self) -> None:
         """Accepts writes as a primary, or copies them with a lag as a replica."""
@@ -98,8 +105,9 @@ class _SimulatedServer(MembershipCalls, DataPlane):
                 self.reliable_since = self.node.simulation.timeline.now
             primary = self._run.server_of(self._primary_id)
             if self._primary_id is None and self.loop.time() >= self._paused_until:
-                self.position = self.written = self.position + 1
-            elif primary is not None and primary._primary_id is None and self.node.simulation.rng.random() < 0.4:
+                self.position += 1
+                self.written[self._shard_id] = self.position
+            elif primary is not None and primary.leads(self._shard_id) and self.node.simulation.rng.random() < 0.4:
                 self.position = primary.position
 
 

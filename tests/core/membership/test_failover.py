@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftfast import DataPlane
-from raftfast.core.metadata.entries import NodeInfo, SetReplicaOf, SlotChange
+from raftfast.core.metadata.entries import Failover, NodeInfo, SetReplicaOf, SlotChange
 from raftfast.core.metadata.members import ClusterMember
 from raftfast.messages import AppendEntries, Message
 from wiring import Host, Wiring
@@ -163,3 +163,22 @@ def test_replica_does_not_take_over_with_the_data_of_its_former_shard() -> None:
     assert not any(world[name].member.repl_offsets.get(world["r"].id) for name in "aqr")
     world["r"].member.roles.data_plane.at = 1  # type: ignore[attr-defined]
     world.until(lambda: owner(world) is world["r"])
+
+
+def test_lagging_replica_hears_that_its_primary_leads_another_shard() -> None:
+    """A data plane copies only within its shard, so it would never copy again without this call."""
+    world = shard()
+    leader, old, lagging, heir = (world[name] for name in "apqr")
+    followed: list[ClusterMember] = []
+    lagging.member.roles.data_plane.follow = followed.append  # type: ignore[method-assign]
+    world.isolate("q")
+    state = leader.member.state
+    first = old.shard
+    second = "5" * 40
+    world.done(leader.entry(Failover(heir.id, old.id, first, state.shard_epoch(first))))
+    world.done(leader.entry(SetReplicaOf(old.id, first, state.shard_epoch(first), None, second, 0)))
+    epochs = [state.shard_epoch(each) for each in (first, second)]
+    world.done(leader.entry(SetReplicaOf(lagging.id, first, epochs[0], old.id, second, epochs[1])))
+    world.heal()
+    world.run(2.0)
+    assert [(primary.id, primary.shard_id) for primary in followed] == [(old.id, second)]

@@ -38,10 +38,14 @@ class DataPlane:
         """
 
     def lead(self, myself: ClusterMember) -> None:
-        """Called when this node is a primary, and again when `myself.slots` changes."""
+        """Called when this node is a primary, and again when `myself.slots` or its shard changes."""
 
     def follow(self, primary: ClusterMember) -> None:
-        """Called when this node is a replica, and again when `primary` or its address changes."""
+        """Called when this node is a replica, and again when `primary`, its address or its shard changes.
+
+        Copy only while `primary` leads the shard `primary.shard_id`. This node may hear late that it has been promoted,
+        and its former primary may have the data of another shard by then.
+        """
 
 
 @dataclass(slots=True, eq=False)
@@ -76,7 +80,7 @@ class Roles:
         if mine is None:
             return
         primary = context.state.nodes.get(mine.primary_id or "")
-        role = mine.slot_bits if primary is None else (primary.address.ip, primary.address.port)
+        role = (mine.shard_id, mine.slot_bits if primary is None else (primary.address.ip, primary.address.port))
         if role != self._notified_role and context.phase.is_inside:
             self._notified_role = role
             if primary is None:
