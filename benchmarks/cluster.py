@@ -35,8 +35,6 @@ from unittest import mock
 import raftfast
 from raftfast import Config, Node, StateMachine
 from raftfast.messages import Message
-from raftfast.runtime.driver import Driver
-from raftfast.runtime.net import Link
 
 FOLDER = os.path.dirname(raftfast.__file__) + os.sep
 HOST = "127.0.0.1"
@@ -130,6 +128,10 @@ async def moments(node: Node, count: int) -> list[float]:
     Returns median times in seconds after the call: until the entry was sent to the last member, until it was committed,
     and until the caller had the answer.
     """
+    # builds.py runs this file with other releases too, which have other folders
+    from raftfast.runtime.driver import Driver
+    from raftfast.runtime.net import Link
+
     seen: dict[str, float] = {}
     clock = time.perf_counter
     send = Link.send
