@@ -171,7 +171,12 @@ def test_node_goes_on_if_no_snapshot_can_hold_its_state(run, tmp_path: Path, cap
         async with Node(tmp_path / "n", bus_port=0, state=Untidy(), config=config) as node:
             for name in ("a", "", "b"):
                 await node.state.keep(name)
-            assert not node._engine.driver.compaction.start()
+            compaction = node._engine.driver.compaction
+            # A thread finds the wrong value, so an attempt fails some time after its start.
+            while compaction.may_write_state(node._engine.clock(), None):
+                compaction.start()
+                await asyncio.sleep(0.01)
+            assert not compaction.start()
         async with Node(tmp_path / "n", bus_port=0, state=Untidy(), config=config) as node:
             await node.barrier()
             assert node.state.names == ["a", None, "b"]
