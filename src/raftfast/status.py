@@ -57,7 +57,7 @@ class Status:
     - `waits_for`: why the node is not ready, as text for people. On a ready leader, the members that are being
       replaced. Otherwise empty.
     - `level`: the level that the cluster has agreed on. `own_level`: the highest one that this node agrees to.
-    - `level_waits_for`: the members without which the cluster can't agree on a higher level, by name.
+    - `level_waits_for`: the members, by name, and the clients that keep the cluster from agreeing on a higher level.
     - `links_by_old_secret`: number of open links that were authenticated with an older cluster secret than the newest.
     - `counters`: totals since the node started, by name.
     """

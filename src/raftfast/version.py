@@ -4,12 +4,21 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["LEVEL", "LEVELS", "VERSION"]
+__all__ = ["LEVEL", "LEVELS", "VERSION", "since"]
 
-VERSION: Final = "0.3.0"
+VERSION: Final = "0.4.0"
 
-LEVELS: Final = {2: "0.2", 3: "0.3"}
+LEVELS: Final = {2: "0.2", 3: "0.3", 4: "0.4"}
 """The first release that knows a level. Every release knows level 1."""
 
 LEVEL: Final = max(LEVELS)
 """The highest level that this release knows. A release that changes what members store or replicate raises it."""
+
+
+class since:
+    """The level at which each feature begins, as in `level >= since.CLIENTS`."""
+
+    CLIENTS: Final = 3
+    """Members feed clients (PROTOCOL 17)."""
+    CLIENT_LEVELS: Final = 4
+    """Members tell each other of clients that don't know the next level (PROTOCOL 13)."""

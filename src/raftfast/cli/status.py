@@ -31,4 +31,6 @@ def command(address: str | None, access: Access, as_json: bool) -> int:
         click.echo(json.dumps(view.as_json(), indent=2))
     else:
         click.echo("\n".join([view.headline(), "", *table(view, "VERSION", lambda member: str(member["version"]))]))
+        if notes := view.notes():
+            click.echo("\n".join(["", *notes]))
     return 0 if view.best["leader"] is not None else 1

@@ -42,7 +42,20 @@ class ClusterReport:
     def as_json(self) -> dict[str, Any]:
         """Returns what `--json` prints."""
         common = ("cluster", "term", "leader", "level", "waits_for")
-        return {**{name: self.best[name] for name in common}, "members": self.members}
+        facts = {name: self.best[name] for name in common}
+        return {**facts, "level_waits_for": self.level_waits_for, "members": self.members}
+
+    @property
+    def level_waits_for(self) -> list[str]:
+        """The members and clients that hold the next level back. Members of release 0.3 and older don't tell."""
+        return list(
+            next((each["level_waits_for"] for each in (self.best, *self.members) if "level_waits_for" in each), ())
+        )
+
+    def notes(self) -> list[str]:
+        """Returns the lines that follow the table."""
+        waited_for = self.level_waits_for
+        return [printable(f"the next level waits for: {', '.join(waited_for)}")] if waited_for else []
 
     def headline(self) -> str:
         """Returns a line that names the leader, or says why there is none."""

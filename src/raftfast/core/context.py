@@ -26,6 +26,7 @@ from .inherited_state import Ahead
 from .metadata.members import bits_of, ranges_of
 from .metadata.sessions import Sessions
 from .metadata.snapshot_format import node_lines, session_part
+from .older_clients import OlderClients
 from .orders import Answer, Capture, Event, Orders
 from .origin import Origin, PeerNames
 from .phase import Phase, phase_of
@@ -87,6 +88,7 @@ class Context:
         self.installing = False
         """Whether a snapshot is being installed. Nothing is applied meanwhile."""
         self.pause = ApplyPause(config)
+        self.older_clients = OlderClients()
         self.orders = Orders()
         self.answers: list[Answer] = []
         """Answers for waiting callers, in this order. The reader empties the list."""
@@ -170,7 +172,9 @@ class Context:
 
         A fresh single-node cluster stays at level 1 until its first command, so that it can join any other cluster.
         """
-        return self.own_level if self.phase is Phase.ALONE else max(self.state.level, self.ahead.level)
+        if self.phase is Phase.ALONE:
+            return self.older_clients.limit(self.own_level)
+        return max(self.state.level, self.ahead.level)
 
     def greeting(self, *, to_raftfast: bool) -> tuple[str, str, str | None, int]:
         """Returns the fields of HELLO and HI: id, address, cluster and level.

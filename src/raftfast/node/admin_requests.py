@@ -206,6 +206,7 @@ def report_of(engine: Engine) -> dict[str, Any]:
         "leader": None if status.leader_id is None else name_of(status.leader_id),
         "level": status.level,
         "own_level": status.own_level,
+        "level_waits_for": status.level_waits_for,
         "first_index": status.boundary_index + 1,
         "last_index": status.last_index,
         "commit_index": status.commit_index,

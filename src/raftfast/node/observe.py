@@ -56,11 +56,15 @@ def status_of(engine: Engine, clock_offsets: dict[str, float]) -> Status:
 
 
 def holding_back(member: Member) -> Iterator[str]:
-    """Yields the members that don't agree to a higher level. Yields nothing if this node doesn't agree either."""
+    """Yields the members and clients that don't agree to a higher level, if this node does."""
     level = member.state.level
-    for node_id, node in sorted(member.state.nodes.items()) if member.own_level > level else ():
-        if member.links.level_of(node_id) <= level:
-            yield node.place or node_id
+    if member.own_level <= level:
+        return
+    names = {node_id: node.place or node_id for node_id, node in sorted(member.state.nodes.items())}
+    yield from (name for node_id, name in names.items() if member.links.level_of(node_id) <= level)
+    for node_id, client in sorted(set(member.older_clients.all(member.node_id))):
+        if client.level <= level:
+            yield f"a client at {client.ip} of {names.get(node_id, node_id)}"
 
 
 def _peers(engine: Engine, clock_offsets: dict[str, float]) -> Iterator[PeerStatus]:

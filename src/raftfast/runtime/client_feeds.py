@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from raftfast.core.member import Member
-from raftfast.core.metadata.sessions import CLOSING_LEVEL
+from raftfast.core.older_clients import ClientLevel
 from raftfast.core.replication.feed_messages import (
     BEGIN,
     BYE,
@@ -40,6 +40,7 @@ from raftfast.messages import (
     Reject,
 )
 from raftfast.records import AppFile
+from raftfast.version import since
 
 from .install_snapshot_io import Transfers
 from .ready import is_ready, waits_for
@@ -92,6 +93,7 @@ class _Feed:
     link: Link
     heard_at: float
     program: str = ""
+    level: int = since.CLIENTS
     after: int | None = None
     needs_state: bool = False
     sent: int = 0
@@ -159,6 +161,7 @@ class Feeds:
         """The sessions of lost clients, each with the index of its last entry at the previous check."""
         self._orphans_at = 0.0
         self._member.on_log_dropped = self._reset
+        self._member.older_clients.own = self._levels
 
     def links(self) -> Iterator[Link]:
         """Yields the links of the clients that follow this member."""
@@ -167,6 +170,9 @@ class Feeds:
     def programs(self) -> set[str]:
         """Returns the digests of the clients' programs."""
         return {feed.program for feed in self.by_link.values() if feed.program}
+
+    def _levels(self) -> list[ClientLevel]:
+        return [ClientLevel(feed.level, feed.link.peer_ip) for feed in self.by_link.values()]
 
     # ------------------------------------------------------------------ links
 
@@ -237,6 +243,7 @@ class Feeds:
             self._refuse(feed, refusal)
             return
         feed.program = poll.program[:64]
+        feed.level = max(poll.level, since.CLIENTS)
         feed.acknowledged = poll.received
         if feed.after is None and poll.after is not None:
             feed.after = poll.after
@@ -244,12 +251,14 @@ class Feeds:
         trouble = ""
         if not is_ready(member):
             trouble = waits_for(member)
-        elif member.next_level < CLOSING_LEVEL:
-            trouble = f"waiting for the cluster to agree on level {CLOSING_LEVEL}"
+        elif member.next_level < since.CLIENTS:
+            trouble = f"waiting for the cluster to agree on level {since.CLIENTS}"
         raft = member.raft
         limits = [config.session_window, config.session_result_bytes, config.max_sessions]
         place = (raft.current_term, raft.leader_id, raft.last_applied)
-        feed.link.send(FeedOffer(member.node_id, member.cluster_id, trouble, *place, limits).encode())
+        feed.link.send(
+            FeedOffer(member.node_id, member.cluster_id, trouble, *place, limits, member.next_level).encode()
+        )
         self._send(feed)
 
     def _refusal(self) -> str:
@@ -257,10 +266,10 @@ class Feeds:
         member = self._member
         if member.state_machine is None:
             return "it has no state machine"
-        if member.next_level < CLOSING_LEVEL and is_ready(member):
+        if member.next_level < since.CLIENTS and is_ready(member):
             levels = [member.own_level, *(info.level for info in member.links.outbound.values())]
-            if min(levels) < CLOSING_LEVEL:
-                return f"clients need level {CLOSING_LEVEL}: run raftfast 0.3 on all members, and check `max_level`"
+            if min(levels) < since.CLIENTS:
+                return f"clients need level {since.CLIENTS}: run raftfast 0.3 on all members, and check `max_level`"
         return ""
 
     # ------------------------------------------------------------------ requests

@@ -34,6 +34,7 @@ from raftfast.core.replication.links import LinkInfo
 from raftfast.errors import InvariantViolation, Rejected, StorageError
 from raftfast.records import Address, HardState
 from raftfast.statemachine import StateMachine
+from raftfast.version import since
 
 from .member import Member
 
@@ -112,6 +113,8 @@ class FeedClient(Member):
         """The number of snapshots that have arrived and are not installed yet."""
         self._current_at = 0
         """The index that the client must apply to be ready."""
+        self._offered_level = since.CLIENTS
+        """The level of the next command, as the member has told it. The entry that raises the level may still come."""
         self._is_stopped = False
 
     @property
@@ -120,7 +123,11 @@ class FeedClient(Member):
 
     @property
     def next_level(self) -> int:
-        return max(self.state.level, 3)  # a fresh single-node cluster raises its level before the first command
+        return max(self.state.level, self._offered_level)
+
+    @property
+    def own_level(self) -> int:
+        return max(super().own_level, since.CLIENTS)
 
     @property
     def waits_for(self) -> str:
@@ -197,6 +204,7 @@ class FeedClient(Member):
         if source is self._source:
             if offer.leader_id not in (None, self.raft.leader_id):
                 self.event("leader", offer.leader_id)
+            self._offered_level = offer.level
             self.raft.current_term = offer.term
             self.raft.leader_id = offer.leader_id
 
@@ -381,7 +389,8 @@ class FeedClient(Member):
         if self._has_capacity:
             source.acknowledged = source.received
         after = self._snapshot[0] if self._needs_state else self.raft.log.last_index
-        poll = FeedPoll(self.program, after if source is self._source else None, self._needs_state, source.acknowledged)
+        place = after if source is self._source else None
+        poll = FeedPoll(self.program, place, self._needs_state, source.acknowledged, self.own_level)
         self.orders.sends.append((source.info.link, poll.encode()))
         pause = self.config.node_timeout / 4 if source.serves else self.config.heartbeat_interval
         source.poll_at = self.now + min(pause, _MAX_POLL_PAUSE)

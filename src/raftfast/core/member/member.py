@@ -28,6 +28,7 @@ from raftfast.core.membership.roles import Roles
 from raftfast.core.metadata.entries import Entry, NodeForget, carries_commands
 from raftfast.core.metadata.sessions import Sessions, stamped_id
 from raftfast.core.metadata.state import ClusterState
+from raftfast.core.older_clients import OLDER_CLIENTS
 from raftfast.core.orders import Orders, SnapshotName, StoreJob
 from raftfast.core.origin import Origin, PeerNames
 from raftfast.core.phase import Phase
@@ -42,6 +43,7 @@ from raftfast.core.severity import CRITICAL
 from raftfast.errors import Busy, Forgotten, Rejected, StorageError
 from raftfast.records import Address
 from raftfast.statemachine import StateMachine
+from raftfast.version import since
 
 from .applying import Applier
 
@@ -352,6 +354,11 @@ class Member(Context):
             self._on_guarded(info, message)
         elif message.module_id == PAUSE_NOTICE.module_id:
             self.pause.on_notice(self.now)
+        elif message.module_id == OLDER_CLIENTS:
+            try:
+                self.older_clients.on_report(info.node_id or "", message, self.now + 2 * self.config.node_timeout)
+            except (TypeError, ValueError):
+                self.count("messages_ignored_module")
         else:
             self.on_module(info.link, info.node_id or "", message)
 
@@ -374,6 +381,7 @@ class Member(Context):
             self.proposals.expire(now)
             self.changes.expire(now)
             self.barriers.expire(now)
+        self._report_older_clients(now)
         self.leader.tick(now)
         self._tell_members_that_lag(now)
         self.roles.tick(now)
@@ -389,6 +397,16 @@ class Member(Context):
         for info in self.links.outbound.values():
             if info.level >= NOTICE_LEVEL:
                 self.links.send(info, PAUSE_NOTICE, now)
+
+    def _report_older_clients(self, now: float) -> None:
+        """Tells all members of the clients here that hold the next level back. Any of them may lead next."""
+        self.older_clients.drop_outdated(now)
+        report = self.older_clients.report(self.own_level) if self.own_level > self.state.level else None
+        if report is None:
+            return
+        for info in self.links.outbound.values():
+            if info.level >= since.CLIENT_LEVELS:
+                self.links.send(info, report, now)
 
     def _tell_members_that_lag(self, now: float) -> None:
         """Tells members that they lack what this leader committed more than T ago (PROTOCOL 5.7).

@@ -393,7 +393,7 @@ class LeaderWork:
     # ------------------------------------------------------------------ level
 
     def _raise_level(self, now: float) -> None:
-        """Appends LEVEL once all members have agreed to a higher level for 10 T without a break (PROTOCOL 13).
+        """Appends LEVEL once all members and clients have agreed to a higher level for 10 T on end (PROTOCOL 13).
 
         Until then, each member can go back to its former release. A cluster without commands need not wait.
         """
@@ -402,7 +402,7 @@ class LeaderWork:
             return
         # the log may name nodes that Raft has not been told about yet
         members = context.raft.members | self._whole_log_state().nodes.keys()
-        level = min(map(self._links.level_of, members))
+        level = context.older_clients.limit(min(map(self._links.level_of, members)))
         if level != self._common_level[0]:
             self._common_level = (level, now)
         is_due = now - self._common_level[1] >= 10 * context.config.node_timeout or not self._log_has_commands

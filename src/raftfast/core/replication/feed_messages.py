@@ -9,6 +9,7 @@ import json
 from typing import Any, NamedTuple
 
 from raftfast.messages import Module
+from raftfast.version import since
 
 from .links import TOOLS
 
@@ -25,6 +26,9 @@ BYE = 7
 WINDOW_BYTES = 1 << 20
 """A member sends no more entries or pieces while a client has not acknowledged this many bytes."""
 
+_ADDED_FIELDS = {"level": since.CLIENTS}
+"""The fields that release 0.3 does not send, with the values that they have there."""
+
 
 def module(kind: int, data: bytes = b"") -> Module:
     return Module(TOOLS, kind, data)
@@ -37,12 +41,14 @@ class FeedPoll(NamedTuple):
     - `after`: the index of its last entry, or None if it does not follow this member.
     - `needs_state`: whether it needs a snapshot, of index `after` or later.
     - `received`: the bytes of entries and pieces that it has taken from this link.
+    - `level`: the highest level that it agrees to.
     """
 
     program: str
     after: int | None
     needs_state: bool
     received: int
+    level: int = since.CLIENTS
     ask: str = "client"
 
     def encode(self) -> Module:
@@ -51,7 +57,7 @@ class FeedPoll(NamedTuple):
     @classmethod
     def decode(cls, data: bytes) -> FeedPoll:
         """Raises ValueError if the message is malformed."""
-        return cls(*_fields(data, program=str, after=int | None, needs_state=bool, received=int))
+        return cls(*_fields(data, program=str, after=int | None, needs_state=bool, received=int, level=int))
 
 
 class FeedOffer(NamedTuple):
@@ -60,6 +66,7 @@ class FeedOffer(NamedTuple):
     - `waits_for`: why the member can't serve now; empty if it can.
     - `applied`: the index of its last applied entry.
     - `limits`: its `session_window`, `session_result_bytes` and `max_sessions`.
+    - `level`: the level at which the next command will be applied.
     """
 
     node_id: str
@@ -69,6 +76,7 @@ class FeedOffer(NamedTuple):
     leader_id: str | None
     applied: int
     limits: list[int]
+    level: int = since.CLIENTS
 
     def encode(self) -> Module:
         return module(OFFER, json.dumps(self._asdict()).encode())
@@ -80,7 +88,7 @@ class FeedOffer(NamedTuple):
         return cls(
             *_fields(
                 data, node_id=str, cluster_id=optional, waits_for=str, term=int, leader_id=optional, applied=int,
-                limits=list,
+                limits=list, level=int,
             )
         )  # fmt: skip
 
@@ -88,6 +96,7 @@ class FeedOffer(NamedTuple):
 def _fields(data: bytes, **types: Any) -> list[Any]:
     """Returns the named fields of a JSON object. Skips others, so that a newer release may add some."""
     found = json.loads(data)
-    if not isinstance(found, dict) or not all(isinstance(found.get(name), kind) for name, kind in types.items()):
+    found = {**_ADDED_FIELDS, **found} if isinstance(found, dict) else {}
+    if not all(isinstance(found.get(name), kind) for name, kind in types.items()):
         raise ValueError("a field is missing or has a wrong type")
     return [found.get(name) for name in types]

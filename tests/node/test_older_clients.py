@@ -1,0 +1,62 @@
+"""A client that does not know the next level holds it back (PROTOCOL 13)."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+
+import pytest
+
+from client_cluster import Ledger, on_a_loop, site, until
+from node_cluster import PatientConfig
+from raftfast import Node
+from raftfast.cli.view import ClusterReport
+from raftfast.core.replication.feed_messages import FeedPoll
+from raftfast.version import LEVEL
+
+T = 0.2
+
+
+class FormerConfig(PatientConfig):
+    """The settings of a process of the former release."""
+
+    known_level = LEVEL - 1
+
+
+def former_client(peers: list[str]) -> Node[Ledger]:
+    return Node(mode="client", peers=peers, state=Ledger(), config=FormerConfig(node_timeout=2.0))
+
+
+def test_poll_without_a_level_is_from_release_0_3() -> None:
+    poll = {"program": "", "after": None, "needs_state": True, "received": 0, "ask": "client"}
+    assert FeedPoll.decode(json.dumps(poll).encode()).level == 3
+
+
+@pytest.mark.slow
+@on_a_loop
+async def test_level_waits_for_an_older_client_of_a_follower(tmp_path: Path) -> None:
+    async with site(tmp_path, settings={"max_level": LEVEL - 1, "node_timeout": T}) as s:
+        await s.members[0].state.add("first")
+        async with former_client(s.peers[2:]) as client:
+            s._settings.clear()
+            for number, member in enumerate(s.members):
+                await member.close()
+                s.members[number] = await s.server(number)
+            await s.members[0].transfer_leadership()
+            expected = (f"a client at 127.0.0.1 of {s.peers[2]}",)
+            await until(lambda: all(member.status().level_waits_for == expected for member in s.members))
+            await asyncio.sleep(15 * T)
+            assert [member.status().level for member in s.members] == [LEVEL - 1] * 3
+            assert await client.state.add("second") == 2
+        await until(lambda: all(member.status().level == LEVEL for member in s.members))
+        assert s.members[0].status().level_waits_for == ()
+
+
+def test_status_names_whom_the_level_waits_for_also_if_the_leader_is_too_old_to_tell() -> None:
+    leader = {"role": "leader", "term": 1}
+    follower = {"role": "follower", "term": 1, "level_waits_for": ["app-1:7000", "a client at ::1 of app-2:7000"]}
+    assert ClusterReport(leader, [leader]).notes() == []
+    assert ClusterReport(leader, [leader, follower]).notes() == [
+        "the next level waits for: app-1:7000, a client at ::1 of app-2:7000"
+    ]
