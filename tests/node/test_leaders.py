@@ -300,7 +300,7 @@ def test_slow_event_listener_misses_only_the_oldest_events(run, tmp_path: Path) 
             first = asyncio.ensure_future(anext(slow))
             await asyncio.sleep(0)
             for number in range(3 * _EVENTS_KEPT):
-                node._subscribers.tell(Event("leader", 1, number))
+                node._run.subscribers.tell(Event("leader", 1, number))
             assert (await first).index == 3 * _EVENTS_KEPT - _EVENTS_KEPT
             await node.close()
             rest = [event.index async for event in slow]
@@ -319,6 +319,6 @@ def test_event_listener_that_stops_is_removed(run, tmp_path: Path, pace: int) ->
                 async with events_of(cluster[0]):
                     for _ in range(pace):
                         await asyncio.sleep(0)
-            assert not cluster[0]._subscribers
+            assert not cluster[0]._run.subscribers
 
     run(main())

@@ -115,7 +115,7 @@ def test_cancelled_close_returns_only_after_everything_is_closed(run_on_both, tm
     run_on_both(main())
 
 
-@pytest.mark.parametrize("part", ["_listener", "_engine.dialer"])
+@pytest.mark.parametrize("part", ["_run._listener", "_engine.dialer"])
 def test_close_can_be_cancelled_while_it_waits_for_listener_or_dialer(run_on_both, tmp_path: Path, part: str) -> None:
     async def main() -> None:
         node = Node(tmp_path / "n", bus_port=0, state_machine=Journal(), config=CONFIG)
@@ -132,7 +132,7 @@ def test_close_can_be_cancelled_while_it_waits_for_listener_or_dialer(run_on_bot
         closing = asyncio.ensure_future(node.close())
         await asyncio.wait_for(waiting.wait(), PATIENCE)
         waited_for.close = close
-        for task in (closing, node._closing):  # first the caller's task, then the one that closes the node
+        for task in (closing, node._run._closing):  # first the caller's task, then the one that closes the node
             task.cancel()
             await asyncio.wait([task], timeout=PATIENCE)
             assert task.cancelled()
@@ -164,7 +164,7 @@ def test_failed_start_leaves_no_unhandled_error_if_its_caller_is_cancelled(run_o
             node = Node(tmp_path / "n", bus_port=taken.getsockname()[1], config=CONFIG)
             task = asyncio.ensure_future(node.start())
             await asyncio.sleep(0)
-            node._starting.add_done_callback(lambda _: task.cancel())
+            node._run._starting.add_done_callback(lambda _: task.cancel())
             await asyncio.wait([task])
             assert task.cancelled()
 
@@ -247,7 +247,7 @@ def test_events_end_if_the_node_never_runs(run, tmp_path: Path, how: str) -> Non
             elif how == "cancelled":
                 starting = asyncio.ensure_future(node.start())
                 await asyncio.sleep(0)
-                node._starting.cancel()  # before its first step
+                node._run._starting.cancel()  # before its first step
                 assert isinstance(await error_of(starting), NodeClosed)
             else:
                 await node.close()

@@ -128,7 +128,7 @@ async def test_old_worker_delays_the_new_program_and_never_takes_the_folder(
         await until(lambda: first._machine.access().tables.table("clients"))
         new = await s.server(0, state=NewLedger())
         with monkeypatch.context() as patch:  # the new worker wins the race for the folder
-            patch.setattr(old._takeover, "_try", lambda client: asyncio.sleep(0, False))
+            patch.setattr(old._run._takeover, "_try", lambda client: asyncio.sleep(0, False))
             await asyncio.sleep(0.2)
             await first.close()
             await until(lambda: new.is_member and new.ready and old.ready)

@@ -29,7 +29,7 @@ class Watched:
         """Time that the test has let pass on both clocks."""
         self.lines: list[tuple[int, str]] = []
         self.received: Counter[tuple[str, int]] = Counter()
-        self.watch = node._clocks
+        self.watch = node._run.clocks
         self.deliver = self.watch.modules.handlers[clocks._MODULE]
         self.watch.modules.handlers[clocks._MODULE] = self._on_message
         self.watch.wall_clock = lambda: time.time() + self.waited + self.error

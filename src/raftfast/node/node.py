@@ -1,7 +1,7 @@
-"""The node: its arguments, its life cycle, and its public calls.
+"""The node: its arguments and its public calls.
 
-`engine` connects the node to the event loop, and `member` makes the decisions. `proposer` hands commands to the
-member.
+`run` starts and ends the node, `engine` connects it to the event loop, and `member` makes the decisions. `proposer`
+hands commands to the member.
 """
 
 from __future__ import annotations
@@ -9,42 +9,28 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import random
-import secrets
-import sys
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
-from functools import cache
 from pathlib import Path
 from types import EllipsisType, TracebackType
-from typing import Any, Self, Unpack
+from typing import Self, Unpack
 
 from raftfast.config import BUS_PORT_OFFSET, Config
-from raftfast.core.member import DataPlane, Event, FeedClient, Member
+from raftfast.core.member import DataPlane, Event, Member
 from raftfast.core.metadata.view import ClusterView
-from raftfast.errors import ClusterReset, ConfigError, NodeClosed, NotLinearizable, StorageError
-from raftfast.hot import COMPILED
+from raftfast.errors import ClusterReset, ConfigError, NodeClosed, StorageError
 from raftfast.records import NodeRecord, OpenSlots
 from raftfast.runtime import procedures
-from raftfast.runtime.clocks import ClockWatch
 from raftfast.runtime.engine import Engine
-from raftfast.runtime.module_messages import Modules
-from raftfast.runtime.net import Listener, PeerAuth, check_free, listen
-from raftfast.runtime.opening import Opened, give_up, new_id, open_member
 from raftfast.runtime.pubsub import Messages, PubSub, encoded, new_message
 from raftfast.runtime.ready import is_ready, leads
-from raftfast.runtime.state_comparison import Comparison
-from raftfast.runtime.storage import refuse_if_in_use
-from raftfast.runtime.wait_uncancelled import wait_uncancelled
 from raftfast.statemachine import StateMachine
 from raftfast.status import Status
 from raftfast.typed.shared import Machine, N, NodeCalls, S, Shared
 
 from . import forked
 from .access import Access, Secret
-from .admin_requests import AdminRequests
 from .arguments import (
     NodeOptions,
     checked_config,
@@ -54,37 +40,19 @@ from .arguments import (
     checked_port,
     checked_seconds,
     checked_text,
-    is_hidden,
 )
 from .backup import Backup
 from .cluster_calls import MembershipCalls
-from .context_task import ContextTask
 from .environment import with_environment
 from .lifespan import lifespan
 from .observe import digest_steps, leader_of, members_of, status_of, unjoined_at
 from .proposer import Proposer
-from .reload import wait_for_former_worker
+from .run import Run, Setup
 from .session import Session, gave_up
-from .signals import GracefulTerm
-from .subscribers import Subscribers
-from .takeover import Takeover
 
 __all__ = ["Node", "Session"]
 
 _log = logging.getLogger("raftfast.node")
-
-_MAX_AUTHENTICATED_LINKS = 10_000
-"""Replaces `max_unknown_links` if peers must authenticate, because strangers then hold no links (PROTOCOL 9)."""
-
-
-@cache
-def _warn_if_pure() -> None:
-    """Warns once if the compiled modules are missing, because pip hides what the build says."""
-    if not COMPILED and sys.platform == "linux" and "RAFTFAST_NO_EXTENSIONS" not in os.environ:
-        _log.warning(
-            "raftfast was installed without a C compiler, so it is slower: install gcc and Python's headers, and "
-            "reinstall it, or set RAFTFAST_NO_EXTENSIONS=1 to accept this"
-        )
 
 
 class Node(MembershipCalls, Shared[S]):
@@ -199,7 +167,7 @@ class Node(MembershipCalls, Shared[S]):
             _log.warning("host=%r is ignored, because listen=%r names the host too", given_host, listen)
         self.port = self._place.port
         self._access.check(self.host, self._place.bus_port)
-        self._ready_timeout = checked_seconds("ready_timeout", ready_timeout)
+        ready_timeout = checked_seconds("ready_timeout", ready_timeout)
         proposer = self._proposer = Proposer(self._running)
         calls = NodeCalls(self.config, proposer.submit_typed, proposer.propose_many, self.barrier, self._running)
         self._machine = Machine(state, state_machine, calls)
@@ -207,39 +175,20 @@ class Node(MembershipCalls, Shared[S]):
             raise ConfigError(f'mode="{mode}" needs replicated data: do not pass state_machine=None')
         if mode == "client":
             self._machine.skip_unknown_state()
-        self._data_plane = data_plane or DataPlane()
         self.on_inherited_read: Callable[[], object] = self._refuse_inherited_read
         """Called in a forked child before a local read, while the copy is still the parent's."""
-        self._rng = random.Random(secrets.randbits(64))
-        self._begin()
-
-    def _begin(self) -> None:
-        """Resets everything that belongs to one run of the node."""
-        self.bus_port = self._place.bus_port
-        self._tasks: list[asyncio.Task[None]] = []
-        """Watch the secret's file and the folder while the node runs."""
-        self._takeover: Takeover | None = None
-        self._clocks: ClockWatch | None = None
-        self._engine: Engine | None = None
-        self._listener: Listener | None = None
-        self._admin_requests: AdminRequests | None = None
-        self._subscribers = Subscribers()
-        self._meets: dict[tuple[str, int], asyncio.Future[None]] = {}
-        self._starting: asyncio.Task[None] | None = None
-        self._closing: asyncio.Task[None] | None = None
-        self._closed = False
-        self._absent = "the node is not started"
-        """Error text of calls while there is no engine."""
-        self._inherited: Engine | None = None
-        """In a forked child: the parent's engine.
-
-        Kept alive, because its finalizers would wait for threads that do not exist here.
-        """
-        self._is_copy_inherited = False
-        """Whether this is a forked child that has not loaded the state for itself yet."""
-        self._submit: Callable[[bytes], asyncio.Future[bytes | None]] = self._submit_nothing
-        self._signals = GracefulTerm()
-        self._body = ContextTask()
+        self._setup = Setup(
+            mode=self.mode,
+            directory=self.directory,
+            names=self._names,
+            place=self._place,
+            access=self._access,
+            config=self.config,
+            ready_timeout=ready_timeout,
+            machine=self._machine,
+            data_plane=data_plane or DataPlane(),
+        )
+        self._run = Run(self, self._setup)
 
     @staticmethod
     def from_env(
@@ -263,32 +212,19 @@ class Node(MembershipCalls, Shared[S]):
         The server accepts requests once the node is ready. If the application is started again, as tests do, the node
         starts again from its folder.
         """
-        has_ended = self._closed and (self._closing is None or self._closing.done())
-        if has_ended and not self._is_copy_inherited:
+        if self._run.has_ended and not self._run.is_copy_inherited:
             self._machine.forget()
-            self._begin()
+            self._run = Run(self, self._setup)
         return lifespan(self)
 
     async def __aenter__(self) -> Self:
-        self._signals.arm()
-        try:
-            await self.start()
-        except BaseException:
-            self._signals.leave()
-            raise
-        self._body.begin(self._known().failed)
+        await self._run.enter(self.start)
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        ended = self._body.end()
-        try:
-            await self.close()
-        finally:
-            self._signals.leave()
-        if ended and self.failure is not None and (error is None or isinstance(error, asyncio.CancelledError)):
-            raise self.failure
+        await self._run.leave(self.close, error)
 
     async def start(self) -> None:
         """Starts the node. Waits until it is ready, if it has `peers` or is a cluster of its own.
@@ -300,293 +236,33 @@ class Node(MembershipCalls, Shared[S]):
         - OSError if the port is not available.
         - NodeClosed if the node is closed meanwhile, or was started before.
         """
-        if self._starting is not None or self._closed:
-            raise NodeClosed("a node can be started only once: create a new one")
-        # Runs in its own task, which releases everything even if the caller is cancelled repeatedly.
-        starting = self._starting = asyncio.get_running_loop().create_task(self._start())
-        starting.add_done_callback(self._start_ended)
-        try:
-            await asyncio.wait([starting])
-        except asyncio.CancelledError:
-            await self.close()
-            raise
-        if starting.cancelled():
-            raise NodeClosed("the node was closed before it had started")
-        starting.result()
-
-    async def _start(self) -> None:
-        _warn_if_pure()
-        if self.mode == "member":
-            await self._start_member()
-            return
-        try:
-            engine = self._engine or self._run_client(await self._access.open())
-            await self._until_client_is_ready(engine)
-        except BaseException:
-            self._closed = True
-            forked.forget(self)
-            await self._end("the node did not start")
-            raise
-
-    def _run_client(self, auth: PeerAuth | None) -> Engine:
-        """Begins to run as a client. Calls wait from now on until a member serves it."""
-        loop = asyncio.get_running_loop()
-        seen = 0 if self._inherited is None else self._inherited.member.raft.last_applied
-        config = self._member_config(auth)
-        machine = self._machine.machine
-        client = FeedClient(config, self._rng, new_id, machine, self._names, now=loop.time(), least_index=seen)
-        client.program = self._machine.program
-        engine = self._run(client, ThreadPoolExecutor(1, "raftfast-disk"), auth)
-        if self.mode == "auto":
-            self._takeover = Takeover(engine, client, self.directory, self._place.address(self._names), self._rng)
-            self._tasks.append(loop.create_task(self._take_over(engine, self._takeover)))
-        engine.schedule()
-        return engine
-
-    async def _until_client_is_ready(self, engine: Engine) -> None:
-        client = engine.member
-        if self._takeover is not None:
-            await self._takeover.settled.wait()
-        elif isinstance(client, FeedClient):
-            client.gives_up = True
-        await engine.until_ready(self._ready_timeout)
-        if isinstance(client, FeedClient):
-            client.gives_up = False
-        if engine.is_client:
-            with suppress(NotLinearizable):  # so that a script sees what was written before it began
-                await self.barrier()
-        elif self._takeover is not None:
-            await asyncio.wait(self._tasks[-1:])
-        if self.failure is not None:
-            raise self.failure
-
-    async def _take_over(self, engine: Engine, takeover: Takeover) -> None:
-        """Makes this client the member as soon as its folder is free. An error ends the node."""
-        try:
-            await takeover.run()
-            self._use_own_copy()
-            await self._serve(engine)
-            takeover.settled.set()
-            await engine.until_ready(None)
-            await takeover.leave_note(self.host, self.bus_port)
-            await self._machine.publish()
-        except Exception as error:
-            engine.driver.fail(error)
-        finally:
-            takeover.settled.set()
-
-    def _member_config(self, auth: PeerAuth | None) -> Config:
-        return self.config if auth is None else replace(self.config, max_unknown_links=_MAX_AUTHENTICATED_LINKS)
-
-    async def _start_member(self) -> None:
-        auth = await self._access.open()
-        await wait_for_former_worker(self.directory)
-        if self.bus_port:
-            try:
-                await check_free(self.host, self.bus_port)  # before the folder is opened, because that changes it
-            except OSError:
-                refuse_if_in_use(self.directory)  # a second process in the same folder also has the same port
-                raise
-        disk_worker = ThreadPoolExecutor(1, "raftfast-disk")
-        address = self._place.address(self._names)
-        now = asyncio.get_running_loop().time()
-        config = self._member_config(auth)
-        opening = disk_worker.submit(
-            open_member, self.directory, address, self._machine.machine, config, self._rng, self._names, now
-        )
-        try:
-            engine = self._run(await asyncio.wrap_future(opening), disk_worker, auth)
-            await self._serve(engine)
-            if self._names.listed or engine.member.raft.voters == {engine.member.node_id}:
-                await engine.until_ready(self._ready_timeout)
-                await self._machine.publish()
-        except BaseException:
-            self._closed = True
-            try:
-                if self._engine is not None:
-                    await self._end("the node did not start")
-                else:
-                    # Queued behind `opening`, which may still run if this task was cancelled.
-                    given_up = asyncio.wrap_future(disk_worker.submit(give_up, opening))
-                    try:
-                        await wait_uncancelled(given_up)
-                    finally:
-                        disk_worker.shutdown(True)
-            finally:
-                forked.forget(self)
-                self._engine = None
-            raise
-
-    def _start_ended(self, starting: asyncio.Task[None]) -> None:
-        """Marks a node that failed to start as closed.
-
-        Retrieves the exception, so that asyncio does not warn about it.
-        """
-        if starting.cancelled() or starting.exception() is not None:
-            self._closed = True
-            self._subscribers.end()
-
-    def _run(self, opened: Opened | FeedClient, disk_worker: ThreadPoolExecutor, auth: PeerAuth | None) -> Engine:
-        """Starts what members and clients have in common."""
-        engine = self._engine = Engine(opened, self._rng, disk_worker, self._on_event, auth)
-        forked.watch(self)
-        if not self._is_copy_inherited:
-            self._machine.begin(engine)
-        engine.failed.add_done_callback(lambda _: self._subscribers.end())
-        if auth is not None:
-            self._tasks.append(engine.loop.create_task(self._access.watch(auth)))
-        if engine.is_client and not self._machine.is_typed:
-            self._submit = engine.member.proposals.intake.submit
-        return engine
-
-    def _on_event(self, event: Event) -> None:
-        if event.kind == "snapshot-installed":
-            self._use_own_copy()
-        self._subscribers.tell(event)
-
-    async def _serve(self, engine: Engine) -> None:
-        """Opens the port of a member, and stores what it has loaded."""
-        loop = engine.loop
-        auth = engine.auth
-        member = engine.member
-        member.roles.data_plane = self._data_plane
-        if not self._machine.is_typed:
-            self._submit = member.proposals.intake.submit
-        modules = Modules(engine)
-        self._clocks = ClockWatch(engine, modules)
-        Comparison(engine, modules)
-        self._admin_requests = AdminRequests(self, engine)
-        self._listener = await listen(
-            self.host, self.bus_port, engine.driver, self.config, auth=auth, stats=engine.dialer.stats
-        )
-        if len(self._names.listed) == 1:  # whoever reaches itself under that name founds a cluster without asking
-            engine.dialer.own_addresses = self._listener.addresses
-        if self.bus_port == 0:
-            self.bus_port = self._listener.port
-            if not self._place.announce_bus_port:
-                member.set_address(replace(member.identity.address, cport=self.bus_port), loop.time())
-        await engine.run_procedure(procedures.start(engine.driver))
-        if engine.failed.done():
-            raise engine.failed.exception() or NodeClosed("the node did not start")
-        if is_hidden(self.host, self._names):
-            member.report(f"peers on other machines can't reach {self.host}: listen on 0.0.0.0")
+        await self._run.start()
 
     def in_child(self) -> list[int]:
         """Detaches a forked child from its parent's node. Returns the descriptors that the child must give up.
 
         A member stays closed there. In the other modes, the node can start again.
         """
-        engine = self._known()
-        sockets = [] if self._listener is None else self._listener.descriptors()
-        locked = [] if self._takeover is None else self._takeover.descriptors()
-        self._signals.in_child()
-        forked.keep_alive(vars(self).copy())
-        self._begin()
-        self._rng = random.Random(secrets.randbits(64))
-        self._inherited = engine
-        self._is_copy_inherited = True
+        parent = self._run
+        forked.keep_alive(parent)
+        self._run = Run(self, self._setup, parent.known())
         self._machine.in_child(lambda: self.on_inherited_read())
-        if self.mode == "member":
-            self._closed = True
-            self._subscribers.end()
-        self._absent = forked.REFUSAL if self.mode == "member" else forked.NOT_CONNECTED
-        return [*engine.driver.storage.descriptors(), *locked, *sockets, *engine.dialer.descriptors()]
+        return parent.in_child()
 
     def _refuse_inherited_read(self) -> None:
         self._running()
         raise NodeClosed(forked.NOT_CONNECTED)
-
-    def _use_own_copy(self) -> None:
-        """Allows local reads in a forked child, once its copy of the state was replaced."""
-        if self._is_copy_inherited:
-            self._is_copy_inherited = False
-            self._machine.begin(self._known())
 
     async def close(self) -> None:
         """Stops the node gracefully: hands leadership over, stores the state, and ends all waiting calls.
 
         Idempotent.
         """
-        await self._end_by(self._close)
+        await self._run.close()
 
     async def abort(self) -> None:
         """Stops the node at once, as if the process was killed: unsaved data is lost. For tests."""
-        await self._end_by(self._abort)
-
-    async def _end_by(self, way: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Runs `way` in its own task: cancelling the caller does not interrupt it.
-
-        If that task is itself cancelled, as when `asyncio.run` ends, ends the node at once and releases everything.
-        """
-        if self._inherited is not None and self._engine is None and self._starting is None:
-            self._closed = True
-            return  # only the parent may close it
-        if self._closing is None:
-            self._closing = asyncio.get_running_loop().create_task(way())
-        closing = self._closing
-        try:
-            await asyncio.wait([closing])
-        finally:
-            if closing.cancelled():  # possibly before its first step; otherwise this does nothing
-                await self._abort()
-        if not closing.cancelled():
-            closing.result()
-
-    async def _close(self) -> None:
-        try:
-            await self._machine.hand_back_jobs()
-            await self._end_start()
-            engine = self._engine
-            if engine is None or engine.failed.done():
-                return
-            if engine.is_client:
-                await engine.say_goodbye()
-            else:
-                await engine.run_procedure(procedures.end(engine.driver))
-        finally:
-            await self._end("the node is closed")
-
-    async def _abort(self) -> None:
-        try:
-            await self._end_start()
-            for link in list(self._engine.links.values()) if self._engine is not None else ():
-                link.abort("the node was aborted")
-        finally:
-            await self._end("the node was aborted")
-
-    async def _end_start(self) -> None:
-        """Marks the node as closed, and undoes a start that is still under way."""
-        self._closed = True
-        self._submit = self._submit_nothing
-        forked.forget(self)
-        if self._engine is not None and not self._engine.closing.done():
-            self._engine.closing.set_result(None)
-        if self._starting is not None and not self._starting.done():
-            self._starting.cancel()
-            await wait_uncancelled(self._starting)
-        await self._end_tasks()
-
-    async def _end_tasks(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        for task in self._tasks:
-            await wait_uncancelled(task)
-
-    async def _end(self, reason: str) -> None:
-        """Ends all waiting calls and releases port, links, threads and folder, even if it is cancelled repeatedly."""
-        engine = self._engine
-        try:
-            if engine is not None:
-                engine.driver.stop(lambda sent: NodeClosed(reason).once_sent(sent))
-                await self._end_tasks()
-                if self._admin_requests is not None:
-                    self._admin_requests.close()
-                if self._listener is not None:
-                    await self._listener.close()
-        finally:
-            self._subscribers.end()
-            if engine is not None:
-                await engine.close()
+        await self._run.abort()
 
     async def wait_failed(self) -> None:
         """Waits until the node fails, and raises its error. Returns if the node is closed instead."""
@@ -606,15 +282,9 @@ class Node(MembershipCalls, Shared[S]):
         `CommandFailed`, `Dropped`, `Rejected`, `UnknownOutcome` or `NodeClosed` (PROTOCOL 6).
         """
         try:
-            return self._submit(command)  # `Intake.submit` in hot/batch while the node runs, else `_submit_nothing`
+            return self._run.submit(command)
         except StorageError as error:
             return self._proposer.submit_despite_low_disk(command, error)
-
-    def _submit_nothing(self, command: bytes) -> asyncio.Future[bytes | None]:
-        """Replaces the intake's `submit` while the node does not run, and on nodes with typed state. Always raises."""
-        self._running()
-        self._machine.check_bytes()
-        raise NodeClosed("the node has not started")
 
     async def propose(self, command: bytes, *, timeout: float | None = None, wait: bool = False) -> bytes | None:
         """Proposes a command and returns the state machine's answer, once the command is committed and applied here.
@@ -724,10 +394,11 @@ class Node(MembershipCalls, Shared[S]):
         if not 0 < bus_port <= 65535:
             raise ConfigError(f"bus_port must be from 1 to 65535, not {bus_port}")
         engine = self._running()
-        future = self._meets.get((host, bus_port))
+        meets = self._run.meets
+        future = meets.get((host, bus_port))
         if future is None:  # a second link to the same node would replace the first one
-            future = self._meets[host, bus_port] = engine.loop.create_future()
-            future.add_done_callback(lambda done: (self._meets.pop((host, bus_port)), done.exception()))
+            future = meets[host, bus_port] = engine.loop.create_future()
+            future.add_done_callback(lambda done: (meets.pop((host, bus_port)), done.exception()))
             engine.member.meet(future, (host, bus_port), engine.loop.time())
             engine.schedule()
         await asyncio.shield(future)
@@ -770,9 +441,12 @@ class Node(MembershipCalls, Shared[S]):
     @property
     def ready(self) -> bool:
         """Whether this node can serve: it is an up-to-date member, follows a leader, and votes if it may."""
-        engine = self._engine
-        is_running = engine is not None and not self._closed and not engine.failed.done()
-        return is_running and is_ready(self._member()) and self._machine.is_published
+        return self._run.is_working and is_ready(self._member()) and self._machine.is_published
+
+    @property
+    def bus_port(self) -> int:
+        """The port of the bus. If 0 was requested, the actual port after the start."""
+        return self._run.bus_port
 
     @property
     def is_member(self) -> bool:
@@ -864,44 +538,36 @@ class Node(MembershipCalls, Shared[S]):
     @property
     def failure(self) -> BaseException | None:
         """The error that made the node fail, even after it was closed. None if it did not fail."""
-        engine = self._engine
-        return engine.failed.exception() if engine is not None and engine.failed.done() else None
+        return self._run.failure
 
     def status(self) -> Status:
         """Returns the node's current status."""
-        return status_of(self._running(), {} if self._clocks is None else self._clocks.offsets)
+        engine = self._running()
+        clocks = self._run.clocks
+        return status_of(engine, {} if clocks is None else clocks.offsets)
 
     def events(self) -> AsyncIterator[Event]:
         """Yields events of this node, from the first iteration step until the node ends.
 
         A slow consumer misses the oldest events.
         """
-        return self._subscribers.listen()
+        return self._run.subscribers.listen()
+
+    @property
+    def _engine(self) -> Engine | None:
+        return self._run.engine
 
     def _running(self) -> Engine:
-        engine = self._engine
-        if engine is None:
-            if self._is_copy_inherited and not self._closed:
-                self._connect_in_child()
-            engine = self._known()
-        if self._closed or engine.failed.done():
-            raise NodeClosed("the node is closed" if self._closed else f"the node stopped: {engine.failed.exception()}")
+        """Returns the engine. Raises NodeClosed if the node does not run."""
+        run = self._run
+        engine = run.engine
+        if engine is None or run.is_closed or engine.failed.done():  # written out, because each command comes here
+            return run.running()
         return engine
-
-    def _connect_in_child(self) -> None:
-        """Starts a client for the first call of a forked child, if the child runs an event loop of its own."""
-        try:
-            loop = asyncio.get_running_loop()
-        except RuntimeError:
-            return
-        if self._starting is None and self._inherited is not None and loop is not self._inherited.loop:
-            self._run_client(self._access.open_in_child())
 
     def _known(self) -> Engine:
         """Returns the engine, even after its end. Raises NodeClosed if the node was not started."""
-        if self._engine is None:
-            raise NodeClosed(self._absent)
-        return self._engine
+        return self._run.known()
 
     def _member(self) -> Member:
         return self._known().member

@@ -1,0 +1,471 @@
+"""One run of a node, from its start to its end. A restart or a fork makes a new one."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import random
+import secrets
+import sys
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import cache
+from typing import Any, Protocol
+
+from raftfast.config import Config
+from raftfast.core.member import DataPlane, Event, FeedClient, PeerNames
+from raftfast.errors import NodeClosed, NotLinearizable
+from raftfast.hot import COMPILED
+from raftfast.runtime import procedures
+from raftfast.runtime.clocks import ClockWatch
+from raftfast.runtime.engine import Engine
+from raftfast.runtime.module_messages import Modules
+from raftfast.runtime.net import Listener, PeerAuth, check_free, listen
+from raftfast.runtime.opening import Opened, give_up, new_id, open_member
+from raftfast.runtime.state_comparison import Comparison
+from raftfast.runtime.storage import refuse_if_in_use
+from raftfast.runtime.wait_uncancelled import wait_uncancelled
+from raftfast.typed.shared import Machine
+
+from . import forked
+from .access import Access
+from .admin_requests import AdminCalls, AdminRequests
+from .arguments import (
+    ListenAddress,
+    is_hidden,
+)
+from .context_task import ContextTask
+from .reload import wait_for_former_worker
+from .signals import GracefulTerm
+from .subscribers import Subscribers
+from .takeover import Takeover
+
+__all__ = ["Run", "Setup"]
+
+_log = logging.getLogger("raftfast.node")
+
+_MAX_AUTHENTICATED_LINKS = 10_000
+"""Replaces `max_unknown_links` if peers must authenticate, because strangers then hold no links (PROTOCOL 9)."""
+
+
+@cache
+def _warn_if_pure() -> None:
+    """Warns once if the compiled modules are missing, because pip hides what the build says."""
+    if not COMPILED and sys.platform == "linux" and "RAFTFAST_NO_EXTENSIONS" not in os.environ:
+        _log.warning(
+            "raftfast was installed without a C compiler, so it is slower: install gcc and Python's headers, and "
+            "reinstall it, or set RAFTFAST_NO_EXTENSIONS=1 to accept this"
+        )
+
+
+@dataclass(frozen=True)
+class Setup:
+    """The checked arguments of a node, which all its runs share."""
+
+    mode: str
+    directory: str
+    names: PeerNames
+    place: ListenAddress
+    access: Access
+    config: Config
+    ready_timeout: float | None
+    machine: Machine
+    data_plane: DataPlane
+
+
+class _Node(AdminCalls, forked.Inherited, Protocol):
+    async def barrier(self) -> None: ...
+
+
+class Run:
+    """Starts a node once and ends it once. Holds everything that exists only in between."""
+
+    def __init__(self, node: _Node, setup: Setup, inherited: Engine | None = None) -> None:
+        """In a forked child, `inherited` is the parent's engine."""
+        self._node = node
+        self._setup = setup
+        self._machine = setup.machine
+        self._rng = random.Random(secrets.randbits(64))
+        self.engine: Engine | None = None
+        self.is_closed = False
+        self.bus_port = setup.place.bus_port
+        self.submit: Callable[[bytes], asyncio.Future[bytes | None]] = self._submit_nothing
+        """`Intake.submit` in hot/batch, while a node with a `state_machine` runs."""
+        self.subscribers = Subscribers()
+        self.meets: dict[tuple[str, int], asyncio.Future[None]] = {}
+        self.clocks: ClockWatch | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        """Background work, which the end of the run cancels and waits for."""
+        self._takeover: Takeover | None = None
+        self._listener: Listener | None = None
+        self._admin_requests: AdminRequests | None = None
+        self._starting: asyncio.Task[None] | None = None
+        self._closing: asyncio.Task[None] | None = None
+        self._signals = GracefulTerm()
+        self._body = ContextTask()
+        self._inherited = inherited
+        self.is_copy_inherited = inherited is not None
+        """Whether this is a forked child that has not loaded the state for itself yet."""
+        if inherited is not None and setup.mode == "member":
+            self.is_closed = True
+            self.subscribers.end()
+
+    # ------------------------------------------------------------------ what callers see
+
+    @property
+    def is_working(self) -> bool:
+        """Whether the node has an engine that has neither failed nor begun to close."""
+        return self.engine is not None and not self.is_closed and not self.engine.failed.done()
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the run is over, and has released everything."""
+        return self.is_closed and (self._closing is None or self._closing.done())
+
+    @property
+    def failure(self) -> BaseException | None:
+        """The error that made the node fail, or None."""
+        engine = self.engine
+        return engine.failed.exception() if engine is not None and engine.failed.done() else None
+
+    def running(self) -> Engine:
+        """Returns the engine, which the first call of a forked child creates. Raises NodeClosed if it does not run."""
+        if self.engine is None and self.is_copy_inherited and not self.is_closed:
+            self._connect_in_child()
+        engine = self.known()
+        if not self.is_working:
+            raise NodeClosed("the node is closed" if self.is_closed else f"the node stopped: {self.failure}")
+        return engine
+
+    def known(self) -> Engine:
+        """Returns the engine, even after its end. Raises NodeClosed if the node was not started."""
+        if self.engine is not None:
+            return self.engine
+        if self._inherited is None:
+            raise NodeClosed("the node is not started")
+        raise NodeClosed(forked.REFUSAL if self._setup.mode == "member" else forked.NOT_CONNECTED)
+
+    def _submit_nothing(self, command: bytes) -> asyncio.Future[bytes | None]:
+        """Replaces the intake's `submit` while the node does not run, and on nodes with typed state. Always raises."""
+        self.running()
+        self._machine.check_bytes()
+        raise NodeClosed("the node has not started")
+
+    # ------------------------------------------------------------------ `async with node`
+
+    async def enter(self, start: Callable[[], Awaitable[None]]) -> None:
+        """Calls the node's `start`. From now until `leave`, SIGTERM and a failure cancel the current task."""
+        self._signals.arm()
+        try:
+            await start()
+        except BaseException:
+            self._signals.leave()
+            raise
+        self._body.begin(self.known().failed)
+
+    async def leave(self, close: Callable[[], Awaitable[None]], error: BaseException | None) -> None:
+        """Calls the node's `close` after the body has ended with `error`. Raises what has cancelled the body."""
+        ended = self._body.end()
+        try:
+            await close()
+        finally:
+            self._signals.leave()
+        if ended and self.failure is not None and (error is None or isinstance(error, asyncio.CancelledError)):
+            raise self.failure
+
+    # ------------------------------------------------------------------ start
+
+    async def start(self) -> None:
+        """Does what `Node.start` says."""
+        if self._starting is not None or self.is_closed:
+            raise NodeClosed("a node can be started only once: create a new one")
+        # Runs in its own task, which releases everything even if the caller is cancelled repeatedly.
+        starting = self._starting = asyncio.get_running_loop().create_task(self._start())
+        starting.add_done_callback(self._start_ended)
+        try:
+            await asyncio.wait([starting])
+        except asyncio.CancelledError:
+            await self.close()
+            raise
+        if starting.cancelled():
+            raise NodeClosed("the node was closed before it had started")
+        starting.result()
+
+    async def _start(self) -> None:
+        _warn_if_pure()
+        if self._setup.mode == "member":
+            await self._start_member()
+            return
+        try:
+            engine = self.engine or self._run_client(await self._setup.access.open())
+            await self._until_client_is_ready(engine)
+        except BaseException:
+            self.is_closed = True
+            forked.forget(self._node)
+            await self._end("the node did not start")
+            raise
+
+    def _run_client(self, auth: PeerAuth | None) -> Engine:
+        """Begins to run as a client. Calls wait from now on until a member serves it."""
+        setup = self._setup
+        loop = asyncio.get_running_loop()
+        seen = 0 if self._inherited is None else self._inherited.member.raft.last_applied
+        config = self._member_config(auth)
+        machine = self._machine.machine
+        client = FeedClient(config, self._rng, new_id, machine, setup.names, now=loop.time(), least_index=seen)
+        client.program = self._machine.program
+        engine = self._begin(client, ThreadPoolExecutor(1, "raftfast-disk"), auth)
+        if setup.mode == "auto":
+            self._takeover = Takeover(engine, client, setup.directory, setup.place.address(setup.names), self._rng)
+            self._tasks.append(loop.create_task(self._take_over(engine, self._takeover)))
+        engine.schedule()
+        return engine
+
+    async def _until_client_is_ready(self, engine: Engine) -> None:
+        client = engine.member
+        if self._takeover is not None:
+            await self._takeover.settled.wait()
+        elif isinstance(client, FeedClient):
+            client.gives_up = True
+        await engine.until_ready(self._setup.ready_timeout)
+        if isinstance(client, FeedClient):
+            client.gives_up = False
+        if engine.is_client:
+            with suppress(NotLinearizable):  # so that a script sees what was written before it began
+                await self._node.barrier()
+        elif self._takeover is not None:
+            await asyncio.wait(self._tasks[-1:])
+        if self.failure is not None:
+            raise self.failure
+
+    async def _take_over(self, engine: Engine, takeover: Takeover) -> None:
+        """Makes this client the member as soon as its folder is free. An error ends the node."""
+        try:
+            await takeover.run()
+            self._use_own_copy()
+            await self._serve(engine)
+            takeover.settled.set()
+            await engine.until_ready(None)
+            await takeover.leave_note(self._setup.place.host, self.bus_port)
+            await self._machine.publish()
+        except Exception as error:
+            engine.driver.fail(error)
+        finally:
+            takeover.settled.set()
+
+    def _member_config(self, auth: PeerAuth | None) -> Config:
+        config = self._setup.config
+        return config if auth is None else replace(config, max_unknown_links=_MAX_AUTHENTICATED_LINKS)
+
+    async def _start_member(self) -> None:
+        setup = self._setup
+        auth = await setup.access.open()
+        await wait_for_former_worker(setup.directory)
+        if self.bus_port:
+            try:
+                await check_free(setup.place.host, self.bus_port)  # first, because opening changes the folder
+            except OSError:
+                refuse_if_in_use(setup.directory)  # a second process in the same folder also has the same port
+                raise
+        disk_worker = ThreadPoolExecutor(1, "raftfast-disk")
+        address = setup.place.address(setup.names)
+        now = asyncio.get_running_loop().time()
+        config = self._member_config(auth)
+        opening = disk_worker.submit(
+            open_member, setup.directory, address, self._machine.machine, config, self._rng, setup.names, now
+        )
+        try:
+            engine = self._begin(await asyncio.wrap_future(opening), disk_worker, auth)
+            await self._serve(engine)
+            if setup.names.listed or engine.member.raft.voters == {engine.member.node_id}:
+                await engine.until_ready(setup.ready_timeout)
+                await self._machine.publish()
+        except BaseException:
+            self.is_closed = True
+            try:
+                if self.engine is not None:
+                    await self._end("the node did not start")
+                else:
+                    # Queued behind `opening`, which may still run if this task was cancelled.
+                    given_up = asyncio.wrap_future(disk_worker.submit(give_up, opening))
+                    try:
+                        await wait_uncancelled(given_up)
+                    finally:
+                        disk_worker.shutdown(True)
+            finally:
+                forked.forget(self._node)
+                self.engine = None
+            raise
+
+    def _start_ended(self, starting: asyncio.Task[None]) -> None:
+        """Marks a node that failed to start as closed.
+
+        Retrieves the exception, so that asyncio does not warn about it.
+        """
+        if starting.cancelled() or starting.exception() is not None:
+            self.is_closed = True
+            self.subscribers.end()
+
+    def _begin(self, opened: Opened | FeedClient, disk_worker: ThreadPoolExecutor, auth: PeerAuth | None) -> Engine:
+        """Starts what members and clients have in common."""
+        engine = self.engine = Engine(opened, self._rng, disk_worker, self._on_event, auth)
+        forked.watch(self._node)
+        if not self.is_copy_inherited:
+            self._machine.begin(engine)
+        engine.failed.add_done_callback(lambda _: self.subscribers.end())
+        if auth is not None:
+            self._tasks.append(engine.loop.create_task(self._setup.access.watch(auth)))
+        if engine.is_client and not self._machine.is_typed:
+            self.submit = engine.member.proposals.intake.submit
+        return engine
+
+    def _on_event(self, event: Event) -> None:
+        if event.kind == "snapshot-installed":
+            self._use_own_copy()
+        self.subscribers.tell(event)
+
+    async def _serve(self, engine: Engine) -> None:
+        """Opens the port of a member, and stores what it has loaded."""
+        setup = self._setup
+        loop = engine.loop
+        auth = engine.auth
+        member = engine.member
+        member.roles.data_plane = setup.data_plane
+        if not self._machine.is_typed:
+            self.submit = member.proposals.intake.submit
+        modules = Modules(engine)
+        self.clocks = ClockWatch(engine, modules)
+        Comparison(engine, modules)
+        self._admin_requests = AdminRequests(self._node, engine)
+        self._listener = await listen(
+            setup.place.host,
+            self.bus_port,
+            engine.driver,
+            setup.config,
+            auth=auth,
+            stats=engine.dialer.stats,
+        )
+        if len(setup.names.listed) == 1:  # whoever reaches itself under that name founds a cluster without asking
+            engine.dialer.own_addresses = self._listener.addresses
+        if self.bus_port == 0:
+            self.bus_port = self._listener.port
+            if not setup.place.announce_bus_port:
+                member.set_address(replace(member.identity.address, cport=self.bus_port), loop.time())
+        await engine.run_procedure(procedures.start(engine.driver))
+        if engine.failed.done():
+            raise engine.failed.exception() or NodeClosed("the node did not start")
+        if is_hidden(setup.place.host, setup.names):
+            member.report(f"peers on other machines can't reach {setup.place.host}: listen on 0.0.0.0")
+
+    # ------------------------------------------------------------------ a forked child
+
+    def in_child(self) -> list[int]:
+        """Detaches a forked child from this run of its parent. Returns the descriptors that the child must give up."""
+        engine = self.known()
+        sockets = [] if self._listener is None else self._listener.descriptors()
+        locked = [] if self._takeover is None else self._takeover.descriptors()
+        self._signals.in_child()
+        return [*engine.driver.storage.descriptors(), *locked, *sockets, *engine.dialer.descriptors()]
+
+    def _connect_in_child(self) -> None:
+        """Starts a client for the first call of a forked child, if the child runs an event loop of its own."""
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:
+            return
+        if self._starting is None and self._inherited is not None and loop is not self._inherited.loop:
+            self._run_client(self._setup.access.open_in_child())
+
+    def _use_own_copy(self) -> None:
+        """Allows local reads in a forked child, once its copy of the state was replaced."""
+        if self.is_copy_inherited:
+            self.is_copy_inherited = False
+            self._machine.begin(self.known())
+
+    # ------------------------------------------------------------------ end
+
+    async def close(self) -> None:
+        """Does what `Node.close` says."""
+        await self._end_by(self._close)
+
+    async def abort(self) -> None:
+        """Does what `Node.abort` says."""
+        await self._end_by(self._abort)
+
+    async def _end_by(self, way: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Runs `way` in its own task: cancelling the caller does not interrupt it.
+
+        If that task is itself cancelled, as when `asyncio.run` ends, ends the node at once and releases everything.
+        """
+        if self._inherited is not None and self.engine is None and self._starting is None:
+            self.is_closed = True
+            return  # only the parent may close it
+        if self._closing is None:
+            self._closing = asyncio.get_running_loop().create_task(way())
+        closing = self._closing
+        try:
+            await asyncio.wait([closing])
+        finally:
+            if closing.cancelled():  # possibly before its first step; otherwise this does nothing
+                await self._abort()
+        if not closing.cancelled():
+            closing.result()
+
+    async def _close(self) -> None:
+        try:
+            await self._machine.hand_back_jobs()
+            await self._end_start()
+            engine = self.engine
+            if engine is None or engine.failed.done():
+                return
+            if engine.is_client:
+                await engine.say_goodbye()
+            else:
+                await engine.run_procedure(procedures.end(engine.driver))
+        finally:
+            await self._end("the node is closed")
+
+    async def _abort(self) -> None:
+        try:
+            await self._end_start()
+            for link in list(self.engine.links.values()) if self.engine is not None else ():
+                link.abort("the node was aborted")
+        finally:
+            await self._end("the node was aborted")
+
+    async def _end_start(self) -> None:
+        """Marks the node as closed, and undoes a start that is still under way."""
+        self.is_closed = True
+        self.submit = self._submit_nothing
+        forked.forget(self._node)
+        if self.engine is not None and not self.engine.closing.done():
+            self.engine.closing.set_result(None)
+        if self._starting is not None and not self._starting.done():
+            self._starting.cancel()
+            await wait_uncancelled(self._starting)
+        await self._end_tasks()
+
+    async def _end_tasks(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        for task in self._tasks:
+            await wait_uncancelled(task)
+
+    async def _end(self, reason: str) -> None:
+        """Ends all waiting calls and releases port, links, threads and folder, even if it is cancelled repeatedly."""
+        engine = self.engine
+        try:
+            if engine is not None:
+                engine.driver.stop(lambda sent: NodeClosed(reason).once_sent(sent))
+                await self._end_tasks()
+                if self._admin_requests is not None:
+                    self._admin_requests.close()
+                if self._listener is not None:
+                    await self._listener.close()
+        finally:
+            self.subscribers.end()
+            if engine is not None:
+                await engine.close()
