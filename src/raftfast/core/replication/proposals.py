@@ -12,7 +12,7 @@ from functools import cache
 from typing import Any
 
 from raftfast.config import Config
-from raftfast.core.metadata.sessions import CLOSING, Duplicate, Sessions
+from raftfast.core.metadata.sessions import CLOSING, Duplicate, EntryStatus, Sessions
 from raftfast.core.orders import Answer
 from raftfast.errors import Busy, Dropped, Expired, RaftError, Rejected, StorageError, UnknownOutcome
 from raftfast.hot import batch as hot_batch
@@ -286,7 +286,7 @@ class Proposals:
             self.unsent = [proposal for proposal in self.pending if proposal.sent_term < term]
 
     def send_all_again(self) -> None:
-        """Sends everything outstanding again, in order, after a new link to the leader or a snapshot."""
+        """Sends everything outstanding again, in order, because the link on which it left is gone."""
         self.unsent = list(self.pending)
 
     def on_session_over(self, key: bytes) -> None:
@@ -350,7 +350,10 @@ class Proposals:
             self.complete(key, result, None if known.kept else lost)
 
     def settle(self, sessions: Sessions, index: int) -> None:
-        """Finishes the proposals that the snapshot at `index` covers, and sends the others again (PROTOCOL 7)."""
+        """Finishes the proposals that the snapshot at `index` covers (PROTOCOL 7).
+
+        The others are still on their way, and are not sent again (PROTOCOL 6.2).
+        """
         for proposal in self.outstanding():
             client_id, _, sequence = proposal.key.partition(b":")
             look = sessions.status_of(client_id.decode(), int(sequence))
@@ -358,7 +361,8 @@ class Proposals:
                 self.complete_duplicate(proposal.key, look)
             elif proposal.sent_count and sessions.is_closed_for_good(client_id.decode(), index + 1):
                 self._fail(proposal, UnknownOutcome("the session was closed meanwhile"))
-        self.send_all_again()
+            elif proposal.sent_count and look is EntryStatus.TOO_OLD:
+                self._fail(proposal, UnknownOutcome("the session no longer knows whether the command was applied"))
 
     def expire(self, now: float) -> None:
         """Gives up proposals that are too old. Their outcome is unknown, unless they were never sent.
