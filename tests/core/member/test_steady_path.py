@@ -286,6 +286,25 @@ def test_unusual_event_ends_the_steady_path(unusual: Callable[[Wiring], Host]) -
     assert host.driver._path is None
 
 
+def test_new_command_does_not_overtake_those_that_move_to_a_new_session() -> None:
+    """It would come before the opening of that session, and have no effect."""
+    world = steady()
+    leader = world["a"]
+    (session,) = leader.member.proposals.pending.clients
+    world["b"].member.proposals.close_session(session.key(0).partition(b":")[0].decode(), world.now)
+    world["b"].driver.schedule()
+    world.run(0.3)
+    assert leader.driver._path is not None
+    first = leader.propose(b"first")
+    world.flow()
+    assert session not in leader.member.proposals.pending.clients
+    second = leader.propose(b"second")
+    world.flow()
+    world.run(0.3)
+    assert (first.error, second.error) == (None, None)
+    assert leader.machine.applied[-2:] == [b"first", b"second"]
+
+
 def test_nothing_is_applied_while_a_snapshot_replaces_the_state_machine() -> None:
     """The next commands of the leader arrive in the meantime."""
     world = steady(trim_keep=0, trim_keep_time=0.0)

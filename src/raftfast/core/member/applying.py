@@ -119,6 +119,7 @@ class Applier:
             if type(outcome) is not list:
                 sessions.touch(client_id or "", index)
                 self._not_applied(key, outcome, sessions.is_closed_for_good(client_id or "", index))
+                more_may_follow = True  # commands may have moved to a new session, and later ones must wait behind them
             elif client_id is not None:
                 proposals.pending.succeed(key, outcome, now)
         raft.on_applied(last)
