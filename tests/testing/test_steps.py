@@ -12,8 +12,10 @@ from raftfast.config import Config
 from raftfast.core.member import Phase
 from raftfast.core.replication.proposals import Proposals
 from raftfast.errors import NodeClosed, StorageError
+from raftfast.messages import ReadIndexNo
 from raftfast.records import StoredState
 from raftfast.testing import CALM, Faults, SimulatedNode, Simulation, SimulationFailure
+from raftfast.testing.network import End
 from raftfast.testing.simulated_disk import SimulatedDisk
 from raftfast.testing.workload import Operation
 
@@ -68,6 +70,24 @@ def test_broken_links_are_replaced(half_open: bool) -> None:
         lambda: any(end.id not in before for end in leader.ends.values() if end.other.site is follower),
     )
     write(simulation, follower)
+
+
+def test_cut_link_of_a_client_delivers_nothing_after_a_lost_message(monkeypatch: pytest.MonkeyPatch) -> None:
+    """TCP leaves no gap, also if the sender notices the cut while later messages are on their way."""
+    simulation, sender, (receiver, _) = formed()
+    end = next(end for end in sender.ends.values() if end.other.site is receiver)
+    end.is_of_client = True
+    network = simulation.network
+    arrived: list[End] = []
+    monkeypatch.setattr(SimulatedNode, "receive", lambda node, at, messages, part: arrived.append(at))
+    network.send(end, [ReadIndexNo(1)])
+    end.last_arrival += 0.2
+    network.send(end, [ReadIndexNo(2)])
+    end.swallows = True
+    simulation.run_for(0.1)
+    network.close(end, "reset")
+    simulation.run_for(0.2)
+    assert end.other not in arrived
 
 
 # ---------------------------------------------------------------------- disks

@@ -54,6 +54,7 @@ class End:
         "backlog",
         "close_reason",
         "closed",
+        "has_lost",
         "id",
         "is_of_client",
         "is_sending",
@@ -80,6 +81,8 @@ class End:
         self.other: End = self
         self.closed = False
         self.swallows = False
+        self.has_lost = False
+        """Whether a message from this end was lost on its way."""
         self.last_arrival = 0.0
         self.backlog: list[list[Message]] = []
         self.unsent = SendBuffer()
@@ -229,8 +232,9 @@ class Network:
         self._timeline.at(arrival, self._arrive, end, messages, part)
 
     def _arrive(self, end: End, messages: list[Message], part: memoryview) -> None:
-        if end.swallows and not end.closed:
-            return  # the link was cut after these messages were sent
+        if (end.swallows and not end.closed) or (end.has_lost and end.is_of_client):
+            end.has_lost = True  # the link was cut after these messages were sent
+            return
         other = end.other
         if not other.closed:
             self.messages += len(messages)
