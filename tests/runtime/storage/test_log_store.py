@@ -949,3 +949,29 @@ def test_folder_that_needs_a_later_release_is_refused_unchanged(tmp_path):
     with pytest.raises(StorageError, match=r"line 1: this folder needs raftfast 0\.9 or newer"):
         Storage.open(tmp_path, disk=QuickDisk())
     assert path.read_bytes() == later
+
+
+@pytest.mark.parametrize("name", ["app-9-0123456789abcdef", "nodes.conf.tmp-1-1"])
+def test_leftovers_are_removed_before_a_start_needs_their_space(tmp_path, name):
+    leftover = tmp_path / name
+    calls = []
+
+    class FullDisk(QuickDisk):
+        def fsync_folder(self, path):
+            calls.append("sync")
+
+        def unlink(self, path):
+            calls.append("unlink")
+            super().unlink(path)
+
+        def pwrite(self, fd, data, offset):
+            if leftover.exists() and len(data) > 100:  # the lock file has its block already
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            return super().pwrite(fd, data, offset)
+
+    filled(tmp_path, 3).close()
+    leftover.write_bytes(b"unfinished")
+    storage = opened(tmp_path, FullDisk())
+    storage.close()
+    assert storage.last_index == 3
+    assert calls[:2] == ["sync", "unlink"], "until the folder is synced, an older nodes.conf may need the file"

@@ -161,6 +161,9 @@ class Storage(Folder):
         voted_for = conf.vars.get("votedFor")
         self._hard = HardState(int(conf.vars["currentTerm"]), None if voted_for is None else str(voted_for))
         self.adopt(stored.app)
+        # The rewrite may need the space of leftovers. The former process may have died before it synced its rename.
+        self.disk.fsync_folder(self.directory)
+        self.sweep()
         # With the same salt, a start that fails later leaves the same bytes.
         self._replace(stored, self._hard, range(0), log_texts(conf), _new_head(stored, self._hard, salt_of(conf)))
         return Loaded(conf, stored, self._hard, stored.app, conf.warnings)
