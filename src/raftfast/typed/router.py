@@ -18,6 +18,7 @@ from raftfast.version import VERSION
 from .plan import Conversion
 from .program import Program, is_same
 from .queue_tables import JobTables
+from .reserve import may_use_reserve
 from .sizes import MAX_STATE_BYTES, MAX_TABLES_BYTES, SizeWatch
 from .state import State
 from .tables import Item
@@ -144,10 +145,10 @@ class Router(typed.Dispatcher, LeveledMachine):
             self._set_conversion(None)
 
     def makes_room(self, command: bytes) -> bool:
-        """Returns whether the command frees space, according to the state it belongs to."""
+        """Returns whether the command may use the disk's reserve, according to the state it belongs to."""
         if command.startswith(OWN):
             return self.own is not None and self.own.makes_room(command[len(OWN) :])
-        return command.startswith(TABLES) and self.tables.makes_room(command[len(TABLES) :])
+        return command.startswith(TABLES) and may_use_reserve(command[len(TABLES) :])
 
     def snapshot_bytes(self) -> int | None:
         """Returns the approximate size of a snapshot, or None if the user's own state does not know its size."""

@@ -14,7 +14,7 @@ from raftfast.hot import codec, typed
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import leads
 
-from .encoding import Tree, form_of, parsed
+from .encoding import Tree, form_of
 from .expiry import Lifetimes, sweep
 from .fifo import Fifo, in_order
 from .freeing import clear_in_steps
@@ -96,16 +96,6 @@ class Tables(State):
                     if end < item.end:
                         self._rows.place(name, key, Item(item.rev, item.text, item.ttl, end))
             yield True
-
-    def makes_room(self, command: bytes) -> bool:
-        """Returns whether the command only deletes. Such commands are accepted even when the disk is full."""
-        verb, _, text = command.partition(b" ")
-        if verb in (b"write", b"write_all", b"write_counted", b"write_unchanged"):
-            with contextlib.suppress(Exception):  # `apply` reports malformed commands
-                values = parsed(text)
-                writes = [values] if verb == b"write" else values[-1]
-                return all(each is None for _, _, changes, _ in writes for each in changes.values())
-        return verb in (b"end", b"take")
 
     # ------------------------------------------------------------------ commands
 
