@@ -43,8 +43,8 @@ class DataPlane:
     def follow(self, primary: ClusterMember) -> None:
         """Called when this node is a replica, and again when `primary`, its address or its shard changes.
 
-        Copy only while `primary` leads the shard `primary.shard_id`. This node may hear late that it has been promoted,
-        and its former primary may have the data of another shard by then.
+        Begin a copy only if `primary` leads the shard `primary.shard_id`, and both nodes know the same epoch of that
+        shard. This node may hear late that it has been promoted, and its former primary may have other data by then.
         """
 
 
