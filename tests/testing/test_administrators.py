@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from contextlib import nullcontext
 from math import inf
@@ -9,11 +10,12 @@ from typing import Any
 
 import pytest
 
+from raftfast.core.membership.roles import Roles
 from raftfast.errors import Expired, RaftError, Rejected
 from raftfast.node import cluster_calls
 from raftfast.testing import SimulationFailure
 from raftfast.testing.administrators import Administrators
-from raftfast.testing.change_history import ChangeCall, Goal, check_history
+from raftfast.testing.change_history import ChangeCall, Goal, Loss, check_history
 from raftfast.testing.oracles import BrokenInvariant
 
 SLOTS, SHARDS, MEMBERS, ALL = range(4)
@@ -56,6 +58,70 @@ def test_check_gives_each_move_in_the_log_to_one_call(
         check_history(calls, log, {})
 
 
+@pytest.mark.slow
+def test_most_failovers_without_force_are_judged() -> None:
+    failovers = Counter[str]()
+    for seed in seeds_of(SHARDS)[2:6]:
+        run = Administrators(seed)
+        run.run()
+        failovers += run.failovers
+    del failovers["by force"], failovers["by the leader"]
+    assert failovers["judged"] > max(20, 0.7 * failovers.total())
+
+
+A, B, C = (letter * 40 for letter in "abc")
+SHARD = [
+    *(f"NODE_JOIN {each} h:1@2,,shard-id={each} voter" for each in (A, B, C)),
+    f"SET_REPLICA_OF {B} {B} 0 {A} {A} 0",
+]
+"""Entries 1 to 4: B replicates A, whose shard is at epoch 1."""
+
+
+def log_of(*entries: str) -> list[bytes]:
+    return [b"", *(f"1 {entry}".encode() for entry in entries)]
+
+
+def failover(node: str, began: int, *, name: str = "failover", returned: float = inf) -> ChangeCall:
+    return ChangeCall(name, 1, (Goal("primary", node, None),), began, returned=returned)
+
+
+@pytest.mark.parametrize(
+    ("failed_until", "others", "reliable_since", "excuse"),
+    [
+        (0, [], 1, ""),
+        (0, [failover(C, 4, name="failover by force")], 1, ""),
+        (0, [failover(B, 1, name="failover by force", returned=3)], 1, ""),
+        (6, [], 1, ""),
+        (7, [], 1, "the primary had failed"),
+        (0, [failover(B, 4, name="failover by force")], 1, "by force"),
+        (0, [], 2, "a process was interrupted"),
+    ],
+    ids=["plain", "force of another", "force of an earlier epoch", "failed before", "failed", "force", "restart"],
+)
+def test_lost_write_is_excused_only_by_what_concerns_that_failover(
+    failed_until: int, others: list[ChangeCall], reliable_since: int, excuse: str
+) -> None:
+    between = ["NOOP"] * 3
+    if failed_until:
+        between[0] = f"NODE_FAIL {A}"
+        between[failed_until - 5] = f"NODE_RECOVER {A}"
+    log = log_of(*SHARD, *between, f"FAILOVER {B} {A} {A} 1")
+    calls = [ChangeCall("replicate", 2, (Goal("primary", B, A),), 3, 4), failover(B, 6), *others]
+    with nullcontext() if excuse else pytest.raises(BrokenInvariant, match="at index 8 lost 3 writes"):
+        assert check_history(calls, log, {8: Loss(3, reliable_since)}) == {excuse: 1}
+
+
+def test_replicate_may_move_a_replica_again_that_has_come_back() -> None:
+    moves = [f"{B} {A} 1 {C} {C} 0", f"{B} {C} 1 {A} {A} 2", f"{B} {A} 3 {C} {C} 2", f"{A} {A} 4 {C} {C} 3"]
+    calls = [
+        ChangeCall("replicate", 2, (Goal("primary", B, A),), 3, 4),
+        ChangeCall("replicate", 1, (Goal("primary", A, C),), 4, 8),
+        ChangeCall("replicate", 2, (Goal("primary", B, A),), 5, 6),
+    ]
+    check_history(calls, log_of(*SHARD, *(f"SET_REPLICA_OF {move}" for move in moves)), {})
+    assert calls[1].effects == {Goal("primary", A, C), Goal("primary", B, C)}
+
+
 async def do_not_wait(*args: Any) -> None:
     """Stands for a wait that is left out."""
 
@@ -69,6 +135,7 @@ def pause_only_once(call: Any, *args: Any, wait: Callable[..., Any] = cluster_ca
 BROKEN = {
     "no barrier": (cluster_calls._Call, "_wait_for_commits", do_not_wait, SLOTS, "never held then"),
     "no second pause": (cluster_calls, "_wait_for_writes", pause_only_once, SHARDS, r"lost \d+ writes"),
+    "no longer pause": (Roles, "_extend_pause", lambda roles, pause, now: None, SHARDS, r"lost \d+ writes"),
 }
 
 

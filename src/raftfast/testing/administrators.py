@@ -6,8 +6,9 @@ They compete for a few slots and for the roles in the shards. `change_history` c
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
 from random import Random
@@ -21,7 +22,7 @@ from raftfast.errors import RaftError
 from raftfast.node.cluster_calls import MembershipCalls
 from raftfast.runtime.engine import Engine
 
-from .change_history import ChangeCall, Goal, check_history
+from .change_history import ChangeCall, Goal, Loss, check_history
 from .faults import draw_config, draw_faults
 from .loop import NodeLoop
 from .machine import Registers
@@ -42,6 +43,17 @@ _Plan = tuple[str, tuple[Goal, ...], Callable[[], Awaitable[None]]]
 """The name of a call, what it asks for, and how to make it."""
 
 
+@dataclass(frozen=True, slots=True, eq=False)
+class _Write:
+    """A write of a primary, with the epoch of its shard.
+
+    `reliable_since` is how many calls had begun at the primary's last start or long break.
+    """
+
+    epoch: int
+    reliable_since: int
+
+
 class _SimulatedServer(MembershipCalls, DataPlane):
     """A server during one life of its node: its calls, and its stream of writes. It stands in for an `Engine`."""
 
@@ -51,11 +63,12 @@ class _SimulatedServer(MembershipCalls, DataPlane):
         self.member = cast(Member, node.member)
         self.node_id = self.member.node_id
         self.schedule = node.driver.schedule
-        self.position = 0
-        self.written: dict[str, int] = {}
-        """The position of this server's last write as a primary, by shard."""
-        self.reliable_since = -inf if node.life == 1 else node.simulation.timeline.now
-        """Since when the process has run without a restart or a long break. Both may end a pause of its writes."""
+        self.data: tuple[_Write, ...] = ()
+        self.accepted: list[_Write] = []
+        """The writes that this server has accepted since it last became a primary."""
+        self.started = len(run.calls)
+        """How many calls had begun when the process started."""
+        self._reliable_since = self.started
         self._run = run
         self._primary_id = self.member.state.primary_of(self.node_id)
         mine = self.member.state.nodes.get(self.node_id)
@@ -70,7 +83,7 @@ class _SimulatedServer(MembershipCalls, DataPlane):
         await asyncio.sleep(_STEP / 5)
 
     def offset(self) -> int:
-        return self.position
+        return len(self.data)
 
     def pause_writes(self, seconds: float) -> None:
         self._paused_until = self.loop.time() + seconds
@@ -79,22 +92,17 @@ class _SimulatedServer(MembershipCalls, DataPlane):
         self._primary_id = primary.id
         self._shard_id = primary.shard_id
         self._paused_until = 0.0
-        self.position = 0
+        self.data = ()
 
     def lead(self, myself: ClusterMember) -> None:
-        old = self._run.server_of(self._primary_id)
-        long_ago = self.node.simulation.timeline.now - 10 * self.member.config.node_timeout
-        # After a restart, this node also applies its former failovers again.
-        if old is not None and max(old.reliable_since, self.reliable_since) < long_ago:
-            epoch = self.member.state.shard_epoch(myself.shard_id) - 1
-            entry = Failover(myself.id, old.node_id, myself.shard_id, max(epoch, 0))
-            self._run.lost_writes[entry] = old.written.get(myself.shard_id, 0) - self.position
+        if self._primary_id is not None or self._shard_id != myself.shard_id:
+            self.accepted = []
         self._primary_id = None
         self._shard_id = myself.shard_id
-        self.written[myself.shard_id] = self.position
 
-    def leads(self, shard_id: str) -> bool:
-        return self._primary_id is None and self._shard_id == shard_id
+    def _stream(self) -> tuple[str, int]:
+        """Returns this server's shard, and the epoch of it that the node knows."""
+        return self._shard_id, self.member.state.shard_epoch(self._shard_id)
 
     async def serve(self) -> None:
         """Accepts writes as a primary, or copies them with a lag as a replica."""
@@ -102,13 +110,38 @@ class _SimulatedServer(MembershipCalls, DataPlane):
             before = self.loop.time()
             await asyncio.sleep(_STEP)
             if self.loop.time() - before > _STEP + self.member.config.node_timeout / 10:
-                self.reliable_since = self.node.simulation.timeline.now
+                self._reliable_since = len(self._run.calls)
             primary = self._run.server_of(self._primary_id)
             if self._primary_id is None and self.loop.time() >= self._paused_until:
-                self.position += 1
-                self.written[self._shard_id] = self.position
-            elif primary is not None and primary.leads(self._shard_id) and self.node.simulation.rng.random() < 0.4:
-                self.position = primary.position
+                self._accept_write()
+            elif primary is not None and primary._serves(self._stream()) and self.node.simulation.rng.random() < 0.4:
+                self.data = primary.data
+
+    def _serves(self, stream: tuple[str, int]) -> bool:
+        return self._primary_id is None and self._stream() == stream
+
+    def _accept_write(self) -> None:
+        _, epoch = self._stream()
+        if self.accepted and self.member.state.primary_of(self.node_id) is not None:
+            epoch = self.accepted[-1].epoch  # the node has not called `follow` yet
+        write = _Write(epoch, self._reliable_since)
+        self.accepted.append(write)
+        self.data += (write,)
+
+
+@dataclass(frozen=True, slots=True)
+class _Promotion:
+    """The two servers of a FAILOVER at the time of its commit. `accepted` grows until the old primary hears of it."""
+
+    epoch: int
+    started: int
+    copied: tuple[_Write, ...]
+    accepted: list[_Write]
+
+    def loss(self) -> Loss:
+        writes = [write for write in self.accepted if write.epoch <= self.epoch]
+        reliable_since = max([self.started, *(write.reliable_since for write in writes)])
+        return Loss(len(set(writes).difference(self.copied)), reliable_since)
 
 
 class Administrators:
@@ -133,7 +166,10 @@ class Administrators:
             again=f"python -m raftfast.testing --changes --seed {seed} --nodes {nodes} runs it again",
         )
         self.calls: list[ChangeCall] = []
-        self.lost_writes: dict[Failover, int] = {}
+        self.failovers = Counter[str]()
+        """After the run: how many failovers were judged, and how many were not for each reason."""
+        self._promotions: dict[int, _Promotion] = {}
+        self._next_index = 1
         self._rng = self.simulation.rng
         self._servers: dict[int, _SimulatedServer] = {}
         self._is_over = False
@@ -157,18 +193,33 @@ class Administrators:
             self._start_servers()
             self._delay_a_link()
             simulation.storm.begin()
-            simulation.run_for(self._rng.uniform(15, 40) * timeout)
+            simulation.run_until(self._note_promotions, self._rng.uniform(15, 40) * timeout)
             simulation.storm.end()
             self._is_over = True
             simulation.heal()
-            simulation.run_for(5 * timeout)
-            check_history(self.calls, simulation.workload.truth.committed, self.lost_writes)
+            simulation.run_until(self._note_promotions, 5 * timeout)
+            losses = {index: promotion.loss() for index, promotion in self._promotions.items()}
+            self.failovers = check_history(self.calls, simulation.workload.truth.committed, losses)
         except BrokenInvariant as error:
             simulation.fail(str(error), error)
         finally:
             for server in self._servers.values():
                 server.loop.end()
         simulation.converge()
+
+    def _note_promotions(self) -> bool:
+        """Notes what the servers have if a FAILOVER was committed in the last step. Returns False: the run goes on."""
+        committed = self.simulation.workload.truth.committed
+        for index in range(self._next_index, len(committed)):
+            raw = committed[index].partition(b" ")[2]
+            if raw.startswith(Failover.TYPE) and isinstance(entry := parse_entry(raw), Failover):
+                replica = self.server_of(entry.replica_id)
+                primary = self.server_of(entry.primary_id)
+                if replica is not None and primary is not None:
+                    started = max(replica.started, primary.started)
+                    self._promotions[index] = _Promotion(entry.shard_epoch, started, replica.data, primary.accepted)
+        self._next_index = len(committed)
+        return False
 
     def _start_servers(self) -> None:
         """Starts a server on each member that has none, and adds forgotten nodes again. Schedules itself again."""
@@ -227,6 +278,8 @@ class Administrators:
                 await make()
             except RaftError as error:
                 call.error = error
+            finally:
+                call.returned = len(committed) - 1
             if call.error is None or not call.error.may_take_effect:
                 call.ended = len(committed) - 1
             server.node.note("answer", f"{call}: {call.error!r}")

@@ -6,7 +6,8 @@ A call lasts from the commit index at its start to the one at its end. The rules
 2. Each change in the log belongs to one call that lasted then, and no call has the same effect twice. A call with an
    unknown outcome lasts forever. One whose error says that it has no effect has none.
 3. If a node refuses a call by its own state, the reason holds at some index while the call lasts.
-4. A failover without force loses no write.
+4. A failover without force loses no write. It is not judged if a restart or a long break of a process during the call
+   may have ended the pause of writes, or if the leader may have made the same entry because the primary had failed.
 
 Changes that nodes make by themselves are left out.
 """
@@ -14,7 +15,8 @@ Changes that nodes make by themselves are left out.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
@@ -36,7 +38,7 @@ from raftfast.errors import RaftError
 
 from .oracles import BrokenInvariant
 
-__all__ = ["ChangeCall", "Goal", "check_history"]
+__all__ = ["ChangeCall", "Goal", "Loss", "check_history"]
 
 _OWN_REFUSALS = ("already busy", "already unassigned", "no primary to fail over")
 
@@ -67,9 +69,23 @@ class Goal(NamedTuple):
         return {"nofailover": node.nofailover, "voter": node.voter, "member": True}[self.kind] == self.value
 
 
+class Loss(NamedTuple):
+    """How many writes of the old primary the replica lacked when a FAILOVER was committed.
+
+    `reliable_since` is the position of the first call after which both processes ran without a restart, and the primary
+    without a long break.
+    """
+
+    writes: int
+    reliable_since: int
+
+
 @dataclass(eq=False)
 class ChangeCall:
-    """One call. `began` and `ended` are commit indexes. `ended` is infinite while the call may still take effect."""
+    """One call. `began`, `ended` and `returned` are commit indexes.
+
+    `ended` is infinite while the call may still take effect. After `returned`, it makes no new entry.
+    """
 
     name: str
     node: int
@@ -77,6 +93,7 @@ class ChangeCall:
     began: int
     ended: float = inf
     error: RaftError | None = None
+    returned: float = inf
     effects: set[Goal] = field(default_factory=set)
 
     @property
@@ -89,14 +106,20 @@ class ChangeCall:
         return f"{self.name} ({goals}) on n{self.node}, from index {self.began} to {self.ended}"
 
 
-def check_history(calls: Sequence[ChangeCall], log: Sequence[bytes], lost_writes: Mapping[Failover, int]) -> None:
+def check_history(calls: Sequence[ChangeCall], log: Sequence[bytes], losses: Mapping[int, Loss]) -> Counter[str]:
     """Raises BrokenInvariant if the calls break a rule.
 
-    `log` has the committed lines by index. `lost_writes` says how many writes the replica lacked at a failover.
+    `log` has the committed lines by index. `losses` has the index of each FAILOVER whose two servers were running.
+    Returns how many failovers were "judged", and how many were not for each reason.
     """
     indexes = [0]
     states = [ClusterState()]
     own_changes = _OwnChanges()
+    failovers = Counter[str]()
+
+    def states_between(first: float, last: float) -> list[ClusterState]:
+        return states[bisect_right(indexes, first) - 1 : bisect_right(indexes, last)]
+
     for index, line in enumerate(log[1:], 1):
         term, raw = line.split(b" ", 1)
         if carries_commands(raw):
@@ -106,6 +129,8 @@ def check_history(calls: Sequence[ChangeCall], log: Sequence[bytes], lost_writes
         after = before.copy()
         if after.apply(index, entry).kind is not VerdictKind.VALID:
             continue
+        if isinstance(entry, Failover):
+            failovers[_check_failover(entry, index, calls, states_between, losses.get(index))] += 1
         indexes.append(index)
         states.append(after)
         if own_changes.includes(int(term), entry, before, after):
@@ -113,11 +138,46 @@ def check_history(calls: Sequence[ChangeCall], log: Sequence[bytes], lost_writes
         lasting = [call for call in calls if _may_take_effect_at(call, index)]
         for effect in _effects(entry, before, after):
             _find_cause(effect, index, before, lasting)
-        is_forced = any(call.name == "failover by force" for call in lasting)
-        if isinstance(entry, Failover) and not is_forced and lost_writes.get(entry, 0) > 0:
-            raise BrokenInvariant(f"the failover at index {index} lost {lost_writes[entry]} writes")
     for call in calls:
-        _check_answer(call, states[bisect_right(indexes, call.began) - 1 : bisect_right(indexes, call.ended)])
+        _check_answer(call, states_between(call.began, call.ended))
+    return failovers
+
+
+def _check_failover(
+    entry: Failover,
+    index: int,
+    calls: Sequence[ChangeCall],
+    states_between: Callable[[float, float], list[ClusterState]],
+    loss: Loss | None,
+) -> str:
+    """Raises BrokenInvariant if the failover lost writes. Returns "judged", or the reason why it may lose some."""
+    causes = {
+        position: call
+        for position, call in enumerate(calls)
+        if call.name.startswith("failover")
+        and call.goals[0].subject == entry.replica_id
+        and _may_take_effect_at(call, index)
+        and any(_is_due(entry, state) for state in states_between(call.began, call.returned))
+    }
+    if not causes:
+        return "by the leader"
+    if any(call.name == "failover by force" for call in causes.values()):
+        return "by force"
+    first = min(causes)
+    primaries = (state.nodes.get(entry.primary_id) for state in states_between(causes[first].began, index))
+    if any(primary is not None and primary.failed for primary in primaries):
+        return "the primary had failed"
+    if loss is None or first < loss.reliable_since:
+        return "a process was interrupted"
+    if loss.writes:
+        raise BrokenInvariant(f"the failover at index {index} lost {loss.writes} writes")
+    return "judged"
+
+
+def _is_due(entry: Failover, state: ClusterState) -> bool:
+    """Returns whether a call of the replica makes this entry in this state."""
+    is_replica = state.primary_of(entry.replica_id) == entry.primary_id
+    return is_replica and state.shard_epoch(entry.shard_id) == entry.shard_epoch
 
 
 def _may_take_effect_at(call: ChangeCall, index: int) -> bool:
@@ -147,11 +207,16 @@ def _find_cause(effect: Goal, index: int, before: ClusterState, lasting: Sequenc
     """Gives an effect to the call that ends first among those that can have caused it."""
     if effect.kind == "voter" and any(Goal("member", effect.subject, False) in call.goals for call in lasting):
         return
-    causes = [call for call in lasting if effect not in call.effects and _asks_for(call, effect, before)]
+    causes = [call for call in lasting if _is_open(call, effect) and _asks_for(call, effect, before)]
     if not causes:
         what = f"{effect.kind} of {effect.subject!s:.8} = {effect.value!s:.8}"
         raise BrokenInvariant(f"entry {index} sets {what}, but no call may have that effect there")
     min(causes, key=lambda call: call.ended).effects.add(effect)
+
+
+def _is_open(call: ChangeCall, effect: Goal) -> bool:
+    # `replicate` moves a replica of its node again if another call has brought that replica back meanwhile.
+    return effect not in call.effects or (call.name == "replicate" and effect.subject != call.goals[0].subject)
 
 
 def _asks_for(call: ChangeCall, effect: Goal, before: ClusterState) -> bool:
