@@ -164,6 +164,7 @@ class StoredState:
     - `nodes`: the node lines. The node's own line has the flag `myself`.
     - `level`: the level that the cluster has agreed on. Above 1, the node's own line has a flag that makes older
       releases refuse the file.
+    - `stamps`: the stamps of the last leaders, as text (PROTOCOL 18).
     - `extra`: other names in `vars`. A newer version may have written some. They are kept and written back.
     - `is_filled`: whether the file is filled ahead (NODESCONF 1.10). Its own line then has the flag of that level.
     """
@@ -178,3 +179,4 @@ class StoredState:
     extra: dict[str, int | str] = field(default_factory=dict)
     level: int = 1
     is_filled: bool = False
+    stamps: str = ""

@@ -22,3 +22,5 @@ class since:
     """Members feed clients (PROTOCOL 17)."""
     CLIENT_LEVELS: Final = 4
     """Members tell each other of clients that don't know the next level (PROTOCOL 13)."""
+    STAMPS: Final = 4
+    """The first entry of each leader has a random stamp, which tells histories apart (PROTOCOL 18)."""

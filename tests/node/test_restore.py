@@ -12,11 +12,12 @@ import pytest
 
 from raftfast.core.member import Origin
 from raftfast.core.metadata.entries import AddVoter, DelVoter, Failover, NodeForget, NodeJoin, SlotChange, parse_entry
-from raftfast.core.metadata.snapshot_format import node_lines
+from raftfast.core.metadata.sessions import Sessions
+from raftfast.core.metadata.snapshot_format import node_lines, session_part, split_sessions
 from raftfast.core.metadata.state import ClusterState
 from raftfast.errors import RaftError, SnapshotError, StorageError
 from raftfast.hot import nodesconf
-from raftfast.node.restore import plan_of_folder, plan_recovery, recover, restore
+from raftfast.node.restore import plan_of_folder, plan_recovery, recover, renumbered, restore
 from raftfast.records import Address, HardState, NodeRecord, NodesConf, StoredState
 from raftfast.runtime.storage import BackupFile, BackupHead, BackupWriter, Disk, Storage, inspect, repair_tail
 
@@ -261,7 +262,10 @@ def test_repair_that_fails_leaves_the_old_file_or_the_repaired_one(tmp_path):
 # ---------------------------------------------------------------------- backups
 
 
-def backup(path: Path, app: bytes | None = b"sessions 0\n" + b"state" * 1000, index: int = 9) -> Path:
+NO_SESSIONS = session_part(Sessions())
+
+
+def backup(path: Path, app: bytes | None = NO_SESSIONS + b"state" * 1000, index: int = 9) -> Path:
     nodes = node_lines(ClusterState.from_records([record(ME, "master", slots=[(0, 9)]), *THREE[1:]]))
     data = nodes if app is None else nodes + b"app %d %016x\n" % (len(app), nodesconf.crc64(app)) + app
     writer = BackupWriter(str(path), BackupHead(index, 2 if index else 0, 4, OLD, len(data)))
@@ -282,16 +286,62 @@ def test_a_restored_cluster_has_the_level_of_the_backup(tmp_path):
     assert Origin.of_file(inspect(tmp_path / "d" / "nodes.conf"), HERE).state.level == 2
 
 
-@pytest.mark.parametrize("app", [None, b"", b"sessions 0\n" + b"x" * (3 << 20)], ids=["no state", "empty", "large"])
-def test_restored_node_has_the_slots_terms_and_state_of_the_backup(tmp_path, app):
+@pytest.mark.parametrize("state", [None, b"", b"x" * (3 << 20)], ids=["no state", "empty", "large"])
+def test_restored_node_has_the_slots_terms_and_state_of_the_backup(tmp_path, state):
+    app = None if state is None else NO_SESSIONS + state
     done = restore(str(backup(tmp_path / "b", app)), str(tmp_path / "d"))
     storage, loaded = Storage.open(tmp_path / "d")
     (mine,) = loaded.conf.nodes
     assert (mine.id, mine.slots, mine.flags) == (done.node_id, ((0, 9), (100, 200)), ("myself", "master"))
     assert (loaded.stored.last_applied, loaded.stored.snapshot_term, loaded.hard_state.current_term) == (9, 2, 4)
     assert loaded.stored.cluster_id == done.cluster_id != OLD
-    assert (None if loaded.app is None else b"".join(storage.read_app(loaded.app))) == app
+    assert (None if loaded.app is None else b"".join(split_sessions(storage.read_app(loaded.app))[1])) == state
     storage.close()
+
+
+def test_restore_refuses_a_backup_without_a_session_table(tmp_path):
+    with pytest.raises(StorageError, match="the backup is damaged"):
+        restore(str(backup(tmp_path / "b", b"no table")), str(tmp_path / "d"))
+    assert not (tmp_path / "d").exists()
+
+
+@pytest.mark.parametrize("name", ["lost+found", "raftfast.member", "nodes.conf", "nodes.conf.tmp-1-2"])
+def test_restore_takes_a_folder_that_a_start_treats_as_empty(tmp_path, name):
+    (tmp_path / "d").mkdir()
+    (tmp_path / "d" / name).touch()
+    restore(str(backup(tmp_path / "b")), str(tmp_path / "d"))
+    assert inspect(tmp_path / "d" / "nodes.conf").vars["lastApplied"] == 9
+
+
+@pytest.mark.parametrize("lacks_its_file", [False, True])
+def test_restore_leaves_the_files_of_a_node_as_they_are(tmp_path, lacks_its_file):
+    folder = tmp_path / "d"
+    survivor(folder)
+    if lacks_its_file:
+        (folder / "nodes.conf").unlink()
+    before = {path: path.read_bytes() for path in folder.iterdir()}
+    with pytest.raises(StorageError, match="empty folder"):
+        restore(str(backup(tmp_path / "b")), str(folder))
+    assert {path: path.read_bytes() for path in folder.iterdir()} == before
+
+
+def restored_revision(app: bytes, now: float) -> int:
+    return Sessions.decode(split_sessions(renumbered([app], 9, now))[0]).revision
+
+
+def test_revision_of_a_restore_follows_the_clock_and_fits_a_json_number():
+    year = 365 * 86400
+    now = 1_800_000_000.0
+    assert restored_revision(NO_SESSIONS, now + 1) - restored_revision(NO_SESSIONS, now) == 4_000_000
+    assert restored_revision(NO_SESSIONS, now + 60 * year) < 2**53
+
+
+@pytest.mark.parametrize("now", [0.0, 1_800_000_000.0])
+def test_revision_leaps_with_a_warning_if_the_clock_is_behind_the_backup(now, caplog):
+    app = b"".join(renumbered([NO_SESSIONS], 9, 1_900_000_000.0))
+    assert not caplog.text
+    assert restored_revision(app, now) >= restored_revision(NO_SESSIONS, 1_900_000_000.0) + 2**40
+    assert "clock is behind the data" in caplog.text
 
 
 def test_backup_of_a_node_without_a_cluster_gives_a_new_one_with_its_slots(tmp_path):

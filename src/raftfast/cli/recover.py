@@ -51,5 +51,10 @@ def _print_plan(directory: Path, plan: Recovery, what: str) -> None:
     click.echo(f"  node       {plan.node_id}{', until now a learner' if plan.learner else ''}")
     click.echo(f"  log        ends at index {plan.last_index}, term {plan.last_term}: all later writes are lost")
     click.echo(f"  uncertain  {plan.uncertain} entries, perhaps never committed, are treated as committed")
+    if plan.revision is None:
+        click.echo(
+            "  numbers    the cluster's level is too low to skip the job ids, fencing tokens and revisions of lost "
+            "writes: to skip them, write a backup afterwards and restore it"
+        )
     for node_id in plan.left_behind:
         click.echo(f"  forgotten  {node_id}")

@@ -11,7 +11,7 @@ import click
 
 from raftfast.config import Config
 from raftfast.core.member import Origin
-from raftfast.core.metadata.entries import parse_entry
+from raftfast.core.metadata.entries import Stamp, parse_entry
 from raftfast.core.metadata.sessions import CLOSING, CLOSING_LEVEL, Sessions
 from raftfast.core.metadata.snapshot_format import split_sessions
 from raftfast.errors import EntryError, ParseError, StorageError
@@ -76,7 +76,9 @@ class Stored:
             with suppress(EntryError):  # a malformed entry has no effect on a member either
                 unpacked = batch.unpack(line)
                 if unpacked is None:
-                    cluster.apply(index, parse_entry(line.partition(b" ")[2]))
+                    entry = parse_entry(line.partition(b" ")[2])
+                    if cluster.apply(index, entry).success and isinstance(entry, Stamp):
+                        self._sessions.revision = max(self._sessions.revision, entry.revision)
                     continue
                 _, client_id, sequence, commands = unpacked
                 if client_id is not None and not sequence:

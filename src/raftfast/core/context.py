@@ -233,6 +233,7 @@ class Context:
             app=app if index == raft.last_applied else None,
             extra={"removed": "1"} if phase is Phase.FORGOTTEN else {},
             level=self.state.level,
+            stamps=self.state.lineage.text,
         )
 
     def capture(self) -> Capture:

@@ -145,7 +145,7 @@ class Origin:
             without_me = is_unnamed or (removed and _only_keeps_the_id(myself, conf))
             lines = [record for record in conf.nodes if not (without_me and record is myself)]
             try:
-                state = ClusterState.from_records(lines, number.get("level", 1))
+                state = ClusterState.from_records(lines, number.get("level", 1), text.get("stamps", ""))
             except EntryError as error:
                 raise StorageError(f"nodes.conf: {error}") from error
         return cls(

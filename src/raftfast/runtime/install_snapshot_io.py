@@ -26,7 +26,7 @@ __all__ = ["Transfers"]
 
 
 def _head_of(stored: StoredState) -> bytes:
-    return node_lines(ClusterState.from_records(stored.nodes, stored.level))
+    return node_lines(ClusterState.from_records(stored.nodes, stored.level, stored.stamps))
 
 
 class Transfers:

@@ -192,7 +192,7 @@ def test_founder_stores_the_entries_after_the_founding_before_it_sends_them() ->
     a.disk_held = True
     world.release()
     world.run(0.3)
-    assert lengths(world) == [N + 2, N, N]
+    assert lengths(world) == [N + 3, N, N]
     a.crash()
     a.disk_held = False
     a.start()
@@ -270,7 +270,7 @@ def test_late_entry_of_a_former_founder_is_ignored() -> None:
     begins = entries_to("bc", above=N)
     world.held = begins
     world.start("abc")
-    world.until(lambda: lengths(world) == [N + 2, N, N])
+    world.until(lambda: lengths(world) == [N + 3, N, N])
     a = world["a"]
     a.lose(unnoticed=True)
     for link in [link for link, end in world.ends.items() if end.host is world["c"] and not world.peer_of(end).up]:
@@ -303,7 +303,7 @@ def test_cluster_continues_if_one_node_has_heard_its_first_leader() -> None:
     world = Wiring("abc", peers="abc")
     world.held = entries_to("c", above=N)
     world.start("abc")
-    world.until(lambda: lengths(world) == [N + 2, N + 2, N])
+    world.until(lambda: lengths(world) == [N + 3, N + 3, N])
     a, cluster = world["a"], world["b"].member.cluster_id
     a.lose()
     a.start()

@@ -7,7 +7,7 @@ leadership, because it has many causes.
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from raftfast.config import Config
@@ -84,6 +84,8 @@ class Core:
         self.leadership: Leadership | None = None
         self.members: frozenset[str] = frozenset(members)
         self.disk_stalled = False
+        self.first_entry: Callable[[], bytes] = lambda: b"NOOP"
+        """Returns the entry with which this node begins a term that it has won."""
         self._rng = rng
         self._voters = VoterHistory(voters)
         self._durability = Durability(log.last_index, hard_state)

@@ -212,7 +212,7 @@ class Elections(Core):
         # Our own vote is durable by now, because no voter is asked before that.
         if is_majority(self.voters, self._granted):
             self._become_leader()
-            self._append([b"NOOP"])
+            self._append([self.first_entry()])
 
     def _become_leader(self) -> None:
         """Becomes the leader, with next index last + 1 and match index 0 for every member (figure 3.1, "Leaders")."""

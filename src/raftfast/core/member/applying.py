@@ -15,7 +15,7 @@ from raftfast.core.consensus.voters import founds_at, voter_change
 from raftfast.core.context import Context
 from raftfast.core.membership.lifecycle import Lifecycle
 from raftfast.core.membership.peers import Peers
-from raftfast.core.metadata.entries import Level, parse_entry
+from raftfast.core.metadata.entries import Level, Stamp, parse_entry
 from raftfast.core.metadata.sessions import CLOSING, CLOSING_LEVEL, Duplicate, EntryStatus
 from raftfast.core.replication.cluster_changes import PendingChanges
 from raftfast.core.replication.proposals import Proposals
@@ -162,6 +162,8 @@ class Applier:
             )
         verdict = context.state.apply(index, entry)
         if verdict.success:
+            if isinstance(entry, Stamp):
+                context.sessions.revision = max(context.sessions.revision, entry.revision)
             self._lifecycle.on_entry_applied(index, entry, verdict.kind, now)
         else:
             self._correct_voters(index, raw)

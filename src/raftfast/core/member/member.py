@@ -98,7 +98,8 @@ class Member(Context):
         )
         self.meetings = Meetings(self, self.links, self.peers, self.proposals, self.changes, self.lifecycle)
         self.founding = Founding(self, self.links, self.peers, self.lifecycle)
-        self._leader = LeaderWork(self, self.links, self.proposals, self.changes)
+        self._leader = LeaderWork(self, self.links, self.proposals, self.changes, new_id)
+        self.raft.first_entry = lambda: self.leader.first_entry()
         self.roles = Roles(self, self.links, self.changes)
         self.applier = Applier(self, self.peers, self.proposals, self.changes, self.barriers, self.lifecycle)
         if origin.is_fresh:
@@ -140,7 +141,7 @@ class Member(Context):
     def leader(self) -> LeaderWork:
         """The tasks of this node's current leadership."""
         if self._leader.leadership is not self.raft.leadership:
-            self._leader = LeaderWork(self, self.links, self.proposals, self.changes)
+            self._leader = LeaderWork(self, self.links, self.proposals, self.changes, self._new_id)
         return self._leader
 
     @property

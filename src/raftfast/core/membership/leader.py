@@ -5,7 +5,7 @@ A proposal is checked against the state after the whole log. It is checked again
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Callable, Set
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import takewhile
@@ -22,6 +22,8 @@ from raftfast.core.metadata.entries import (
     NodeForget,
     NodeInfo,
     NodeJoin,
+    Noop,
+    Stamp,
     carries_commands,
     opens_client,
     parse_entry,
@@ -58,8 +60,11 @@ class LeaderWork:
     Each leadership has its own object, so it starts with an empty queue. Proposers send their entries again.
     """
 
-    def __init__(self, context: Context, links: Links, proposals: Proposals, changes: PendingChanges) -> None:
+    def __init__(
+        self, context: Context, links: Links, proposals: Proposals, changes: PendingChanges, new_id: Callable[[], str]
+    ) -> None:
         self._context = context
+        self._new_id = new_id
         self._links = links
         self._proposals = proposals
         self._changes = changes
@@ -192,6 +197,8 @@ class LeaderWork:
             raise Conflict("the node has announced something else meanwhile")
         if isinstance(entry, Level):
             raise Rejected("the leader itself raises the level")
+        if isinstance(entry, Stamp):
+            raise Rejected("the leader itself draws the stamps")
         if entry.since > self._whole_log_state().level:
             raise Rejected(f"{entry.TYPE.decode()} needs level {entry.since}, and the cluster has not agreed on it yet")
         if isinstance(entry, (AddVoter, DelVoter)):
@@ -408,6 +415,13 @@ class LeaderWork:
         is_due = now - self._common_level[1] >= 10 * context.config.node_timeout or not self._log_has_commands
         if is_due and level > self._whole_log_state().level:
             context.raft.propose([Level(level).encode()], now)
+            if level >= Stamp.since:  # this term has begun without a stamp
+                context.raft.propose([self.first_entry()], now)
+
+    def first_entry(self) -> bytes:
+        """Returns the entry that begins a term: a NOOP, with a new stamp if the level allows it (PROTOCOL 18)."""
+        has_stamps = self._whole_log_state().level >= Stamp.since
+        return (Stamp.of(self._new_id()) if has_stamps else Noop()).encode()
 
     @property
     def _log_has_commands(self) -> bool:

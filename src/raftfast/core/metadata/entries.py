@@ -15,6 +15,9 @@ from raftfast.errors import EntryError, ParseError
 from raftfast.hot import nodesconf
 from raftfast.messages import MAX_ENTRY_BYTES
 from raftfast.records import SLOTS
+from raftfast.version import since
+
+from .lineage import STAMP_DIGITS
 
 __all__ = [
     "MAX_TERMLESS_BYTES",
@@ -31,6 +34,7 @@ __all__ = [
     "Noop",
     "SetReplicaOf",
     "SlotChange",
+    "Stamp",
     "carries_commands",
     "opens_client",
     "parse_entry",
@@ -41,6 +45,7 @@ MAX_TERMLESS_BYTES: Final = MAX_ENTRY_BYTES - 21
 
 _MAX_U64: Final = (1 << 64) - 1
 _ID = re.compile(rb"[0-9a-z]{40}")
+_STAMP = re.compile(rb"[0-9a-f]{%d}" % STAMP_DIGITS)
 _NUMBER = re.compile(rb"0|[1-9][0-9]{0,19}")
 _RANGE = re.compile(rb"(0|[1-9][0-9]{0,4})(?:-(0|[1-9][0-9]{0,4}))?")
 # Far above what any address needs, but short enough that a node line can still be read back (NODESCONF A).
@@ -76,6 +81,24 @@ class Noop(Entry):
     """An entry that changes nothing. Each leader's term begins with it (PROTOCOL 4)."""
 
     TYPE: ClassVar[bytes] = b"NOOP"
+
+
+@dataclass(frozen=True, slots=True)
+class Stamp(Entry):
+    """A NOOP with a random stamp. Later commands get numbers above `revision` (PROTOCOL 18)."""
+
+    TYPE: ClassVar[bytes] = b"NOOP"
+    since: ClassVar[int] = since.STAMPS
+    stamp: str
+    revision: int = 0
+
+    @classmethod
+    def of(cls, random_id: str, revision: int = 0) -> Stamp:
+        """Returns a new stamp, given a new random id."""
+        return cls(random_id[-STAMP_DIGITS:], revision)
+
+    def _tokens(self) -> Iterable[str]:
+        return (self.stamp, str(self.revision))
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,6 +269,8 @@ def _parse(kind: bytes, data: bytes) -> Entry:
         raise EntryError(f"unknown entry type {_show(kind)}")
     count, read = reader
     tokens = data.split(b" ") if data else []
+    if kind == Stamp.TYPE and len(tokens) == 2 and _STAMP.fullmatch(tokens[0]):
+        return Stamp(tokens[0].decode("ascii"), _number(tokens[1], "revision"))
     if len(tokens) < abs(count) or (count >= 0 and len(tokens) != count):
         raise EntryError(f"{_show(kind)} has {len(tokens)} fields, not {count if count >= 0 else f'{-count} or more'}")
     return read(tokens)

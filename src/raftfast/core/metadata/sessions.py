@@ -18,7 +18,16 @@ from raftfast.config import Config
 from raftfast.errors import InvariantViolation, SnapshotError
 from raftfast.hot import batch as hot_batch
 
-__all__ = ["CLOSING", "CLOSING_LEVEL", "Duplicate", "EntryStatus", "Sessions", "stamped_id"]
+__all__ = [
+    "CLOSING",
+    "CLOSING_LEVEL",
+    "Duplicate",
+    "EntryStatus",
+    "Sessions",
+    "revision_in",
+    "stamped_id",
+    "with_revision",
+]
 
 SessionRecord = hot_batch.SessionRecord
 
@@ -50,6 +59,17 @@ def _stamp_of(client_id: str, index: int) -> int:
     """Returns the stamp in the id of the entry at `index`. The random ids of older releases count as 0."""
     stamp = int(client_id[:_STAMP_DIGITS], 16)
     return stamp if stamp < index else 0
+
+
+def revision_in(table: bytes) -> int:
+    """Returns the revision of an encoded session table. Raises SnapshotError if its first line is malformed."""
+    return int(_Cursor(table).line(_HEAD)[1])
+
+
+def with_revision(table: bytes, revision: int) -> bytes:
+    """Returns an encoded session table with another revision. Unlike `Sessions.decode`, it needs no session limits."""
+    head = _Cursor(table).line(_HEAD)
+    return b"%b%d%b" % (table[: head.start(1)], revision, table[head.end(1) :])
 
 
 class EntryStatus(enum.Enum):

@@ -26,9 +26,10 @@ __all__ = [
     "split_level",
     "split_sessions",
     "state_of",
+    "table_part",
 ]
 
-_LEVEL_LINE = re.compile(rb"level ([1-9][0-9]{0,19})\n")
+_HEAD_LINES = re.compile(rb"level ([1-9][0-9]{0,19})\n(?:stamps ([0-9a-f:,]+)\n)?")
 _SESSIONS_LINE = re.compile(rb"sessions (0|[1-9][0-9]{0,19})")
 _MAX_SESSIONS_LINE_BYTES: Final = len(b"sessions ") + 20
 UNNAMED_LEVEL: Final = 3
@@ -41,15 +42,21 @@ _FORBIDDEN_FLAGS: Final = ("myself", "handshake", "meet")
 def node_lines(state: ClusterState) -> bytes:
     """Returns the state's node lines in ascending order of id, each with a final LF and none flagged `myself`.
 
-    Above level 1, the line `level <level>` comes first. Equal states give equal bytes.
+    Above level 1, the line `level <level>` comes first. `stamps <lineage>` follows it if there are any. Equal states
+    give equal bytes.
     """
     level = b"level %d\n" % state.level if state.level > 1 else b""
-    return level + b"".join(nodesconf.format_node_line(record) + b"\n" for record in state.records())
+    stamps = b"stamps %s\n" % state.lineage.text.encode() if state.lineage.stamps else b""
+    return level + stamps + b"".join(nodesconf.format_node_line(record) + b"\n" for record in state.records())
 
 
 def session_part(sessions: Sessions) -> bytes:
     """Returns the bytes in front of the state machine's: the line `sessions <length>` and the session table."""
-    table = sessions.encode()
+    return table_part(sessions.encode())
+
+
+def table_part(table: bytes) -> bytes:
+    """Does what `session_part` does, for a table that is encoded already."""
     return b"sessions %d\n%s" % (len(table), table)
 
 
@@ -72,9 +79,15 @@ def parse_nodes(
 
 
 def split_level(nodes: bytes) -> tuple[int, bytes]:
-    """Returns the level of a snapshot, and the node lines after it."""
-    found = _LEVEL_LINE.match(nodes)
-    return (1, nodes) if found is None else (int(found[1]), nodes[found.end() :])
+    """Returns the level of a snapshot, and its node lines."""
+    level, _, lines = _split_head(nodes)
+    return level, lines
+
+
+def _split_head(nodes: bytes) -> tuple[int, str, bytes]:
+    """Returns the level, the stamps and the node lines."""
+    found = _HEAD_LINES.match(nodes)
+    return (1, "", nodes) if found is None else (int(found[1]), (found[2] or b"").decode(), nodes[found.end() :])
 
 
 def state_of(nodes: bytes, known_level: int = LEVEL) -> ClusterState:
@@ -83,7 +96,7 @@ def state_of(nodes: bytes, known_level: int = LEVEL) -> ClusterState:
     Raises SnapshotError for a level above `known_level`, a malformed line, a missing final LF, an id or slot that
     occurs twice, or a forbidden flag.
     """
-    level, nodes = split_level(nodes)
+    level, stamps, nodes = _split_head(nodes)
     if level > known_level:
         raise SnapshotError(f"it needs a newer raftfast: it has level {level}, and this release knows {known_level}")
     if not nodes.endswith(b"\n"):
@@ -99,7 +112,7 @@ def state_of(nodes: bytes, known_level: int = LEVEL) -> ClusterState:
                 raise SnapshotError(f"node line {number}: the flag {flag} is not allowed in a snapshot")
         records.append(record)
     try:
-        return ClusterState.from_records(records, level)
+        return ClusterState.from_records(records, level, stamps)
     except EntryError as error:
         raise SnapshotError(str(error)) from error
 

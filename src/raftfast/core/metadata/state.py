@@ -31,7 +31,9 @@ from .entries import (
     Noop,
     SetReplicaOf,
     SlotChange,
+    Stamp,
 )
+from .lineage import Lineage
 from .members import ClusterMember, bits_of, canonical_address, frozen, member_of, ranges_of
 from .view import ALL_SLOTS, ClusterView, Metadata
 
@@ -82,13 +84,14 @@ HOLDS: Final = Verdict(VerdictKind.HOLDS)
 
 @dataclass(frozen=True, slots=True)
 class _Effect:
-    """The effect of a valid entry: new or replaced members, one forgotten member, shards whose epoch grows, and a
-    new level."""
+    """The effect of a valid entry: new or replaced members, one forgotten member, shards whose epoch grows, a new
+    level, and a new stamp."""
 
     members: tuple[ClusterMember, ...] = ()
     forgotten: str | None = None
     bumped: tuple[str, ...] = ()
     level: int | None = None
+    stamp: str | None = None
 
 
 class ClusterState(Metadata):
@@ -104,7 +107,7 @@ class ClusterState(Metadata):
     Two states are equal if their levels and node lines are equal.
     """
 
-    __slots__ = ("_view",)
+    __slots__ = ("_view", "lineage")
 
     _nodes: dict[str, ClusterMember]
     _epochs: dict[str, int]
@@ -115,6 +118,7 @@ class ClusterState(Metadata):
         self._voters = frozenset()
         self._level = 1
         self._view: ClusterView | None = None
+        self.lineage = Lineage()
 
     def view(self) -> ClusterView:
         """Returns a read-only view of the current state. It copies a dictionary if anything has changed since the last
@@ -176,7 +180,7 @@ class ClusterState(Metadata):
         outcome = self._rule(index, entry)
         if isinstance(outcome, Verdict):
             return outcome
-        self._apply_change(outcome)
+        self._apply_change(index, outcome)
         return VALID
 
     def copy(self) -> ClusterState:
@@ -186,6 +190,7 @@ class ClusterState(Metadata):
         other._epochs = self._epochs.copy()
         other._voters = self._voters
         other._level = self._level
+        other.lineage = self.lineage
         return other
 
     def _rule(self, index: int, entry: Entry) -> _Effect | Verdict:
@@ -194,10 +199,12 @@ class ClusterState(Metadata):
             entry = replace(entry, voter=False)
         return _RULES[type(entry)](self, entry)
 
-    def _apply_change(self, change: _Effect) -> None:
+    def _apply_change(self, index: int, change: _Effect) -> None:
         """Applies a change. This is the only place where the state changes."""
         self._view = None
         self._level = change.level or self._level
+        if change.stamp is not None:
+            self.lineage = self.lineage.with_stamp(index, change.stamp)
         before = [self._nodes.get(member.id) for member in change.members]
         for member in change.members:
             self._nodes[member.id] = member
@@ -219,14 +226,15 @@ class ClusterState(Metadata):
     # Loading from node lines; `records` returns them.
 
     @classmethod
-    def from_records(cls, records: Iterable[NodeRecord], level: int = 1) -> ClusterState:
-        """Returns a new state of a level from node lines in any order.
+    def from_records(cls, records: Iterable[NodeRecord], level: int = 1, stamps: str = "") -> ClusterState:
+        """Returns a new state of a level from node lines in any order. `stamps` is the text of its lineage.
 
         The flag `myself`, times, links and open slots are ignored. Raises EntryError for lines that no valid state can
         produce.
         """
         state = cls()
         state._level = level
+        state.lineage = Lineage.parse(stamps)
         lines = list(records)
         for record in lines:
             if record.id in state._nodes:
@@ -279,6 +287,10 @@ class ClusterState(Metadata):
 
 def _noop(state: ClusterState, entry: Noop) -> _Effect | Verdict:
     return _Effect()
+
+
+def _stamp(state: ClusterState, entry: Stamp) -> _Effect | Verdict:
+    return _Effect(stamp=entry.stamp) if state.level >= entry.since else _rejected(f"stamps need level {entry.since}")
 
 
 def _node_join(state: ClusterState, entry: NodeJoin) -> _Effect | Verdict:
@@ -449,6 +461,7 @@ def _level(state: ClusterState, entry: Level) -> _Effect | Verdict:
 
 _RULES: dict[type[Entry], Callable[[ClusterState, Any], _Effect | Verdict]] = {
     Noop: _noop,
+    Stamp: _stamp,
     NodeJoin: _node_join,
     NodeForget: _node_forget,
     AddVoter: _add_voter,

@@ -25,7 +25,7 @@ _ID = re.compile("[0-9a-z]{40}")
 _OWN_VARS = frozenset(
     {
         "currentTerm", "lastApplied", "snapshotTerm", "votedFor", "raftLeader",
-        "clusterId", "joining", "level", "appSnapshot", "appLength", "appCrc", "fillSalt",
+        "clusterId", "joining", "level", "appSnapshot", "appLength", "appCrc", "fillSalt", "stamps",
     }
 )  # fmt: skip
 
@@ -103,6 +103,7 @@ def stored_in(conf: NodesConf) -> StoredState:
         extra={name: value for name, value in conf.vars.items() if name not in _OWN_VARS},
         level=int(conf.vars.get("level", 1)),
         is_filled=salt_of(conf) != 0,
+        stamps=str(conf.vars.get("stamps", "")),
     )
 
 
@@ -157,6 +158,7 @@ def head_of(stored: StoredState, hard: HardState, salt: int = 0) -> bytes:
         "joining": 1 if stored.joining else None,
         "level": stored.level if stored.level > 1 else None,
         "fillSalt": f"{salt:016x}" if salt else None,
+        "stamps": stored.stamps or None,
     }
     pairs = {name: value for name, value in values.items() if value is not None}
     if stored.app is not None:
