@@ -221,7 +221,7 @@ def test_a_transaction_changes_several_dicts_or_none(run, tmp_path: Path) -> Non
             assert str(error) == f"ann has the revision {accounts.rev('ann')}, not {rev}"
             with pytest.raises(KeyError):
                 await pay("nobody")
-            with pytest.raises(ValueError, match="ttl must be a positive number of seconds, not 0"):
+            with pytest.raises(ValueError, match="ttl must be a positive number of seconds or timedelta, not 0"):
                 async with notes.transaction() as t:
                     t.set("bob", "x", ttl=0)
             assert (dict(accounts), dict(notes)) == ({"ann": 7}, {})
@@ -354,7 +354,7 @@ def test_value_with_ttl_is_removed_when_it_expires(run, tmp_path: Path) -> None:
                 await follower.set("stays", "x")
                 await follower.set("42", "y", ttl=0.01)
                 assert await seen(changes, 3) == [("stays", "x", None), ("42", "y", None), ("42", None, "y")]
-            with pytest.raises(ValueError, match="ttl must be a positive number of seconds, not 0"):
+            with pytest.raises(ValueError, match="ttl must be a positive number of seconds or timedelta, not 0"):
                 await follower.set("43", "y", ttl=0)
             await cluster.wait_until(cluster.converged)
 

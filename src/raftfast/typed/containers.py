@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, MutableMapping
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import Any, Generic, NamedTuple, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar, overload
 from weakref import WeakKeyDictionary
 
+from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import ClusterReset, Conflict
 from raftfast.hot import typed
 from raftfast.runtime.engine import Engine
@@ -23,6 +24,9 @@ from .queue_tables import JobTables
 from .tables import Item, Tables, Write
 from .values import SetIndex, values_of
 from .watchers import Watcher
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm  # unlike `type`, it takes unions too
 
 __all__ = [
     "Change",
@@ -56,6 +60,8 @@ _STEP = 500
 
 _MAX_WRITE_LENGTH = 64_000
 """Characters of the keys and values that a call for many keys puts into one command, which is applied in one step."""
+
+_IMMUTABLE = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class TableAccess(NamedTuple):
@@ -98,7 +104,7 @@ class _Shared:
 class Typed(_Shared, Generic[T]):
     """Base of the types whose values have a type hint."""
 
-    def __init__(self, access: TableAccess, name: str, kind: type[T]) -> None:
+    def __init__(self, access: TableAccess, name: str, kind: TypeForm[T]) -> None:
         """Raises TypeError if `kind` is not a supported type, or not the one with which this process uses the name."""
         super().__init__(access, name)
         self._values = values_of(kind)
@@ -120,13 +126,13 @@ class Typed(_Shared, Generic[T]):
 class SharedDict(Typed[T]):
     """A replicated dict with `str` keys and values of one type. Returned by `Node.dict`.
 
-    `users["ann"]`, `in`, `len()`, iteration, `keys()` and `items()` read this member's copy, which may lag slightly
-    behind. `await users.get("ann")` returns the current value.
+    `users["ann"]`, `in`, `len()`, iteration, `keys()`, `values()` and `items()` read this member's copy, which may lag
+    slightly behind. `await users.get("ann")` returns the current value.
 
     Each read returns a new object. Changing it does not change the dict: call `set`.
     """
 
-    async def set(self, key: str, value: T, *, if_rev: int | None = None, ttl: float | None = None) -> int:
+    async def set(self, key: str, value: T, *, if_rev: int | None = None, ttl: Duration | None = None) -> int:
         """Sets a value and returns its revision. Later revisions are greater.
 
         With `if_rev`, sets the value only if the key still has that revision, and raises Conflict otherwise. Pass 0 if
@@ -138,7 +144,7 @@ class SharedDict(Typed[T]):
             _check_key(key)
         if_revs = {} if if_rev is None else {key: if_rev}
         changes: dict[str, str | None] = {key: self._write(value)}
-        lifetime = 0.0 if ttl is None else checked_ttl(ttl)
+        lifetime = 0.0 if ttl is None else checked_seconds("ttl", ttl)
         # This is `await tables.write(...)` without its coroutine, which would make each call a tenth slower.
         inner = self._tables._inner
         spec = inner.plan.commands[_WRITE]
@@ -146,13 +152,13 @@ class SharedDict(Typed[T]):
         conflict, rev = spec.result.codec.decode(answer, MAX_STORED_DEPTH)
         return rev if conflict is None else _done([if_revs], conflict, rev)
 
-    async def set_many(self, items: Mapping[str, T] | Iterable[tuple[str, T]], *, ttl: float | None = None) -> None:
+    async def set_many(self, items: Mapping[str, T] | Iterable[tuple[str, T]], *, ttl: Duration | None = None) -> None:
         """Sets any number of values, in order, much faster than a `set` for each. `ttl` works as in `set`.
 
         If a key or value is invalid, none is set. It is no transaction: readers may see some of the values before the
         others, and some may have been set if it raises a RaftError.
         """
-        lifetime = 0.0 if ttl is None else checked_ttl(ttl)
+        lifetime = 0.0 if ttl is None else checked_seconds("ttl", ttl)
         pairs = dict(items).items() if isinstance(items, Mapping) else items  # other tasks may change it meanwhile
         await self._write_many(((key, self._write(value)) for key, value in pairs), lifetime)
 
@@ -180,6 +186,7 @@ class SharedDict(Typed[T]):
 
     async def delete(self, key: str, *, if_rev: int | None = None) -> bool:
         """Deletes a key. Returns whether it existed. `if_rev` works as in `set`."""
+        _check_key(key)
         if_revs = {} if if_rev is None else {key: if_rev}
         return _done([if_revs], *await self._tables.write(self._name, if_revs, {key: None}, 0.0)) > 0
 
@@ -206,6 +213,8 @@ class SharedDict(Typed[T]):
         Includes every write that finished before this call, on any member. Raises NotLinearizable if no leader confirms
         the read in time.
         """
+        if type(key) is not str:
+            _check_read_key(key)
         # This is `Node.barrier` written out, because a second coroutine makes each read about a fifth slower.
         member = self._access.running().member
         identity = member.identity
@@ -218,6 +227,8 @@ class SharedDict(Typed[T]):
     async def get_many(self, keys: Iterable[str]) -> dict[str, T]:
         """Returns the current values of those keys that exist, all from the same moment. Raises as `get` does."""
         wanted = key_list(keys)
+        for key in wanted:
+            _check_read_key(key)
         await self._access.barrier()
         values = {}
         for at, (key, item) in enumerate(zip(wanted, list(map(self._table.get, wanted)), strict=True), 1):
@@ -236,6 +247,8 @@ class SharedDict(Typed[T]):
         Only reports keys that begin with `prefix`. A slow consumer gets the latest value of each key and may miss the
         values in between.
         """
+        if not isinstance(prefix, str):
+            raise TypeError(f"prefix must be str, not {type(prefix).__name__}")
         return ChangeStream(self, prefix)
 
     def _change(self, key: str, now: Item | None, before: Item | None) -> Change[T]:
@@ -246,18 +259,26 @@ class SharedDict(Typed[T]):
 
     def rev(self, key: str) -> int:
         """Returns the local revision of a key, to pass as `if_rev`; 0 if the key is missing."""
+        _check_read_key(key)
         return self._tables.rev(self._name, key)
 
     def keys(self) -> list[str]:
         return list(self._table)
 
+    def values(self) -> list[T]:
+        return [self._read(item.text) for item in self._table.copy().values()]
+
     def items(self) -> list[tuple[str, T]]:
         return [(key, self._read(item.text)) for key, item in self._table.copy().items()]
 
     def __getitem__(self, key: str) -> T:
+        if type(key) is not str:
+            _check_read_key(key)
         return self._read(self._table[key].text)
 
     def __contains__(self, key: object) -> bool:
+        if type(key) is not str:
+            _check_read_key(key)
         return key in self._table
 
     def __iter__(self) -> Iterator[str]:
@@ -324,6 +345,12 @@ def _check_key(key: object) -> None:
         raise TypeError(f"a key must be str, not {type(key).__name__}")
 
 
+def _check_read_key(key: object) -> None:
+    """Lets None pass as a missing key, because callers look up optional values: `sessions.get(cookies.get("id"))`."""
+    if key is not None:
+        _check_key(key)
+
+
 def key_list(keys: Iterable[str]) -> list[str]:
     """Returns keys as a list. Raises TypeError for a single key, whose characters would be taken for keys."""
     if isinstance(keys, str):
@@ -352,6 +379,10 @@ async def transaction(access: TableAccess) -> AsyncIterator[Transaction]:
     await access.barrier()  # the body must not decide by outdated values
     t = Transaction(access)
     yield t
+    for at, (origin, read_key) in enumerate(list(t._origins.values()), 1):
+        origin._store_changes(read_key)
+        if at % _STEP == 0:
+            await asyncio.sleep(0)
     tables = access.tables
     counts = {name: part.count for name, part in t._parts.items() if part.count is not None}
     wholes = {name: part.whole for name, part in t._parts.items() if part.whole is not None}
@@ -381,13 +412,14 @@ class Transaction:
     def __init__(self, access: TableAccess) -> None:
         self._access = access
         self._parts: dict[str, _Part] = {}
+        self._origins: _Origins = {}
 
-    def dict(self, name: str, kind: type[T]) -> TransactionDict[T]:
+    def dict(self, name: str, kind: TypeForm[T]) -> TransactionDict[T]:
         """Returns the dict that `Node.dict` returns for this name, as part of the transaction."""
         return self._of(SharedDict(self._access, f"dict:{name}", kind))
 
     def _of(self, shared: SharedDict[T]) -> TransactionDict[T]:
-        return TransactionDict(shared, self._parts.setdefault(shared._name, _Part()))
+        return TransactionDict(shared, self._parts.setdefault(shared._name, _Part()), self._origins)
 
     def _writes(self) -> list[Write]:
         """Returns the writes to propose, on the condition that the keys that were read have not changed."""
@@ -409,24 +441,35 @@ class _Part:
         """The items that the body read. A missing key has revision 0."""
         self.changes: dict[str, tuple[str | None, float]] = {}
         """New texts with their time to live. None deletes the key."""
+        self.objects: dict[str, Any] = {}
+        """The values that the body has read and may change in place."""
         self.count: int | None = None
         """The number of keys in the table, if the body depends on it."""
         self.whole: dict[str, Item] | None = None
         """A copy of the table, if the body read which keys there are."""
 
 
+_Origins = dict[int, tuple["TransactionDict[Any]", str]]
+"""The dict and the key of each value in `_Part.objects`, by its `id`."""
+
+
 class TransactionDict(MutableMapping[str, T]):
     """A `SharedDict` within a transaction. Use it like a plain dict: reads include the transaction's own changes.
 
-    Values are current when the transaction starts or later. Reading a key again returns the same value.
+    Values are current when the transaction starts or later. Reading a key again returns the same object.
+
+    If you change that object in place, as in `t["ann"].age += 1`, the change is committed, and the key's `ttl` begins
+    again. An assignment stores a copy. If you read an object, change it and assign it to another key, only that key
+    gets the change.
 
     Reading a key makes the transaction depend on that key. `len()` makes it depend on the number of keys. Iteration,
     `items()` and `clear()` make it depend on the whole dict.
     """
 
-    def __init__(self, shared: SharedDict[T], part: _Part) -> None:
+    def __init__(self, shared: SharedDict[T], part: _Part, origins: _Origins) -> None:
         self._shared = shared
         self._part = part
+        self._origins = origins
 
     def _text(self, key: str) -> str | None:
         part = self._part
@@ -446,13 +489,60 @@ class TransactionDict(MutableMapping[str, T]):
         return item
 
     def __getitem__(self, key: str) -> T:
-        text = self._text(key)
-        if text is None:
+        if key not in self:
             raise KeyError(key)
-        return self._shared._read(text)
+        value: T
+        if key in self._part.objects:
+            # The changes so far belong to this key, even if the caller now makes a copy for another one.
+            with suppress(TypeError, ValueError):  # raised at the end, unless the body corrects the value
+                self._store_changes(key)
+            value = self._part.objects[key]
+        else:
+            value = self._shared._read(self._text(key) or "")
+            self._track(key, value)
+        return value
 
     def __contains__(self, key: object) -> bool:
+        _check_read_key(key)
         return isinstance(key, str) and self._text(key) is not None
+
+    def _track(self, key: str, value: T) -> None:
+        """Makes changes of the object count for this key, and for no other one."""
+        if type(value) not in _IMMUTABLE:
+            if id(value) in self._origins:
+                other, other_key = self._origins[id(value)]
+                other._untrack(other_key)
+            self._part.objects[key] = value
+            self._origins[id(value)] = self, key
+
+    def _untrack(self, key: str) -> None:
+        if key in self._part.objects:
+            del self._origins[id(self._part.objects.pop(key))]
+
+    def _is_changed(self, key: str) -> bool:
+        """Returns whether the body has changed the object of a key since it was read or stored."""
+        value = self._part.objects[key]
+        text = self._text(key) or ""
+        try:
+            new = self._shared._write(value)
+            # Another program or level may have written the same value as another text.
+            return new != text and new != self._shared._write(self._shared._read(text))
+        except (TypeError, ValueError):  # some stored values can be read, but not written
+            return bool(value != self._shared._read(text))
+
+    def _store_changes(self, key: str) -> None:
+        """Stores the object of a key if it has changed. Raises TypeError or ValueError if it has a wrong value."""
+        part = self._part
+        if self._is_changed(key):
+            ttl = part.changes[key][1] if key in part.changes else self._stored(key).ttl
+            part.changes[key] = self._shared._write(part.objects[key]), ttl
+
+    def _take_as_copy(self, key: str, value: T) -> None:
+        """Keeps the changes of an object away from the key from which it was read, if that is another one."""
+        if id(value) in self._origins and self._part.objects.get(key) is not value:
+            other, other_key = self._origins[id(value)]
+            if other._is_changed(other_key):
+                other._untrack(other_key)
 
     def __iter__(self) -> Iterator[str]:
         part = self._part
@@ -474,14 +564,31 @@ class TransactionDict(MutableMapping[str, T]):
         added = sum((text is not None) - (self._stored(key).rev > 0) for key, (text, _) in part.changes.items())
         return max(0, part.count + added)  # less only if the dict has changed meanwhile, which ends in Conflict
 
-    def set(self, key: str, value: T, *, ttl: float | None = None) -> None:
+    def set(self, key: str, value: T, *, ttl: Duration | None = None) -> None:
         """Sets a value, like `t[key] = value`.
 
         With `ttl`, the key is deleted after that many seconds, unless it is set again.
 
         Raises TypeError or ValueError if the value does not have the type of the dict.
         """
-        self._part.changes[key] = self._shared._write(value), 0.0 if ttl is None else checked_ttl(ttl)
+        _check_key(key)
+        self._part.changes[key] = self._shared._write(value), 0.0 if ttl is None else checked_seconds("ttl", ttl)
+        self._take_as_copy(key, value)
+        if self._part.objects.get(key) is not value:
+            self._untrack(key)
+
+    def setdefault(self, key: str, default: T = None) -> T:  # type: ignore[assignment]
+        """Returns the value of a key, which is first set to `default` if it is missing. You may change it in place."""
+        if key in self:
+            self._take_as_copy(key, default)
+            return self[key]
+        self.set(key, default)
+        self._track(key, default)
+        return default
+
+    def copy(self) -> dict[str, T]:
+        """Returns a plain dict with the same keys and objects."""
+        return dict(self)
 
     def __setitem__(self, key: str, value: T) -> None:
         self.set(key, value)
@@ -490,6 +597,7 @@ class TransactionDict(MutableMapping[str, T]):
         if key not in self:
             raise KeyError(key)
         self._part.changes[key] = None, 0.0
+        self._untrack(key)
 
     def clear(self) -> None:
         """Deletes all keys."""

@@ -28,7 +28,7 @@ from .state import Call, Link, LinkMany, State
 from .versions import Versions
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar  # only for type checkers; a bare `Node` means any state
+    from typing_extensions import TypeForm, TypeVar  # only for type checkers; a bare `Node` means any state
 
     S = TypeVar("S", bound=State | None, default=Any, covariant=True)
     N = TypeVar("N", bound=State | None, default=Any)
@@ -81,7 +81,7 @@ class Shared(Generic[S]):
     # Members that use the same name and type share the same object. These methods raise ConfigError if the node has a
     # `state_machine`, and TypeError for an unsupported type of values.
 
-    def dict(self, name: str, kind: type[T]) -> SharedDict[T]:
+    def dict(self, name: str, kind: TypeForm[T]) -> SharedDict[T]:
         """Returns the replicated dict `name`, whose values have the type `kind`: `node.dict("users", User)`.
 
         All members that use the same name see the same dict.
@@ -102,7 +102,7 @@ class Shared(Generic[S]):
         """
         return transaction(self._machine.access())
 
-    def set(self, name: str, kind: type[T]) -> SharedSet[T]:
+    def set(self, name: str, kind: TypeForm[T]) -> SharedSet[T]:
         """Returns the replicated set `name`, whose values have the type `kind`."""
         return SharedSet(self._machine.access(), f"set:{name}", kind)
 
