@@ -11,7 +11,7 @@ import functools
 import inspect
 from collections import deque
 from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable
-from dataclasses import dataclass
+from dataclasses import MISSING, Field, dataclass
 from threading import get_ident
 from typing import (
     Any,
@@ -36,6 +36,7 @@ from raftfast.statemachine import StateMachine
 from .commands import OTHER_VERSION, CommandSpec, Method
 from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH
 from .plan import Forms, Plan
+from .unhinted import Unhinted
 
 __all__ = ["BlockingState", "Call", "Command", "State", "command"]
 
@@ -135,7 +136,7 @@ def command(function: Callable[Concatenate[_S, _P], _R], /) -> Command[_S, _P, _
 class _Inner(typed.Executor):
     """The internals of a state, kept apart from its fields."""
 
-    __slots__ = ("adapt", "calls", "link", "link_many", "made_with", "plan", "writable")
+    __slots__ = ("adapt", "calls", "link", "link_many", "made_with", "mistakes", "plan", "writable")
 
     forms: Forms
 
@@ -143,6 +144,7 @@ class _Inner(typed.Executor):
         super().__init__(state, Forms(plan), lambda: EXACT_LEVEL, EXACT_LEVEL)
         self.plan = plan
         self.made_with = made_with
+        self.mistakes = _mistakes_of(type(state))
         self.link: Link | None = None
         """Proposes a command. None until the state belongs to a node."""
         self.link_many: LinkMany | None = None
@@ -161,10 +163,16 @@ class _Inner(typed.Executor):
     def _without_node(self) -> NodeClosed:
         return NodeClosed(f"this {type(self.state).__name__} belongs to no node: give it to one as state=")
 
+    def _refuse_mistake(self, spec: CommandSpec) -> None:
+        if spec.verb in self.mistakes:
+            raise TypeError(self.mistakes[spec.verb])
+
     def _propose(self, spec: CommandSpec, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
         if self.applying and self.applying == get_ident():
             plain = f"{type(self.state).__name__}.{spec.verb}(self, ...)"
             raise TypeError(f"a command can't await another command: call {plain}")
+        if self.mistakes:
+            self._refuse_mistake(spec)
         if self.adapt is None:
             answer = self._answer(spec, spec.encode(args, kwargs, self.level() if spec.first_level else 0))
         else:
@@ -177,6 +185,8 @@ class _Inner(typed.Executor):
         if self.link is None:
             raise self._without_node()
         answer = await self.link(command)
+        if self.mistakes:
+            self._refuse_mistake(spec)
         return None if answer is None else spec.result.codec.decode(answer, MAX_STORED_DEPTH)
 
     def submit(self, spec: CommandSpec, args: tuple[Any, ...]) -> Awaitable[bytes | None]:
@@ -210,6 +220,8 @@ class _Inner(typed.Executor):
                     error.may_take_effect = True  # earlier parts have
                 raise
             for spec, answer in zip(specs, answers, strict=True):
+                if self.mistakes:
+                    self._refuse_mistake(spec)
                 results.append(None if answer is None else spec.result.decode(answer))
         if failure is not None:
             raise failure
@@ -230,6 +242,8 @@ class _Inner(typed.Executor):
                 parts.append(([], []))
                 size = 0
             spec = self.plan.commands[call.command.verb]
+            if self.mistakes:
+                self._refuse_mistake(spec)
             command = await self._encoded(spec, call.args, call.kwargs)
             size += batch.measure(typed.TABLES + command)  # with the longer one of the prefixes
             parts[-1][0].append(spec)
@@ -253,7 +267,8 @@ class State(StateMachine):
     `await node.barrier()` first to see every command committed so far.
 
     **Fields** are the attributes with a type hint. A field without a value starts empty: `0`, `""`, `{}`, or None for
-    `X | None`. Only commands may assign to fields, and the assigned value is copied.
+    `X | None`. `Counter(value=5)` sets initial values. Only commands may assign to fields, and the assigned value is
+    copied. An attribute without a hint is not stored: a call raises TypeError if its command changes one.
 
     **Commands** must do the same on every member. They must not use the clock, random numbers, the network, or the
     order of a set: pass such values as arguments. If a command raises, the caller gets `CommandFailed`, and changes
@@ -278,11 +293,13 @@ class State(StateMachine):
             cls.__setattr__ = _set  # type: ignore[assignment, method-assign]  # its attributes are unrestricted
 
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
-        """Raises TypeError if the class has a field or command that can't be replicated."""
+        """Raises TypeError if the class has a field or command that can't be replicated, or for a wrong argument."""
         plan = _plan_of(cls)
         self = super().__new__(cls)
         _set(self, "_inner", _Inner(self, plan, (args, kwargs)))
         vars(self).update({name: plan.fields[name].copy(value) for name, value in plan.values.items()})
+        if cls.__init__ is object.__init__:
+            vars(self).update(_given_fields(plan, args, kwargs))
         return self
 
     def __setattr__(self, name: str, value: Any) -> None:
@@ -348,29 +365,57 @@ class BlockingState(State):
     """A `State` for threads: its commands are called without `await` and return once they are applied."""
 
 
+def _given_fields(plan: Plan, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+    """Returns the initial values in the arguments of a class without `__init__`. Raises TypeError or ValueError."""
+    if args:
+        raise TypeError(f"{plan.name}() takes initial values only by the names of their fields")
+    for name in kwargs:
+        if name not in plan.fields:
+            raise TypeError(f"{plan.name} has no field {name}")
+    return {name: plan.fields[name].copy(value, f"{plan.name}.{name}") for name, value in kwargs.items()}
+
+
+@functools.cache
+def _mistakes_of(kind: type[State]) -> dict[str, str]:
+    """Returns why commands of a class must not be called, by their names. Its callers add to the result.
+
+    The class itself is not refused, so that a node can still open its data.
+    """
+    return {}
+
+
 @functools.cache
 def _plan_of(kind: type[State]) -> Plan:
     """Returns the plan of a class. Raises TypeError if it has a field or command that can't be replicated.
 
     Built on first use, because hints may name types that are defined below the class.
     """
+    attributes = {name: inspect.getattr_static(kind, name) for name in dir(kind)}
+    has_fields = kind.snapshot is State.snapshot  # otherwise, its attributes may have any type
+    all_hints = get_type_hints(kind) if has_fields else {}
+    mistakes = _mistakes_of(kind)
+    without_hint = {name: each for name, each in attributes.items() if has_fields and name not in all_hints}
+    unhinted = Unhinted(kind.__name__, without_hint, mistakes)
     methods = {}
-    for name in dir(kind):
-        found = inspect.getattr_static(kind, name)
+    for name, found in attributes.items():
         if isinstance(found, Command):
-            methods[name] = Method(found.function, found.earlier)
+            earlier = {version: unhinted.watched(name, function) for version, function in found.earlier.items()}
+            methods[name] = Method(unhinted.watched(name, found.function), earlier)
+            if inspect.iscoroutinefunction(found.function) or inspect.isasyncgenfunction(found.function):
+                mistakes[name] = f"{kind.__name__}.{name} is `async def`, but a command can't wait: make it a `def`"
             if max(found.earlier, default=1) > kind.__raftfast_version__:
                 raise TypeError(f"{kind.__name__}.{name}.before({max(found.earlier)}): the class has no such version")
-    hints = {}
-    if kind.snapshot is State.snapshot:  # otherwise, its fields may have any type
-        hints = {
-            name: hint
-            for name, hint in get_type_hints(kind).items()
-            if name not in State.__annotations__ and get_origin(hint) is not ClassVar
-        }
+    hints = {
+        name: hint
+        for name, hint in all_hints.items()
+        if name not in State.__annotations__ and get_origin(hint) is not ClassVar
+    }
 
     def initial(name: str) -> Any:
-        return getattr(kind, name) if hasattr(kind, name) else _empty(kind, name, hints[name])
+        value = getattr(kind, name, MISSING)
+        if isinstance(value, Field):
+            value = value.default if value.default_factory is MISSING else value.default_factory()
+        return _empty(kind, name, hints[name]) if value is MISSING else value
 
     plan = Plan(kind.__name__, kind.__raftfast_version__, methods, hints, initial)
     taken = [name for name in (*hints, *methods) if hasattr(State, name)]

@@ -1,0 +1,168 @@
+"""The mistakes of a user's first lines: each works as the user expects, or is refused with its cause."""
+
+# ruff: noqa: RUF012
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, ClassVar
+
+import pytest
+
+import raftfast
+from raftfast import State, blocking
+
+
+@dataclass
+class Limits:
+    most: int = 0
+
+
+CHANGES = {
+    "dict": (dict, lambda items: items.update(apple=5)),
+    "list": (list, lambda items: items.append(1)),
+    "set": (set, lambda items: items.add(1)),
+    "nested": (lambda: {"fruit": ([],)}, lambda items: items["fruit"][0].append(1)),
+    "defaultdict": (lambda: defaultdict(list), lambda items: items["fruit"].append(1)),
+    "dataclass": (Limits, lambda items: setattr(items, "most", 5)),
+    "large": (lambda: [0] * 10_000, lambda items: items.__setitem__(9000, 1)),
+}
+
+
+def stock_with(kind: str) -> Any:
+    make, change = CHANGES[kind]
+
+    class Stock(blocking.State):
+        items = make()
+        calls: int = 0
+
+        @raftfast.command
+        def put(self) -> None:
+            change(self.items)
+            self.calls += 1
+
+        @raftfast.command
+        def count(self) -> int:
+            return self.calls
+
+    return Stock
+
+
+@pytest.mark.parametrize("kind", CHANGES)
+def test_a_command_that_changes_an_attribute_without_a_hint_raises(tmp_path: Path, kind: str) -> None:
+    stock = stock_with(kind)
+    with blocking.Node(tmp_path, state=stock()) as node:
+        for call in (lambda: node.call_many([stock.put.call()]), node.state.put)[:: 1 if kind == "list" else -1]:
+            with pytest.raises(TypeError, match=r"Stock\.items needs a type hint: the command put has changed it"):
+                call()
+        assert node.state.count() == 1, "the second call was not sent"
+
+
+def test_a_log_with_such_commands_is_applied_as_its_writer_applied_it(caplog: pytest.LogCaptureFixture) -> None:
+    stock = stock_with("list")()
+    for index in range(3):
+        stock.apply(index, type(stock).put.encode())
+    assert (stock.calls, stock.items) == (3, [1, 1, 1])
+    assert caplog.text.count("Stock.items needs a type hint") == 1
+
+
+def test_constants_and_attributes_of_the_process_need_no_hint(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    class Shop(blocking.State):
+        PRICES = {"apple": [2, float("nan")]}
+        DISCOUNTS = defaultdict(int, pear=1)
+        listeners = []
+        sold: ClassVar[list[str]] = []
+        _cache = {}
+
+        @raftfast.command
+        def sell(self, name: str) -> int:
+            self.sold.append(name)
+            return self._cache.setdefault(name, self.PRICES[name][0] - self.DISCOUNTS[name]) + len(self.listeners)
+
+    with blocking.Node(tmp_path, state=Shop()) as node:
+        assert node.state.sell("apple") == 2
+        node.state.listeners.append(print)
+        assert node.state.sell("apple") == 3
+    assert [record.getMessage().partition(":")[0] for record in caplog.records if "hint" in record.getMessage()] == [
+        "Shop._cache needs a type hint"
+    ]
+
+
+class Counter(blocking.State):
+    value: int = 0
+    names: dict[str, int] = field(default_factory=lambda: {"ann": 1})
+    step: int = field(default=2)
+    seen: list[int] = field()
+
+    @raftfast.command
+    def add(self) -> int:
+        self.value += self.step
+        return self.value
+
+    @raftfast.command
+    async def add_later(self) -> None:
+        self.value += 1
+
+
+def test_dataclass_fields_give_initial_values() -> None:
+    assert vars(Counter()) == {"value": 0, "names": {"ann": 1}, "step": 2, "seen": []}
+
+    class Stock(State):
+        items = field(default_factory=dict)
+
+    with pytest.raises(TypeError, match=r"Stock\.items needs a type hint"):
+        Stock()
+
+
+def test_arguments_of_a_state_are_the_initial_values_of_a_new_cluster(tmp_path: Path) -> None:
+    for initial, total in ((5, 7), (100, 9)):
+        with blocking.Node(tmp_path, state=Counter(value=initial)) as node:
+            assert node.state.add() == total
+
+
+def test_a_log_begins_with_the_values_with_which_it_was_written(run: Any, tmp_path: Path) -> None:
+    async def main() -> None:
+        class Total(State):
+            value: int = 0
+
+            @raftfast.command
+            def add(self) -> int:
+                self.value += 1
+                return self.value
+
+        async with raftfast.Node(tmp_path, state=Total()) as node:
+            await node.state.add()
+            await node.abort()
+        async with raftfast.Node(tmp_path, state=Total(value=5)) as node:
+            assert await node.state.add() == 2
+
+    run(main())
+
+
+def test_wrong_arguments_of_a_state_are_refused() -> None:
+    with pytest.raises(TypeError, match="Counter has no field nonsense"):
+        Counter(nonsense=1)
+    with pytest.raises(TypeError, match=r"Counter\.value must be int, not str"):
+        Counter(value="5")
+    with pytest.raises(TypeError, match="only by the names of their fields"):
+        Counter(5)
+
+
+def test_an_async_command_is_refused_before_it_is_sent(tmp_path: Path) -> None:
+    with blocking.Node(tmp_path, state=Counter()) as node:
+        with pytest.raises(TypeError, match=r"Counter\.add_later is `async def`"):
+            node.state.add_later()
+        assert node.state.add() == 2
+
+
+def test_a_key_that_is_no_str_is_refused_but_none_is_missing(tmp_path: Path) -> None:
+    with blocking.Node(tmp_path) as node:
+        users: Any = node.dict("users", int)
+        users.set("1", 1)
+        with users.transaction() as t:
+            reads = [users.get, users.rev, users.__contains__, lambda key: users.get_many([key]), t.get, t.__contains__]
+            for call in (*reads, users.__getitem__, users.delete, t.pop, lambda key: t.set(key, 1)):
+                with pytest.raises(TypeError, match="a key must be str, not int"):
+                    call(1)
+            assert not any(read(None) for read in reads)
