@@ -124,7 +124,7 @@ async def test_stopped_client_costs_one_window_and_catches_up_by_a_snapshot(tmp_
         for number in range(80):
             await member.dict("blobs", str).set("blob", f"{number:0100000}")
         (feed,) = member._known().driver.feeds.by_link.values()
-        assert feed.sent < 2 * WINDOW_BYTES
+        assert feed.stream.sent < 2 * WINDOW_BYTES
         assert member.status().log_bytes < WINDOW_BYTES
         link._transport.resume_reading()
         assert await client.dict("blobs", str).get("blob") == f"{79:0100000}"
@@ -208,7 +208,8 @@ async def test_clients_that_come_and_go_leave_nothing_behind(tmp_path: Path, cou
         await asyncio.gather(*(scripts() for _ in range(10)))
         engine = member._known()
         feeds = engine.driver.feeds
-        await until(lambda: sessions_of(member) == 1 and not (feeds.by_link or feeds._orphans or feeds._snapshots))
+        await until(lambda: sessions_of(member) == 1 and not (feeds.by_link or feeds._requests._orphans))
+        await until(lambda: not engine.driver.transfers._in_use)
         assert member.counter("runs").value == count
         assert len(engine.member.sessions.encode()) < 200
         assert (engine.links, engine.member.links.infos, engine.member.proposals.intake.count) == ({}, {}, 0)

@@ -13,6 +13,7 @@ import pytest
 from node_cluster import PATIENCE, Cluster, Journal, cluster_of, error_of, kill, propose_apart, running
 from raftfast import Node, NodeClosed, StorageError
 from raftfast.core.metadata.snapshot_format import split_sessions
+from raftfast.core.orders import SnapshotOrder
 from raftfast.errors import SnapshotError
 from raftfast.node.backup import Backup
 from raftfast.node.restore import restore
@@ -219,7 +220,7 @@ def test_node_that_ends_does_not_wait_for_an_unfinished_snapshot(run, tmp_path: 
             if what == "a backup":
                 asked = asyncio.ensure_future(node.backup())
             else:
-                engine.driver.transfers._build()
+                engine.driver.transfers._build(SnapshotOrder())
             assert await engine.loop.run_in_executor(None, begun.wait, PATIENCE)
             ending = asyncio.ensure_future(kill(node))
             await asyncio.wait([ending], timeout=PATIENCE)
@@ -240,13 +241,13 @@ def test_node_that_ends_closes_and_removes_the_snapshot_to_send(run_on_both, tmp
         async with cluster_of(tmp_path, 1) as cluster:
             node = cluster[0]
             engine, folder = node._engine, Path(node.directory)
-            outgoing = engine.member.snapshot_sender
+            outgoing = engine.member.outgoing_snapshots
             for command in (b"x", b"y"):  # the second snapshot takes the first one's place
                 await node.propose(command)
-                before = outgoing.source
-                engine.driver.transfers._build()
-                await cluster.until(lambda before=before: outgoing.source is not before, "it is written")
-            assert [file.total for file in engine.driver.transfers._in_use] == [outgoing.source.total]
+                before = outgoing.newest
+                engine.driver.transfers._build(SnapshotOrder())
+                await cluster.until(lambda before=before: outgoing.newest is not before, "it is written")
+            await cluster.until(lambda: engine.driver.transfers._in_use == [outgoing.newest.handle], "one is left")
             if how == "failure":
                 engine.driver.fail(StorageError("a disk"))
             await (node.abort() if how == "abort" else node.close())

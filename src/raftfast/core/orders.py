@@ -18,6 +18,7 @@ __all__ = [
     "PieceRead",
     "PieceWrite",
     "SnapshotName",
+    "SnapshotOrder",
     "StoreJob",
 ]
 
@@ -86,8 +87,15 @@ class Capture:
     live: LiveSnapshot | None = None
 
 
+class SnapshotOrder(NamedTuple):
+    """An order for a snapshot to send, of `least_index` or later. Report the outcome to `OutgoingSnapshots`."""
+
+    least_index: int = 0
+    is_for_member: bool = True
+
+
 class PieceRead(NamedTuple):
-    """An order to read `size` bytes of the snapshot `source` at `offset` for `peer`.
+    """An order to read `size` bytes of the `OutgoingSnapshot` `source` at `offset` for `peer`.
 
     The bytes go back to `SnapshotSender.on_piece_read`.
     """
@@ -135,7 +143,7 @@ class Orders:
     closes: list[tuple[int, str]] = field(default_factory=list)
     identified: list[int] = field(default_factory=list)
     dial: dict[str, tuple[str, int]] | None = None
-    build_snapshot: bool = False
+    build_snapshot: SnapshotOrder | None = None
     piece_reads: list[PieceRead] = field(default_factory=list)
     abandon_incoming: bool = False
     piece_writes: list[PieceWrite] = field(default_factory=list)

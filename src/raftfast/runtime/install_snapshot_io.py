@@ -6,23 +6,30 @@ The driver runs the blocking parts in a `World`.
 from __future__ import annotations
 
 import contextlib
+from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
 
 from raftfast.core.member import Capture, Member, Orders, PieceRead, PieceWrite
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.snapshot_format import UNNAMED_LEVEL, node_lines
 from raftfast.core.metadata.state import ClusterState
-from raftfast.core.orders import SnapshotName
+from raftfast.core.orders import SnapshotName, SnapshotOrder
+from raftfast.core.replication.outgoing_snapshots import OutgoingSnapshot
 from raftfast.core.severity import WARNING
-from raftfast.errors import SnapshotError, StorageError
+from raftfast.errors import InvariantViolation, SnapshotError, StorageError
 from raftfast.records import AppFile, StoredState
 
-from .compaction import Compaction, try_storing
+from .compaction import Compaction
 from .disk_space import DiskSpace
 from .opening import restore_state
-from .storage import IncomingSnapshot, SnapshotFile, Storage
+from .storage import IncomingSnapshot, SnapshotCheck, SnapshotFile, Storage
 from .world import Jobs, World
 
 __all__ = ["Transfers"]
+
+_T = TypeVar("_T")
 
 
 def _head_of(stored: StoredState) -> bytes:
@@ -48,19 +55,18 @@ class Transfers:
         self._held: list[PieceWrite] = []
         """Pieces that wait for space on the disk."""
         self._in_use: list[SnapshotFile] = []
-        self._offered_app: AppFile | None = None
-        """The stored state that was last made a snapshot. If that did not help, the next snapshot is a new one."""
+        self._checks: defaultdict[str, SnapshotCheck] = defaultdict(SnapshotCheck)
+        """The check of what is sent to each member."""
+        self.on_progress: Callable[[], None] = lambda: None
+        """Called when a snapshot to send has begun, is written, or has failed."""
 
     # ------------------------------------------------------------------ sending
 
     def carry_out(self, orders: Orders) -> None:
         """Carries out a turn's orders about snapshots."""
-        if orders.build_snapshot:
-            stored = self._storage.stored_state
-            if self.can_send(stored) and stored.app != self._offered_app:
-                self._offer_stored(stored)
-            else:
-                self._build()
+        if orders.build_snapshot is not None:
+            self._provide(orders.build_snapshot)
+            self.on_progress()
         for read in orders.piece_reads:
             self._read_piece(read)
         if orders.abandon_incoming:
@@ -73,56 +79,75 @@ class Transfers:
         for handle in orders.release:
             self.release_snapshot(handle)
 
-    def _build(self) -> None:
+    def _provide(self, order: SnapshotOrder) -> None:
+        """Opens the stored state if it will do, which costs neither a pause nor a second file. Otherwise builds."""
         member = self._member
+        stored = self._storage.stored_state
+        is_usable = stored.level >= UNNAMED_LEVEL and not stored.joining and stored.cluster_id == member.cluster_id
+        is_recent = stored.last_applied >= max(order.least_index, member.raft.log.boundary_index)
+        if not (is_usable and is_recent) or stored.app in (None, member.outgoing_snapshots.failed_app):
+            self._build(order)
+            return
+        capture = Capture(stored.last_applied, stored.snapshot_term, _head_of(stored), None, stored)
+        snapshot = member.outgoing_snapshots.on_begun(capture, order, stored.app)
+
+        def open_stored() -> SnapshotFile:
+            file = self._storage.open_outgoing(capture.node_lines, stored.app)
+            self._in_use.append(file)
+            return file
+
+        then = partial(self._on_built, snapshot, self._world.clock())
+        self._jobs.run("pieces", partial(self._attempt, open_stored), then)
+
+    def _build(self, order: SnapshotOrder) -> None:
+        member = self._member
+        snapshots = member.outgoing_snapshots
         began = self._world.clock()
-        if member.installing or not self._compaction.may_write_state(began, None):
-            member.snapshot_sender.on_build_failed()  # a later turn builds the snapshot for the member that needs it
+        if member.installing:  # whoever needs the snapshot orders it again
+            snapshots.on_build_failed("", began)
+            return
+        if not self._compaction.may_write_state(began, None) or (self._space.is_full and not order.is_for_member):
+            reason = self._space.shortage or "it can't store its state now"
+            snapshots.on_build_failed(f"it can't write a snapshot: {reason}", began)
             return
         try:
             capture = member.capture()
-        except SnapshotError as error:
-            self._compaction.postpone(error, began)
-            member.snapshot_sender.on_build_failed()
+        except Exception as error:  # also of the user's `snapshot`: no receiver may end its sender
+            self._on_build_failed(error, began)
             return
+        if not order.is_for_member:
+            member.count("snapshots_for_clients")
+        then = partial(self._on_built, snapshots.on_begun(capture, order), began)
+        self._jobs.run_state(partial(self._attempt, lambda: self.write_snapshot(capture)), then, capture.live)
 
-        def built(file: SnapshotFile | Exception) -> None:
-            if isinstance(file, Exception):
-                self._compaction.postpone(file, began)
-                member.snapshot_sender.on_build_failed()
-                return
-            for unused in member.snapshot_sender.on_built(capture, file.total, file):
-                self.release_snapshot(unused)
+    def _attempt(self, work: Callable[[], _T]) -> _T | Exception:
+        """Returns the result of `work`, or its error if the storage is unharmed. Runs in a worker."""
+        try:
+            return work()
+        except Exception as error:
+            if self._storage.failed is not None or isinstance(error, InvariantViolation):
+                raise
+            return error
 
-        self._jobs.run_state(
-            lambda: try_storing(self._storage, lambda: self.write_snapshot(capture)), built, capture.live
-        )
+    def _on_built(self, snapshot: OutgoingSnapshot, began: float, file: SnapshotFile | Exception) -> None:
+        if not isinstance(file, Exception):
+            self._member.outgoing_snapshots.on_built(snapshot, file.total, file)
+        elif snapshot.stored is None:
+            self._on_build_failed(file, began)
+        else:
+            self._member.outgoing_snapshots.on_build_failed(str(file), self._world.clock())
+            self._store_again(snapshot.stored, file)
+        self.on_progress()
 
-    def can_send(self, stored: StoredState) -> bool:
-        """Returns whether the stored state and the log in memory can bring any member up to date."""
-        is_usable = stored.level >= UNNAMED_LEVEL and not stored.joining and stored.app is not None
-        return is_usable and stored.last_applied >= self._member.raft.log.boundary_index
+    def _on_build_failed(self, error: Exception, began: float) -> None:
+        self._compaction.postpone(error, began)
+        self._member.outgoing_snapshots.on_build_failed(f"it can't write a snapshot: {error}", self._world.clock())
 
-    def _offer_stored(self, stored: StoredState) -> None:
-        """Makes the stored state the snapshot to send, which costs neither a pause nor a second file."""
-        self._offered_app = stored.app
-        capture = Capture(stored.last_applied, stored.snapshot_term, _head_of(stored), None, stored)
-        sender = self._member.snapshot_sender
-
-        def opened(file: SnapshotFile | Exception) -> None:
-            if isinstance(file, Exception):  # a rewrite has replaced the file meanwhile
-                sender.on_build_failed()
-                return
-            for unused in sender.on_built(capture, file.total, file, is_stored=True):
-                self.release_snapshot(unused)
-
-        self._jobs.run("pieces", lambda: try_storing(self._storage, lambda: self.open_stored(stored)), opened)
-
-    def open_stored(self, stored: StoredState) -> SnapshotFile:
-        """Opens the stored state as a snapshot, which is kept like that of `write_snapshot`. Runs in a worker."""
-        file = self._storage.open_outgoing(_head_of(stored), stored.app)
-        self._in_use.append(file)
-        return file
+    def _store_again(self, app: AppFile, error: Exception) -> None:
+        """Replaces a stored state that can't be read by the state in memory, unless a rewrite has done so."""
+        if app == self._storage.stored_state.app:
+            self._world.log(WARNING, f"the stored state in {app.name} is damaged, and is written again: {error}")
+            self._member.orders.wants_rewrite = True
 
     def write_snapshot(self, capture: Capture) -> SnapshotFile:
         """Writes a snapshot to a file, which is kept until `release_snapshot` or until the node ends.
@@ -142,24 +167,40 @@ class Transfers:
             self._in_use.remove(file)
             self._jobs.run("pieces", file.close, lambda _: None)
 
-    def _read_piece(self, order: PieceRead) -> None:
-        def done(data: bytes | StorageError) -> None:
-            if isinstance(data, StorageError):
+    def read(
+        self,
+        snapshot: OutgoingSnapshot,
+        check: SnapshotCheck,
+        offset: int,
+        size: int,
+        then: Callable[[bytes | None], None],
+    ) -> None:
+        """Reads a piece for the receiver that `check` belongs to, and calls `then` with it.
+
+        If the snapshot is damaged or can't be read, it is given up, and `then` gets None.
+        """
+
+        def done(data: bytes | Exception) -> None:
+            if isinstance(data, Exception) and not snapshot.has_failed:
                 self._world.log(WARNING, f"sending a snapshot was aborted: {data}")
-                self._member.snapshot_sender.on_piece_failed(order)
+                reason = f"it can't read its snapshot: {data}"
+                self._member.outgoing_snapshots.give_up(snapshot, reason, self._world.clock())
+                if snapshot.stored is not None:
+                    self._store_again(snapshot.stored, data)
+            then(None if isinstance(data, Exception) else data)
+
+        self._jobs.run("pieces", partial(self._attempt, lambda: check.read(snapshot.handle, offset, size)), done)
+
+    def _read_piece(self, order: PieceRead) -> None:
+        sender = self._member.snapshot_sender
+
+        def then(data: bytes | None) -> None:
+            if data is None:
+                sender.on_piece_failed(order)
             else:
-                self._member.snapshot_sender.on_piece_read(order, data, self._world.clock())
+                sender.on_piece_read(order, data, self._world.clock())
 
-        def read() -> bytes | StorageError:
-            try:
-                data: bytes = order.source.read(order.offset, order.size)
-            except StorageError as error:
-                if self._storage.failed is not None:
-                    raise
-                return error
-            return data
-
-        self._jobs.run("pieces", read, done)
+        self.read(order.source, self._checks[order.peer], order.offset, order.size, then)
 
     # ------------------------------------------------------------------ receiving
 

@@ -117,5 +117,5 @@ def _snapshot_bytes(leader: Member) -> int:
     size = len(node_lines(leader.state))
     if leader.state_machine is not None:
         size += len(leader.sessions.encode()) + sum(map(len, leader.state_machine.snapshot()))
-    source = leader.snapshot_sender.source
+    source = leader.outgoing_snapshots.newest
     return size if source is None else max(size, source.total)

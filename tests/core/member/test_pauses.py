@@ -159,12 +159,14 @@ def test_new_snapshot_is_sent_if_the_log_after_the_stored_state_is_long(monkeypa
     assert world["a"].machine.snapshots == 2
 
 
-def test_new_snapshot_is_sent_if_the_stored_state_is_damaged(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_damaged_stored_state_is_written_again_and_never_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
     world = with_stored_state(monkeypatch)
     apps = world["a"].disk.apps
     apps.update({name: data.replace(b"xx", b"xy") for name, data in apps.items()})
     join(world)
-    assert world["d"].member.counters["snapshots_refused"] == 2
+    assert "snapshots_refused" not in world["d"].member.counters
+    disk = world["a"].disk
+    assert b"xx" in b"".join(disk.read_app(disk.stored_state.app))  # checks the checksum
 
 
 def test_joiner_restarts_with_a_snapshot_that_does_not_name_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,6 +9,7 @@ from raftfast.core.member import Phase
 from raftfast.core.metadata.entries import MAX_TERMLESS_BYTES, DelVoter, NodeForget, NodeJoin, SetReplicaOf, SlotChange
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.snapshot_format import session_part
+from raftfast.core.orders import SnapshotOrder
 from raftfast.errors import Busy, ClusterReset, Expired, NodeClosed, Rejected, UnknownOutcome
 from raftfast.messages import (
     AddMe,
@@ -603,7 +604,8 @@ def test_snapshot_that_began_before_a_reset_is_not_sent_in_the_new_cluster() -> 
     a = world["a"]
     a.propose(b"x")
     world.settle()
-    capture, old = a.member.capture(), a.member.cluster_id
+    snapshots = a.member.outgoing_snapshots
+    before, old = snapshots.on_begun(a.member.capture(), SnapshotOrder()), a.member.cluster_id
     token = Token()
     a.member.reset(token, world.now)
     world.settle()
@@ -612,8 +614,9 @@ def test_snapshot_that_began_before_a_reset_is_not_sent_in_the_new_cluster() -> 
     assert token.ok
     assert a.member.raft.is_leader
     assert a.member.cluster_id not in (None, old)
-    assert a.member.snapshot_sender.on_built(capture, 100, "old") == ["old"]
-    assert a.member.snapshot_sender.on_built(a.member.capture(), 100, "new") == []
+    snapshots.on_built(before, 100, "old")
+    snapshots.release_unused(world.now)
+    assert (snapshots.newest, a.member.orders.release) == (None, ["old"])
 
 
 def test_new_leader_gives_voters_time_to_answer_before_it_refuses_a_change() -> None:

@@ -8,7 +8,8 @@ import pytest
 
 from lone_member import CLUSTER, FOUNDER, ME, address, alone
 from raftfast.config import Config
-from raftfast.core.replication.install_snapshot_sender import OutgoingSnapshot, SnapshotTransfer
+from raftfast.core.replication.install_snapshot_sender import SnapshotTransfer
+from raftfast.core.replication.outgoing_snapshots import OutgoingSnapshot
 from raftfast.messages import AppendEntries, Hi, PreVoteRequest, ReadIndexNo, Vote
 from wiring import Host, Wiring
 

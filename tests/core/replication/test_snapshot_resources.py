@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from raftfast.core.consensus import Standing
-from raftfast.core.member import Capture, Orders, PieceRead
+from raftfast.core.member import Capture, Orders
+from raftfast.errors import StorageError
 from raftfast.messages import AppendEntries, Message, SnapshotPiece
 from raftfast.runtime.install_snapshot_io import Transfers
 from wiring import Host, Wiring
@@ -174,6 +175,9 @@ def test_leader_deletes_a_snapshot_that_no_transfer_can_use() -> None:
 
 
 def test_snapshot_that_cannot_be_read_is_deleted_and_replaced() -> None:
+    def unreadable(offset: int, size: int) -> bytes:
+        raise StorageError("input/output error")
+
     world = Wiring("abc", **LIMITS)
     a, handles = world["a"], Handles(world["a"])
     c = left_behind(world)
@@ -182,9 +186,12 @@ def test_snapshot_that_cannot_be_read_is_deleted_and_replaced() -> None:
     world.heal()
     world.until(lambda: bool(orders))
     (broken,) = handles.kept
-    a.member.snapshot_sender.on_piece_failed(PieceRead(c.id, broken, 0, PIECE))
-    world.settle()
-    assert handles.kept == []
+    broken.read = unreadable
+    while handles.kept:
+        world.until(lambda: bool(orders) or not handles.kept)
+        if orders:
+            write_one(c, orders)
+            world.settle()
     world.until(lambda: len(handles.written) == 2)
     while orders:
         write_one(c, orders)

@@ -37,6 +37,7 @@ from raftfast.core.replication.install_snapshot_receiver import SnapshotReceiver
 from raftfast.core.replication.install_snapshot_sender import SnapshotSender
 from raftfast.core.replication.links import LinkInfo, Links
 from raftfast.core.replication.message_table import TRAFFIC
+from raftfast.core.replication.outgoing_snapshots import OutgoingSnapshots
 from raftfast.core.replication.proposals import Proposals
 from raftfast.core.replication.read_barriers import Barriers, RemoteRead
 from raftfast.core.severity import CRITICAL
@@ -90,7 +91,8 @@ class Member(Context):
         self.changes = PendingChanges(self, self.links, self.proposals)
         self.peers = Peers(self, self.links, self.changes)
         self.barriers = Barriers(config, self.answers.append, self._refuse_read)
-        self.snapshot_sender = SnapshotSender(self, self.links)
+        self.outgoing_snapshots = OutgoingSnapshots(self)
+        self.snapshot_sender = SnapshotSender(self, self.links, self.outgoing_snapshots)
         self.snapshot_receiver = SnapshotReceiver(self, self.links)
         drops = (self.peers.reread, self.snapshot_receiver.give_up, self.snapshot_sender.reset, self._drop_state)
         self.lifecycle = Lifecycle(

@@ -1,25 +1,26 @@
 """The snapshots that this leader sends: one transfer per member, which resumes where the receiver says (PROTOCOL 7).
 
-A snapshot is written completely before it is sent. The node writes it, and reads the pieces that this file orders.
+The snapshots come from `OutgoingSnapshots`. The node reads the pieces that this file orders.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 from raftfast.config import Config
 from raftfast.core.consensus import Progress, ProgressState
 from raftfast.core.consensus.leading import Leadership
 from raftfast.core.context import Context
-from raftfast.core.orders import Capture, PieceRead
+from raftfast.core.orders import PieceRead, SnapshotOrder
 from raftfast.messages import InstallSnapshot, Message, SnapshotAck, SnapshotPiece
 
 from .links import Links
+from .outgoing_snapshots import OutgoingSnapshot, OutgoingSnapshots
 
-__all__ = ["OutgoingSnapshot", "SnapshotSender", "SnapshotTransfer"]
+__all__ = ["SnapshotSender", "SnapshotTransfer"]
 
 _MAX_TAIL_FACTOR = 64
 
@@ -28,22 +29,6 @@ _MIN_WINDOW_BYTES = 32 << 10
 
 _FRAME_MARGIN = 256
 """More than the size of the frame's header and the first line of INSTALL_SNAPSHOT."""
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class OutgoingSnapshot:
-    """A snapshot that is ready to be sent. `members` are the ids of the nodes that it names.
-
-    Its `total` bytes can be read through `handle`, which is opaque here. `is_stored` means that they are those of
-    the stored state. Such a snapshot also serves members that have joined after it.
-    """
-
-    index: int
-    term: int
-    members: frozenset[str]
-    total: int
-    handle: Any
-    is_stored: bool = False
 
 
 @dataclass(slots=True)
@@ -99,27 +84,22 @@ class SnapshotTransfer:
         window = config.snapshot_inflight * piece_bytes
         while not self.asking and self.sent < self.source.total and self.sent - self.wanted < window:
             size = min(piece_bytes, self.source.total - self.sent)
-            reads.append(PieceRead(peer, self.source.handle, self.sent, size))
+            reads.append(PieceRead(peer, self.source, self.sent, size))
             self.sent += size
         return reads
 
 
 class SnapshotSender:
-    """The newest snapshot, and a transfer to each member that needs one.
+    """A transfer to each member that needs a snapshot."""
 
-    New transfers may start from the newest snapshot as long as the log still has the entries after it. Older snapshots
-    are kept while transfers use them.
-    """
-
-    def __init__(self, context: Context, links: Links) -> None:
+    def __init__(self, context: Context, links: Links, snapshots: OutgoingSnapshots) -> None:
         self._context = context
         self._links = links
+        self._snapshots = snapshots
         self.running: dict[str, SnapshotTransfer] = {}
-        self.source: OutgoingSnapshot | None = None
-        self._retired: list[OutgoingSnapshot] = []
-        self._building = False
-        self._refusals = 0
-        """How often a link has ended after all of `source` was sent."""
+        snapshots.senders.append(lambda: (transfer.source for transfer in self.running.values()))
+        self._refused: OutgoingSnapshot | None = None
+        """The stored state, if a link has ended after all of it was sent."""
         self._not_before: dict[str, float] = {}
         """When the next transfer to a member may start."""
         self._tail_factor = 1
@@ -129,54 +109,15 @@ class SnapshotSender:
         transfer = self.running.get(peer)
         return None if transfer is None else 100 * transfer.wanted // max(transfer.source.total, 1)
 
-    # ------------------------------------------------------------------ snapshots
-
-    def on_built(self, capture: Capture, total: int, handle: Any, *, is_stored: bool = False) -> list[Any]:
-        """Takes the snapshot that was ordered and is written now. Returns the handles that can be released.
-
-        Transfers that use the previous snapshot continue. Otherwise a slow member would start again whenever another
-        one joins.
-        """
-        self._building = False
-        # After a RESET meanwhile, this is the state of the cluster that the node has left.
-        if capture.image.cluster_id != self._context.cluster_id:
-            return [handle]
-        members = frozenset(record.id for record in capture.image.nodes)
-        self._replace(OutgoingSnapshot(capture.index, capture.term, members, total, handle, is_stored))
-        self._context.orders.busy = True
-        return self._unused()
-
-    def on_build_failed(self) -> None:
-        self._building = False
-
-    def _replace(self, source: OutgoingSnapshot | None) -> None:
-        """Replaces the newest snapshot. No new transfer starts from the old one."""
-        if self.source is not None:
-            self._retired.append(self.source)
-        self.source = source
-        self._refusals = 0
-
-    def _unused(self) -> list[Any]:
-        """Returns the handles of older snapshots that no transfer uses any more."""
-        used = {transfer.source for transfer in self.running.values()}
-        free = [source.handle for source in self._retired if source not in used]
-        self._retired = [source for source in self._retired if source in used]
-        return free
-
     def stop(self) -> None:
-        """Ends all transfers, because this node no longer leads.
-
-        It keeps the newest snapshot, and also one that is still being written. If writing takes so long that leaders
-        lose their term over it, starting again in each term would never finish.
-        """
+        """Ends all transfers, because this node no longer leads."""
         self.running.clear()
         self._not_before.clear()
 
     def reset(self) -> None:
         """Drops all snapshots, because the log was replaced."""
         self.stop()
-        self._replace(None)
-        self._context.orders.release += self._unused()
+        self._snapshots.reset()
 
     # ------------------------------------------------------------------ transfers
 
@@ -187,10 +128,7 @@ class SnapshotSender:
         """
         context = self._context
         boundary = context.raft.log.boundary_index
-        if self.source is not None and self.source.index < boundary:
-            self._replace(None)
-        if self._retired:
-            context.orders.release += self._unused()
+        self._snapshots.release_unused(now)
         if leadership is None or not (peers or self.running):
             return
         for peer, transfer in list(self.running.items()):
@@ -214,20 +152,20 @@ class SnapshotSender:
             # a peer without rounds gets one message at a time, so that it is clear what it answers
             if is_waiting or not leadership.peers[peer].may_heartbeat():
                 continue
-            source = self.source
-            if source is not None and peer in (context.state.nodes if source.is_stored else source.members):
+            source = self._snapshots.newest
+            if source is not None and peer in (context.state.nodes if source.stored else source.members):
                 self._begin(leadership, peer, source, now)
-            elif not self._building and peer in context.state.nodes:
-                self._building = True
-                context.orders.build_snapshot = True
+            elif peer in context.state.nodes:
+                self._snapshots.order(SnapshotOrder())
 
     def _begin(self, leadership: Leadership, peer: str, source: OutgoingSnapshot, now: float) -> None:
         context = self._context
         transfer = self.running[peer] = SnapshotTransfer(source, now)
+        source.kept_until = math.inf  # so that the transfer can resume after any interruption
         leadership.on_snapshot_began(peer, source.index)
         if context.state_machine is None and source.total <= context.config.max_frame - _FRAME_MARGIN:
             transfer.answered(source.total, now)  # in Valkey's form, because it fits in one frame
-            context.orders.piece_reads.append(PieceRead(peer, source.handle, 0, source.total))
+            context.orders.piece_reads.append(PieceRead(peer, source, 0, source.total))
         else:
             self._send_piece(peer, source, 0, b"", now)  # an empty piece asks the receiver where to start
 
@@ -258,7 +196,7 @@ class SnapshotSender:
         """Sends the bytes of a piece that was ordered."""
         context = self._context
         transfer = self.running.get(order.peer)
-        if transfer is None or transfer.source.handle is not order.source or not context.raft.is_leader:
+        if transfer is None or transfer.source is not order.source or not context.raft.is_leader:
             return
         source = transfer.source
         if context.state_machine is None and len(data) == source.total:
@@ -272,12 +210,10 @@ class SnapshotSender:
             self._send_piece(order.peer, source, order.offset, data, now)
 
     def on_piece_failed(self, order: PieceRead) -> None:
-        """Gives up a snapshot of which a piece cannot be read. Members that need it get another one from the start."""
+        """Ends the transfers of a snapshot that was given up. Their members get another one from the start."""
         for peer, transfer in list(self.running.items()):
-            if transfer.source.handle is order.source:
+            if transfer.source is order.source:
                 self._end(peer, self._context.now + self._context.config.node_timeout)
-        if self.source is not None and self.source.handle is order.source:
-            self._replace(None)
 
     def on_ack(self, peer: str, ack: SnapshotAck) -> None:
         """Continues with the offset that a receiver asks for."""
@@ -304,7 +240,7 @@ class SnapshotSender:
         if transfer is not None:
             is_sent = transfer.sent == transfer.source.total
             self._end(peer, self._context.now + self._context.config.node_timeout / 4 if is_sent else 0.0)
-            if is_sent and transfer.source is self.source and self.source.is_stored:
-                self._refusals += 1
-                if self._refusals > 1:  # the file may be damaged, while the state in memory is not
-                    self._replace(None)
+            if is_sent and transfer.source.stored is not None:
+                if self._refused is transfer.source:  # a snapshot of the state in memory may fare better
+                    self._snapshots.give_up(transfer.source, "a member refuses its snapshot", self._context.now)
+                self._refused = transfer.source

@@ -12,7 +12,7 @@ from .disk import Disk
 from .folder import CONF_NAME, LOCK_NAME, FolderInUse, check_app, refuse_if_in_use
 from .log_store import Loaded, Storage
 from .repair import copy_aside, repair_tail
-from .snapshot_files import IncomingSnapshot, SnapshotFile, SnapshotHead
+from .snapshot_files import IncomingSnapshot, SnapshotCheck, SnapshotFile, SnapshotHead
 
 __all__ = [
     "CONF_NAME",
@@ -24,6 +24,7 @@ __all__ = [
     "FolderInUse",
     "IncomingSnapshot",
     "Loaded",
+    "SnapshotCheck",
     "SnapshotFile",
     "SnapshotHead",
     "Storage",

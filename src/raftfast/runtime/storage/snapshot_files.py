@@ -11,12 +11,13 @@ import os
 import re
 
 from raftfast.errors import SnapshotError, StorageError
+from raftfast.hot import nodesconf
 from raftfast.records import AppFile
 
 from .disk import error_at, read_exactly
 from .folder import AppWriter, Folder
 
-__all__ = ["IncomingSnapshot", "SnapshotFile", "SnapshotHead", "app_line"]
+__all__ = ["IncomingSnapshot", "SnapshotCheck", "SnapshotFile", "SnapshotHead", "app_line"]
 
 _APP_LINE = re.compile(rb"app (0|[1-9][0-9]{0,19}) ([0-9a-f]{16})\n")
 _APP_LINE_BYTES = len("app 18446744073709551615 0123456789abcdef\n")
@@ -149,6 +150,34 @@ class SnapshotHead:
             raise SnapshotError("the snapshot ends within a line")
         if self.app_length is not None and crc != self.app_crc:
             raise SnapshotError(f"the app state has the checksum {crc:016x}, not {self.app_crc:016x}")
+
+
+class SnapshotCheck:
+    """Checks the bytes that are read for one receiver, so that a damaged snapshot never arrives completely."""
+
+    def __init__(self) -> None:
+        self._file: SnapshotFile | None = None
+        self._head = SnapshotHead(0)
+        self._checked = 0
+        self._crc = 0
+
+    def read(self, file: SnapshotFile, offset: int, size: int) -> bytes:
+        """Does what `file.read` does. Raises SnapshotError in place of the last piece if the checksum is wrong.
+
+        Pieces may be read again. A transfer that does not begin at offset 0 is checked only by its receiver.
+        """
+        data = file.read(offset, size)
+        if not offset:
+            self._file = file
+            self._head = SnapshotHead(file.total)
+            self._checked = 0
+            self._crc = 0
+        if file is self._file and offset <= self._checked < offset + len(data):
+            self._crc = nodesconf.crc64(self._head.feed(data[self._checked - offset :]), self._crc)
+            self._checked = offset + len(data)
+            if self._checked == file.total:
+                self._head.check(self._crc)
+        return data
 
 
 class IncomingSnapshot:

@@ -1,0 +1,126 @@
+"""What a member sends to one client: committed entries, and a snapshot if the log lacks some (PROTOCOL 17.2).
+
+Members and clients get the same snapshots (`OutgoingSnapshots`), but in different frames. A member asks for each offset
+and relies on its leader to keep the log meanwhile. A client gets the later entries along with the pieces. So its member
+keeps nothing for it but one window of unsent bytes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol
+
+from raftfast.core.member import Member
+from raftfast.core.orders import SnapshotOrder
+from raftfast.core.replication.feed_messages import BEGIN, PIECE, WINDOW_BYTES, module
+from raftfast.core.replication.outgoing_snapshots import OutgoingSnapshot
+from raftfast.messages import AppendEntries
+
+from .install_snapshot_io import Transfers
+from .storage import SnapshotCheck
+from .world import Link, World
+
+__all__ = ["Stream", "StreamOwner"]
+
+_PART_BYTES = WINDOW_BYTES // 4
+"""Bytes of entries, or of a snapshot, in one message."""
+
+
+class StreamOwner(Protocol):
+    """The parts and calls of the driver that a `Stream` uses."""
+
+    member: Member
+    transfers: Transfers
+    world: World
+
+    def schedule(self) -> None: ...
+
+
+class Stream:
+    """The entries and pieces on the link of one client."""
+
+    def __init__(self, driver: StreamOwner, link: Link, refuse: Callable[[str], None]) -> None:
+        """`refuse` is called with the reason if the client needs a snapshot that this member can't make."""
+        self.after: int | None = None
+        """The last entry that the client has or was sent. None while it does not follow this member."""
+        self.needs_state = False
+        """Whether the client waits for a snapshot to begin."""
+        self.sent = 0
+        self.acknowledged = 0
+        """Bytes of entries and pieces, like `sent`."""
+        self.snapshot: OutgoingSnapshot | None = None
+        self._driver = driver
+        self._member = driver.member
+        self._link = link
+        self._refuse = refuse
+        self._check = SnapshotCheck()
+        self._offset = 0
+        self._is_reading = False
+
+    def stop(self) -> None:
+        """Sends nothing more."""
+        self.after = self.snapshot = None
+
+    @property
+    def _has_window_space(self) -> bool:
+        return self.sent - self.acknowledged < WINDOW_BYTES
+
+    def send(self) -> bool:
+        """Sends what the client lacks, as far as its window allows. Returns whether there were entries."""
+        member = self._member
+        raft = member.raft
+        log = raft.log
+        if self.after is None or not self._has_window_space:
+            return False
+        if self.snapshot is not None and self.snapshot.has_failed:
+            self.after = self.snapshot.index  # the client has applied nothing after it
+            self.needs_state = True
+        if self.needs_state or self.after < log.boundary_index:
+            self._begin_snapshot(max(self.after, log.boundary_index))
+        if self.needs_state:
+            return False
+        self._read_piece()
+        before = self.after
+        while self.after < raft.commit_index and self._has_window_space:
+            terms, lines = log.entries(self.after + 1, raft.commit_index + 1, _PART_BYTES)
+            previous = (self.after, log.term_at(self.after))
+            self.after += len(lines)
+            self.sent += sum(map(len, lines))
+            self._link.send(AppendEntries(member.node_id, raft.current_term, *previous, self.after, terms, lines))
+        return self.after > before
+
+    def _begin_snapshot(self, least_index: int) -> None:
+        """Begins a snapshot if there is one. Otherwise orders one, unless this member must catch up first."""
+        member = self._member
+        snapshots = member.outgoing_snapshots
+        now = self._driver.world.clock()
+        snapshot = self.snapshot = snapshots.share_with_client(least_index, now)
+        self.needs_state = snapshot is None
+        if snapshot is not None:
+            self.after = snapshot.index
+            self._offset = 0
+            self._link.send(module(BEGIN, b"%d %d" % (snapshot.index, snapshot.term)))
+        elif reason := snapshots.recent_failure(now):  # each attempt may pause this member
+            self._refuse(reason)
+        elif member.raft.last_applied >= max(least_index, member.ahead.index) and not member.installing:
+            snapshots.order(SnapshotOrder(least_index, is_for_member=False))
+            self._driver.schedule()
+
+    def _read_piece(self) -> None:
+        snapshot = self.snapshot
+        if snapshot is not None and snapshot.handle is not None and not self._is_reading:
+            self._is_reading = True
+            then = partial(self._on_piece, snapshot)
+            self._driver.transfers.read(snapshot, self._check, self._offset, _PART_BYTES, then)
+
+    def _on_piece(self, snapshot: OutgoingSnapshot, data: bytes | None) -> None:
+        self._is_reading = False
+        if data is not None and snapshot is self.snapshot:
+            self._offset += len(data)
+            self.sent += len(data)
+            self._link.send(module(PIECE, data))
+            if self._offset == snapshot.total:
+                self.snapshot = None
+                self._link.send(module(PIECE))
+        self.send()
