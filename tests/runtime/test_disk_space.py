@@ -252,7 +252,7 @@ def test_snapshot_waits_until_its_receiver_has_disk_space(run, tmp_path: Path, r
     run(main())
 
 
-def test_leader_without_disk_space_sends_its_snapshot_later(run, tmp_path: Path, room: Room, monkeypatch) -> None:
+def test_leader_without_disk_space_sends_its_snapshot_later(run, tmp_path: Path, room: Room) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 0, disk_reserve_bytes=RESERVE, trim_keep=1, node_timeout=2.0) as cluster:
             (leader,) = await cluster.start(0)
@@ -260,14 +260,10 @@ def test_leader_without_disk_space_sends_its_snapshot_later(run, tmp_path: Path,
             await cluster.until(lambda: leader.status().boundary_index > 2, "the log is trimmed")
             room.set(leader, 10)
             await cluster.until(lambda: short(leader), "the shortage is noticed")
-            asked = []
-            failed = leader._engine.member.snapshot_sender.on_build_failed
-            monkeypatch.setattr(
-                leader._engine.member.snapshot_sender, "on_build_failed", lambda: (asked.append(1), failed())
-            )
+            snapshots = leader._engine.member.outgoing_snapshots
             (newcomer,) = await cluster.start(1)
             await meet(leader, newcomer)
-            await cluster.until(lambda: bool(asked), "a snapshot is wanted")
+            await cluster.until(lambda: snapshots.recent_failure(leader._engine.clock()), "a snapshot is wanted")
             assert running(leader)
             room.set(leader, PLENTY)
             await cluster.until(lambda: newcomer.status().standing == "member", "the newcomer joins")
