@@ -17,6 +17,7 @@ from .core.metadata.view import ClusterView
 from .errors import (
     Busy,
     ClusterReset,
+    ClusterRestored,
     CommandFailed,
     Compacted,
     ConfigError,
@@ -78,6 +79,7 @@ __all__ = [
     "Change",
     "ClusterMember",
     "ClusterReset",
+    "ClusterRestored",
     "ClusterView",
     "CommandFailed",
     "Compacted",

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Busy",
     "ClusterReset",
+    "ClusterRestored",
     "CommandFailed",
     "Compacted",
     "ConfigError",
@@ -137,6 +138,13 @@ class Replaced(NodeClosed):
     """The cluster has replaced or forgotten this node, so its folder can't be used any more.
 
     To rejoin the cluster as a new node, start with an empty folder.
+    """
+
+
+class ClusterRestored(NodeClosed):
+    """The cluster was restored or recovered, and this process has a copy of the state from before that.
+
+    The process's locks, jobs and revisions mean nothing to the restored cluster. Start the process again.
     """
 
 

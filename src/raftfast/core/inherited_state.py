@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-__all__ = ["Ahead"]
+from raftfast.errors import ClusterRestored
+
+from .metadata.lineage import Lineage
+
+__all__ = ["Ahead", "restored"]
+
+
+def restored(finding: str) -> ClusterRestored:
+    """Returns the error that ends a process whose copy of the state belongs to another history."""
+    return ClusterRestored(f"{finding}: the cluster was probably restored or recovered, so start this process again")
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,3 +26,13 @@ class Ahead:
     index: int = 0
     cluster_id: str | None = None
     level: int = 1
+    lineage: Lineage = field(default_factory=Lineage)
+
+    def check(self, cluster_id: str | None, lineage: Lineage, applied: int) -> None:
+        """Raises ClusterRestored if a state at the index `applied` belongs to another history (PROTOCOL 18)."""
+        if not self.index:
+            return
+        if cluster_id != self.cluster_id:
+            raise restored("the folder belongs to another cluster than the state of this process")
+        if lineage.contradicts(self.lineage, min(applied, self.index)):
+            raise restored("the folder has another history than the state of this process")

@@ -129,9 +129,10 @@ def restore(file: str, directory: str, disk: Disk | None = None) -> Restored:
         def refuse_node(conf: NodesConf) -> None:
             raise StorageError(f"{directory} is not empty, it has a node: restore the backup into an empty folder")
 
-        storage, _ = Storage.open(directory, disk=disk, check=refuse_node, claims=True)  # as a start does
+        storage, _ = Storage.open(directory, disk=disk, check=refuse_node)
         app = None
         try:
+            storage.refuse_if_lost()
             if pieces is not None:
                 app = storage.write_app(head.index, pieces)
             stored, hard_state = restored_state(identity, head, state, app)

@@ -173,8 +173,9 @@ class Feeds:
         raft = member.raft
         limits = [config.session_window, config.session_result_bytes, config.max_sessions]
         place = (raft.current_term, raft.leader_id, raft.last_applied)
+        stamps = member.state.lineage.text if poll.after is None else None
         feed.link.send(
-            FeedOffer(member.node_id, member.cluster_id, trouble, *place, limits, member.next_level).encode()
+            FeedOffer(member.node_id, member.cluster_id, trouble, *place, limits, member.next_level, stamps).encode()
         )
         stream.send()
 

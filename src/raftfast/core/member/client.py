@@ -14,6 +14,8 @@ from typing import NoReturn
 from raftfast import messages as m
 from raftfast.config import Config
 from raftfast.core.consensus import RandomSource, Standing
+from raftfast.core.inherited_state import Ahead, restored
+from raftfast.core.metadata.lineage import Lineage
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.state import ClusterState
 from raftfast.core.orders import Orders
@@ -31,11 +33,12 @@ from raftfast.core.replication.feed_messages import (
     module,
 )
 from raftfast.core.replication.links import LinkInfo
-from raftfast.errors import InvariantViolation, Rejected, StorageError
+from raftfast.errors import Rejected, StorageError
 from raftfast.records import Address, HardState
 from raftfast.statemachine import StateMachine
 from raftfast.version import since
 
+from .history_check import HistoryCheck
 from .member import Member
 
 __all__ = ["HOME", "FeedClient"]
@@ -116,6 +119,7 @@ class FeedClient(Member):
         self._offered_level = since.CLIENTS
         """The level of the next command, as the member has told it. The entry that raises the level may still come."""
         self._is_stopped = False
+        self._history = HistoryCheck(self)
 
     @property
     def phase(self) -> Phase:
@@ -188,16 +192,19 @@ class FeedClient(Member):
         if key == HOME and offer.node_id != self._home_id:
             self._close(source, "another node has its port")
             return
-        if not offer.waits_for and self.cluster_id not in (None, offer.cluster_id):
-            self._on_refusal(source, "it belongs to another cluster than this client's copy: start the client again")
+        current = self._source
+        is_served = current is not None and current.serves
+        is_new = not offer.waits_for and source is not current
+        is_loading = self._installs > 0 or (bool(self._pieces) and not self._needs_state)  # its stamps are unknown
+        if is_new and not is_loading and (reason := self._history.refusal(key, offer, is_served)):
+            self._on_refusal(source, reason)
             return
         source.offer = offer
         source.info.node_id = offer.node_id
         self._refusals.pop(key, None)
         self._unserved_reasons[key] = offer.waits_for or "connected"
         self.orders.identified.append(source.info.link)
-        current = self._source
-        if source.serves and source is not current:
+        if is_new and not is_loading:
             is_nearer = key == HOME and not self.installing
             if current is None or not current.serves or (is_nearer and current.info.node_id != offer.node_id):
                 self._follow(source, offer)
@@ -217,6 +224,9 @@ class FeedClient(Member):
         self.cluster_id = offer.cluster_id
         self.config.change_session_limits(*offer.limits)
         self._refusals.clear()
+        self._history.on_follow()
+        if self.raft.last_applied and (self._needs_state or not self._history.can_compare(offer)):
+            self._on_snapshot_begin(self.raft.last_applied, 0)  # drops what came of another one, and all after it
         self._current_at = offer.applied
         self._poll(source)
         self.proposals.send_all_again()
@@ -248,6 +258,7 @@ class FeedClient(Member):
             if type(message) is m.Module and message.type == OFFER:
                 try:
                     offer = FeedOffer.decode(message.data)
+                    Lineage.parse(offer.stamps or "")
                 except ValueError:
                     self._close(source, "its offer is malformed")
                 else:
@@ -266,6 +277,7 @@ class FeedClient(Member):
             case m.Module(type=kind) if kind == PIECE:
                 self._on_piece(source, message.data)
             case m.ReadIndexOk():
+                self._history.on_read_confirmed(message.number, message.index)
                 self.barriers.on_confirmed(message.number, message.index)
             case m.ReadIndexNo():
                 self.barriers.on_refused(message.number, self.now + self.config.heartbeat_interval)
@@ -277,7 +289,7 @@ class FeedClient(Member):
     def _on_entries(self, source: _Upstream, message: m.AppendEntries) -> None:
         log = self.raft.log
         if (message.prev_log_index, message.prev_log_term) != (log.last_index, log.last_term):
-            raise InvariantViolation(f"{source.info.target} has another log than this client has applied")
+            raise restored(f"{source.info.target} has another log than this client has applied")
         log.extend(message.terms, message.lines)
         self.raft.commit_index = log.last_index
         source.received += sum(map(len, message.lines))
@@ -377,7 +389,9 @@ class FeedClient(Member):
             sends += [(link, m.Propose(entry)) for entry in self.proposals.take_unsent(0, now)]
             self.orders.busy |= self.proposals.has_unsent
         if self.barriers.may_ask(now):
-            sends.append((link, m.ReadIndex(self.barriers.begin_request())))
+            number = self.barriers.begin_request()
+            self._history.on_read_asked(number)
+            sends.append((link, m.ReadIndex(number)))
         if source.received - source.acknowledged >= WINDOW_BYTES // 4 and self._has_capacity:
             self._poll(source)
 
@@ -412,12 +426,15 @@ class FeedClient(Member):
     def is_ahead_of(self, origin: Origin) -> bool:
         """Returns whether this client's copy is at least as new as the state that a folder has stored.
 
-        Raises StorageError if the folder belongs to another cluster.
+        Raises StorageError if the folder belongs to another cluster, and ClusterRestored if it has another history.
         """
         if not self.raft.last_applied:
             return False
         if origin.cluster_id != self.cluster_id and (origin.cluster_id is not None or not self.names.listed):
             raise StorageError("the folder belongs to another cluster than the state of this process")
+        if origin.last_applied:
+            own = Ahead(self.raft.last_applied, self.cluster_id, self.state.level, self.state.lineage)
+            own.check(origin.cluster_id, origin.state.lineage, origin.last_applied)
         return self.raft.last_applied >= origin.last_applied
 
     def stop_following(self) -> None:

@@ -67,6 +67,7 @@ class FeedOffer(NamedTuple):
     - `applied`: the index of its last applied entry.
     - `limits`: its `session_window`, `session_result_bytes` and `max_sessions`.
     - `level`: the level at which the next command will be applied.
+    - `stamps`: its lineage as text (PROTOCOL 18). None if the client follows it already.
     """
 
     node_id: str
@@ -77,6 +78,7 @@ class FeedOffer(NamedTuple):
     applied: int
     limits: list[int]
     level: int = since.CLIENTS
+    stamps: str | None = None
 
     def encode(self) -> Module:
         return module(OFFER, json.dumps(self._asdict()).encode())
@@ -88,7 +90,7 @@ class FeedOffer(NamedTuple):
         return cls(
             *_fields(
                 data, node_id=str, cluster_id=optional, waits_for=str, term=int, leader_id=optional, applied=int,
-                limits=list, level=int,
+                limits=list, level=int, stamps=optional,
             )
         )  # fmt: skip
 

@@ -148,7 +148,7 @@ class Storage(Folder):
             raise StorageError(f"{self.path} is in use by another process")
         data = read_exactly(self.disk, fd, self.disk.size(fd), 0)
         if claims and not data:
-            self._refuse_if_lost()
+            self.refuse_if_lost()
         if claims:
             self.claim(is_fresh=not data)
         if not data:
@@ -176,7 +176,7 @@ class Storage(Folder):
             self._made_here = True
             return fd
 
-    def _refuse_if_lost(self) -> None:
+    def refuse_if_lost(self) -> None:
         """Raises StorageError if the node's file is missing but app state files exist.
 
         A node stores its file before any app state, so the file was lost. The first rewrite would remove the app state
