@@ -6,7 +6,8 @@ A compaction has two jobs. The "state" worker writes the app state file, and the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -28,10 +29,16 @@ __all__ = ["Compaction", "try_storing"]
 
 
 _MIN_RETRY_DELAY = 1.0
-"""Seconds after a failed attempt to write the state before the next one may begin."""
+"""Seconds after an attempt to write the state that failed, or may have freed little, before the next one begins."""
 
-_EARLIER = 4
-"""While the disk is short of space, the file is rewritten when its log is this many times smaller than usual."""
+_MAX_REPLAY_SECONDS = 3.0
+"""Seconds that applying the log may have taken before a compaction is due, because a start would take as long."""
+
+_REPLAY_FACTOR = 4
+"""Applying must also have taken this many times as long as a compaction does."""
+
+_GUESSED_BYTES_PER_SECOND = 50 << 20
+"""How fast a state is assumed to be stored until a compaction has been timed."""
 
 _MIN_SENT_STATE = 4 << 20
 """Bytes of a stored state from which the log after it is kept in memory. A smaller snapshot is quickly made again."""
@@ -71,6 +78,8 @@ class Compaction:
     ) -> None:
         self.in_progress: Capture | None = None
         """The state that is being stored to replace the log."""
+        self.replay_seconds = 0.0
+        """How long it took to apply the entries after the stored state. The driver adds to it."""
         self._jobs = jobs
         self._member = member
         self._storage = storage
@@ -82,7 +91,13 @@ class Compaction:
         self._is_filling = False
         """Whether a job that makes the file a filled one is waiting or running."""
         self._started_at = 0.0
-        self._retry_at = float("-inf")
+        self._duration: float | None = None
+        """Seconds that the last compaction took."""
+        self._retry_at = -math.inf
+        self._rested_at = -math.inf
+        """Until then, a compaction that frees less than it writes starts only if the disk can't do without it."""
+        self._was_in_vain = False
+        """Whether the present shortage has outlasted a compaction."""
         self._waiting_since: float | None = None
         """Since when a compaction has waited for its turn to pause."""
         self._stored_app_bytes = self._app_bytes()
@@ -99,13 +114,16 @@ class Compaction:
             self._fill_ahead()
 
     def tick(self) -> None:
-        """Tries again to start a compaction that waits for its turn to pause."""
-        if self._waiting_since is not None:
-            self.start_if_grown()
+        """Starts a compaction that has waited for its turn to pause, or that is due by the time of applying."""
+        if self._waiting_since is not None or self._replay_is_long():
+            self.start_if_due()
 
-    def start_if_grown(self) -> None:
-        """Starts a compaction if it frees enough space."""
-        if self.in_progress is None and not self._member.installing and self._file_has_grown():
+    def start_if_due(self) -> None:
+        """Starts a compaction if the log is large, takes long to apply, or uses space that the disk lacks."""
+        member = self._member
+        is_possible = self.in_progress is None and not member.installing
+        is_possible = is_possible and member.raft.last_applied > self._storage.stored_index
+        if is_possible and (self._file_has_grown() or self._replay_is_long() or self._disk_needs_it()):
             self._start_in_turn()
         elif not self._wants_rewrite:
             self._waiting_since = None
@@ -134,16 +152,42 @@ class Compaction:
         """
         config = self._member.config
         storage = self._storage
-        raft = self._member.raft
-        deleted = max(0, (self._stored_app_bytes or 0) - (self._app_bytes() or 0))
-        gone, kept = storage.bytes_up_to(raft.last_applied)
-        least = config.rewrite_min_bytes
-        factor = config.rewrite_factor
-        if self._space.shortage:
-            least = min(least, config.disk_reserve_bytes) // _EARLIER
-            factor = factor / _EARLIER
-        limit = max(least, factor * (storage.state_bytes - deleted), kept)
-        return gone + deleted > limit and raft.last_applied > storage.stored_index
+        deleted = max(0, -self._growth())
+        gone, kept = storage.bytes_up_to(self._member.raft.last_applied)
+        return gone + deleted > max(
+            config.rewrite_min_bytes, config.rewrite_factor * (storage.state_bytes - deleted), kept
+        )
+
+    def _replay_is_long(self) -> bool:
+        """Returns whether a start would spend much more time on the log than a compaction takes."""
+        if self.replay_seconds < _MAX_REPLAY_SECONDS:
+            return False
+        guess = self._storage.state_bytes / _GUESSED_BYTES_PER_SECOND
+        return self.replay_seconds >= _REPLAY_FACTOR * (guess if self._duration is None else self._duration)
+
+    def _disk_needs_it(self) -> bool:
+        """Returns whether a compaction may prevent or end a shortage, or must begin while it still fits.
+
+        No least size of the log applies here, because a shortage keeps the log from growing.
+        """
+        space = self._space
+        storage = self._storage
+        if space.free is None:
+            return False
+        gone, kept = storage.bytes_up_to(self._member.raft.last_applied)
+        growth = self._growth()
+        freed = gone - growth
+        is_worth_it = freed > storage.state_bytes or self._world.clock() >= self._rested_at
+        if not space.shortage:
+            self._was_in_vain = False
+            return is_worth_it and freed > space.spare_bytes
+        room = space.free - space.min_free_bytes - (storage.state_bytes + growth + kept)
+        if freed > max(0, room) and (room > 0 or is_worth_it):
+            return True
+        # If the state does not tell its size, only an attempt shows how much it has shrunk.
+        least = (self._app_bytes() or 0) + kept
+        may_end_it = space.free + storage.rewrite_bytes - least >= space.reserve_bytes + least
+        return may_end_it and (is_worth_it or not self._was_in_vain)
 
     def restore_lost_files(self) -> None:
         """Writes the files of the node again after the folder, or a file in it, was removed.
@@ -177,7 +221,8 @@ class Compaction:
         reset_count = member.raft.reset_count
         ready = not member.phase.is_outside and not member.installing
         began = self._world.clock()
-        ready = ready and self.may_write_state(began, self._app_bytes())
+        max_bytes = self._max_state_bytes()
+        ready = ready and began >= self._retry_at and max_bytes > 0
         if self.in_progress is not None or not ready or member.raft.last_applied < self._storage.stored_index + moves:
             return False
         self._wants_rewrite = False
@@ -187,18 +232,20 @@ class Compaction:
             self.postpone(error, began)
             return False
         self._started_at = began
+        self.replay_seconds = 0.0
         self._stored_app_bytes = self._app_bytes()
 
         def write() -> AppFile | None:
             if capture.app_pieces is None:
                 return None
-            return self._storage.write_app(capture.index, capture.app_pieces, lambda: self._member.closed)
+            pieces = self._counted(capture.app_pieces, max_bytes)
+            return self._storage.write_app(capture.index, pieces, lambda: self._member.closed)
 
         def queue(app: AppFile | Exception | None) -> None:
             if isinstance(app, Exception):
                 self._end(app, None)
             elif member.raft.reset_count != reset_count:  # the node has stepped down meanwhile
-                self.in_progress = None
+                self._end(None, None)
                 if app is not None:
                     self.discard_app(app)
             else:
@@ -208,10 +255,36 @@ class Compaction:
         self._jobs.run_state(lambda: try_storing(self._storage, write), queue, capture.live)
         return True
 
+    def _max_state_bytes(self) -> float:
+        """Returns how many bytes of state a compaction may write before it gives up. 0 if it must not begin.
+
+        A state of unknown size has seldom grown by the whole log. So it is tried, but must leave space for the log.
+        """
+        space = self._space
+        size = self._app_bytes()
+        if space.free is None or self._fits(size):
+            return math.inf
+        if size is not None or (space.is_full and not space.fits(2 * self._storage.state_bytes)):
+            return 0
+        return space.free - min(space.free // 2, space.min_free_bytes)
+
+    def _counted(self, pieces: Iterable[bytes], max_bytes: float) -> Iterator[bytes]:
+        """Yields the pieces of a state, and counts them for `DiskSpace`. Raises StorageError after `max_bytes`."""
+        for piece in pieces:
+            self._space.rewritten_bytes += len(piece)
+            if self._space.rewritten_bytes > max_bytes:
+                raise StorageError(f"{self._storage.path}: the disk has space for only {max_bytes} bytes of it")
+            yield piece
+
     def _end(self, error: Exception | None, app: AppFile | None) -> None:
         """Ends a compaction. After an `error` a later turn tries again."""
         self.in_progress = None
-        if error is not None:
+        self._space.rewritten_bytes = 0
+        if error is None:
+            self._duration = self._world.clock() - self._started_at
+            self._rested_at = self._end_of_delay(self._started_at)
+            self._was_in_vain = bool(self._space.shortage)
+        else:
             self._wants_rewrite = True
             self.postpone(error, self._started_at)
             if app is not None:
@@ -241,6 +314,8 @@ class Compaction:
         if rewrite.image is not None:
             work = partial(self._storage.rewrite, self.complete_image(rewrite.image), rewrite.keep_above)
         error: Exception | None = try_storing(self._storage, work)
+        if rewrite.image is not None and error is None:
+            self._space.rewritten_bytes = 0
         self._space.check()
         return error
 
@@ -260,21 +335,25 @@ class Compaction:
 
         `app_bytes` is the size of the state machine's part, or None if it is not known.
         """
+        return now >= self._retry_at and self._fits(app_bytes)
+
+    def _fits(self, app_bytes: int | None) -> bool:
         most = self._storage.rewrite_bytes
-        return now >= self._retry_at and self._space.fits(most if app_bytes is None else min(most, app_bytes))
+        return self._space.fits(most if app_bytes is None else min(most, app_bytes))
+
+    def _end_of_delay(self, began: float) -> float:
+        """Returns when the next attempt may begin. The longer this one took, the longer the delay."""
+        now = self._world.clock()
+        return now + max(_MIN_RETRY_DELAY, 10 * (now - began))
 
     def postpone(self, error: Exception, began: float) -> None:
-        """Postpones storing the state, which has failed. `began` is the time at which the attempt started.
-
-        The longer the attempt took, the longer the delay.
-        """
-        now = self._world.clock()
-        self._retry_at = now + max(_MIN_RETRY_DELAY, 10 * (now - began))
+        """Postpones storing the state, which has failed. `began` is the time at which the attempt started."""
+        self._retry_at = self._end_of_delay(began)
         self._node_log.repeated(
             WARNING,
             "the state can't be stored now, so the log keeps growing",
             str(error) or repr(error),
-            now,
+            self._world.clock(),
         )
 
     # ------------------------------------------------------------------ sizes, and the log in memory
@@ -292,6 +371,12 @@ class Compaction:
     def on_state_replaced(self) -> None:
         """Remembers the size of the state machine's state, which was just restored."""
         self._stored_app_bytes = self._app_bytes()
+        self.replay_seconds = 0.0
+
+    def _growth(self) -> int:
+        """Returns by how many bytes the state has grown since it was stored. 0 if it does not report its size."""
+        size = self._app_bytes()
+        return 0 if size is None else size - (self._stored_app_bytes or 0)
 
     def _app_bytes(self) -> int | None:
         """Returns the approximate size of the state machine's state, or None if it does not report one."""

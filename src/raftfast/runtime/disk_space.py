@@ -24,9 +24,8 @@ _CHECK_INTERVAL = 1.0
 class DiskSpace:
     """The free space of a folder's file system, compared with the reserve.
 
-    A shortage begins when fewer than `reserve_bytes` would be left after the next rewrite, so that the rewrite that
-    frees space always has enough space itself. It ends only when an eighth more is free, so that it does not begin and
-    end with each write.
+    There is a shortage while fewer than `reserve_bytes` would be left after the next rewrite, so that the rewrite that
+    frees space always has enough space itself.
 
     `check` runs in a worker thread. The attributes may be read in any thread.
     """
@@ -34,7 +33,10 @@ class DiskSpace:
     def __init__(self, storage: Storage, reserve_bytes: int) -> None:
         self._storage = storage
         self.reserve_bytes = reserve_bytes
-        self._free: int | None = None
+        self.free: int | None = None
+        """Free bytes by the last check, less those appended since. None if checks are disabled."""
+        self.rewritten_bytes = 0
+        """Bytes that the compaction in progress has written. They are part of what its rewrite needs."""
         self.shortage = ""
         """Describes the shortage for people. Empty if there is enough space."""
         self.is_lost = False
@@ -49,12 +51,11 @@ class DiskSpace:
             return
         try:
             self.is_lost = not self._storage.is_in_place
-            free = self._free = self._storage.free_bytes()
+            free = self.free = self._storage.free_bytes()
         except StorageError:
             return
         rewrite = self._storage.rewrite_bytes
-        least = self.reserve_bytes + rewrite
-        if free >= least + (least // 8 if self.shortage else 0):
+        if free + min(self.rewritten_bytes, rewrite) >= self.reserve_bytes + rewrite:
             self.shortage = ""
         elif not self.shortage:
             self.shortage = (
@@ -64,8 +65,8 @@ class DiskSpace:
 
     def subtract(self, nbytes: int) -> None:
         """Subtracts bytes that were written since the last check."""
-        if self._free is not None:
-            self._free -= nbytes
+        if self.free is not None:
+            self.free -= nbytes
 
     @property
     def spare_bytes(self) -> float:
@@ -73,18 +74,23 @@ class DiskSpace:
 
         This is half of the free space, because the written bytes also make the next rewrite larger.
         """
-        if self._free is None:
+        if self.free is None:
             return float("inf")
-        return (self._free - self.reserve_bytes - self._storage.rewrite_bytes) / 2
+        return (self.free - self.reserve_bytes - self._storage.rewrite_bytes) / 2
+
+    @property
+    def min_free_bytes(self) -> int:
+        """The last quarter of the reserve, which is kept for what the node must write."""
+        return self.reserve_bytes // 4
 
     @property
     def is_full(self) -> bool:
-        """Whether less than a quarter of the reserve is left. Then the node writes only what it must."""
-        return self._free is not None and self._free < self.reserve_bytes // 4
+        """Whether less than `min_free_bytes` is left."""
+        return self.free is not None and self.free < self.min_free_bytes
 
     def fits(self, size: int) -> bool:
         """Returns whether `size` bytes fit on the disk, according to the last check. True if checks are disabled."""
-        return self._free is None or self._free >= size
+        return self.free is None or self.free >= size
 
 
 class DiskMonitor:
@@ -133,7 +139,8 @@ class DiskMonitor:
         space = self.space
         proposals = self._member.proposals
         proposals.is_disk_full = space.is_full
-        self.max_unchecked_bytes = min(self._member.config.rewrite_min_bytes / 8, space.spare_bytes)
+        # Only a part of the spare bytes, so that a compaction can begin before they are used up.
+        self.max_unchecked_bytes = min(self._member.config.rewrite_min_bytes / 8, space.spare_bytes / 4)
         if proposals.low_disk_reason != space.shortage:
             proposals.low_disk_reason = space.shortage
             self._world.log(WARNING, space.shortage or "the disk has enough space again: commands are accepted")

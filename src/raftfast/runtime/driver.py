@@ -319,6 +319,7 @@ class Driver:
         if member.raft.last_applied > first:
             seconds = world.clock() - now
             self.apply_times.add(seconds)
+            self.compaction.replay_seconds += seconds
             if seconds > _LONG_STEP or member.proposals.intake.max_entry_commands < batch.MAX_ENTRY_COMMANDS:
                 self._resize_entries(member.raft.last_applied - first, seconds, world.processor_clock() - began, now)
         return more
@@ -496,7 +497,7 @@ class Driver:
         self.member.on_stored(job.ticket, self.world.clock())
         self.disk.on_stored()
         self.queue()
-        self.compaction.start_if_grown()
+        self.compaction.start_if_due()
 
     def _on_rewritten(self, rewrite: Rewrite, error: Exception | None) -> None:
         self.jobs_done = self._jobs_taken
@@ -544,7 +545,7 @@ class Driver:
         if self.disk.space.is_lost:
             self.compaction.restore_lost_files()
         else:  # also if this node writes nothing, since other processes may need the space
-            self.compaction.start_if_grown()
+            self.compaction.start_if_due()
         self.transfers.write_held_pieces()
 
     # ------------------------------------------------------------------ end
