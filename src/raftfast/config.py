@@ -1,12 +1,18 @@
 """Settings of a node, with their units, defaults and limits.
 
-`Config` raises `ConfigError` at once if a value is out of range. Times are in seconds, sizes in bytes.
+`Config` raises `ConfigError` at once if a value is out of range. Sizes are in bytes. Times are in seconds, and may be
+given as a `timedelta`.
 """
 
+# ruff: noqa: RUF009
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, fields, replace
+from datetime import timedelta
+from typing import TYPE_CHECKING, Annotated, Any, Generic, TypeVar
 
+from .durations import Duration
 from .errors import ConfigError
 from .version import LEVEL
 
@@ -14,6 +20,24 @@ __all__ = ["BUS_PORT_OFFSET", "Config"]
 
 BUS_PORT_OFFSET = 10000
 """A node's bus port is its client port plus this number, unless a bus port is set."""
+
+_T = TypeVar("_T")
+
+if TYPE_CHECKING:
+
+    class Seconds(Generic[_T]):
+        """Tells type checkers that a setting may be given as a `timedelta`, and is always read as a number."""
+
+        def __get__(self, config: object, owner: type) -> _T: ...
+        def __set__(self, config: object, value: _T | timedelta) -> None: ...
+
+else:
+    Seconds = Annotated[_T, "seconds"]
+
+
+def _default(seconds: float | None) -> Any:
+    """Returns the default of a time, so that type checkers take it for `Seconds`."""
+    return seconds
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,7 +50,7 @@ class Config:
     known_level = LEVEL  # without an annotation, so that it is no setting
     """The highest level that this program knows. Tests of a next level derive a class with a higher one."""
 
-    node_timeout: float = 1.5
+    node_timeout: Seconds[float] = _default(1.5)
     """T, the node timeout in seconds: the duration of the leader's lease and the shortest election timeout. At least
     0.1. All other timeouts derive from it."""
 
@@ -45,7 +69,7 @@ class Config:
     Trimming begins at more than twice this number.
     """
 
-    trim_keep_time: float = 1.0
+    trim_keep_time: Seconds[float] = _default(1.0)
     """Seconds that an applied entry stays in memory."""
 
     max_log_bytes: int = 256 << 20
@@ -89,8 +113,14 @@ class Config:
     max_client_nodes: int = 1000
     """Maximum number of clients that are connected to this member."""
 
-    client_grace: float = 60.0
+    client_grace: Seconds[float] = _default(60.0)
     """Seconds for which clients that run another program delay the agreement on the program that all members run."""
+
+    agreement_delay: Seconds[float] = _default(0.0)
+    """Seconds for which all members must run a new program before the cluster agrees on it.
+
+    Until then the update can be taken back. `raftfast agree` ends the wait. With `math.inf`, only that command does.
+    """
 
     max_voters: int = 7
     """Number of voters up to which learners are promoted automatically."""
@@ -102,7 +132,7 @@ class Config:
     lower level.
     """
 
-    replace_after: float | None = None
+    replace_after: Seconds[float | None] = _default(None)
     """Seconds of silence after which a failed voter is replaced. None means 10 T."""
 
     snapshot_piece_bytes: int = 1 << 20
@@ -146,7 +176,7 @@ class Config:
         """Seconds without a message from a leader after which a joining node gives up: 4 T (PROTOCOL 3)."""
         return 4 * self.node_timeout
 
-    def change_node_timeout(self, seconds: float) -> None:
+    def change_node_timeout(self, seconds: Duration) -> None:
         """Changes T while the node runs. Timeouts that have already started keep their length.
 
         Call `Node.set_node_timeout`, not this method. Raises ConfigError.
@@ -162,7 +192,11 @@ class Config:
 
     def __post_init__(self) -> None:
         for field in fields(self):
-            _check_type(field.name, str(field.type), getattr(self, field.name))
+            value = getattr(self, field.name)
+            if isinstance(value, timedelta) and str(field.type).startswith("Seconds"):
+                value = value.total_seconds()
+                object.__setattr__(self, field.name, value)
+            _check_type(field.name, str(field.type), value)
         for name, least, most in _BOUNDS:
             value = getattr(self, name)
             if value is not None and not least <= value <= most:
@@ -204,6 +238,7 @@ _BOUNDS: tuple[tuple[str, float, float], ...] = (
     ("max_sessions", 1, 1 << 24),
     ("max_client_nodes", 0, 1 << 20),
     ("client_grace", 0.0, _LONG),
+    ("agreement_delay", 0.0, math.inf),
     ("max_voters", 1, 1024),
     ("max_level", 1, _MANY),
     ("replace_after", 0.1, _LONG),

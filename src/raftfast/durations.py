@@ -7,7 +7,7 @@ from datetime import timedelta
 from numbers import Real
 from typing import TypeAlias
 
-__all__ = ["Duration", "checked_seconds"]
+__all__ = ["Duration", "checked_seconds", "checked_timeout"]
 
 Duration: TypeAlias = float | timedelta
 """A number of seconds, or a `timedelta`."""
@@ -23,6 +23,11 @@ def checked_seconds(name: str, duration: Duration, *, allow_zero: bool = False, 
         return seconds
     wanted = "a" if is_timeout else "0 or a positive" if allow_zero else "a positive"
     raise ValueError(f"{name} must be {wanted} number of seconds or timedelta, not {duration!r}")
+
+
+def checked_timeout(name: str, timeout: Duration | None) -> float | None:
+    """Returns a timeout in seconds, or None if there is none. Raises ValueError."""
+    return None if timeout is None else checked_seconds(name, timeout, is_timeout=True)
 
 
 def _seconds(duration: object) -> float:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import math
+from dataclasses import fields
 from datetime import timedelta
 from fractions import Fraction
 from typing import Any
 
 import pytest
 
+from raftfast import Config, ConfigError
 from raftfast.durations import checked_seconds
 
 
@@ -40,3 +42,13 @@ def test_zero_must_be_allowed() -> None:
     assert checked_seconds("delay", timedelta(0), allow_zero=True) == 0
     with pytest.raises(ValueError, match="must be a positive"):
         checked_seconds("ttl", timedelta(0))
+
+
+@pytest.mark.parametrize("field", fields(Config), ids=lambda field: field.name)
+def test_a_setting_takes_a_timedelta_if_it_is_a_time(field: Any) -> None:
+    given: Any = {field.name: timedelta(minutes=1)}
+    if "float" in field.type and field.name != "rewrite_factor":
+        assert getattr(Config(**given), field.name) == 60.0
+    else:
+        with pytest.raises(ConfigError, match=field.name):
+            Config(**given)
