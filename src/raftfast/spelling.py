@@ -9,10 +9,20 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-__all__ = ["FALSE_WORDS", "parse_bool", "parse_duration", "parse_float", "parse_int", "parse_list", "parse_size"]
+__all__ = [
+    "FALSE_WORDS",
+    "parse_bool",
+    "parse_duration",
+    "parse_float",
+    "parse_int",
+    "parse_list",
+    "parse_size",
+    "parse_text",
+]
 
 _COMMENT = re.compile(r"(?<!\S)#.*")
 _QUOTES = "\"'"
+_QUOTED = re.compile(r"""\s*(["'])(.*?)\1\s*(#.*)?""", re.DOTALL)
 _QUANTITY = re.compile(r"([0-9_.]+)\s*([a-z]+)")
 
 _TRUE_WORDS = ("1", "true", "t", "yes", "y", "on")
@@ -76,6 +86,12 @@ def parse_list(text: str) -> list[str]:
     if not entries:
         raise ValueError(text)
     return entries
+
+
+def parse_text(text: str) -> str:
+    """Parses a name or a path. Within quotes, blanks and `#` are part of it."""
+    quoted = _QUOTED.fullmatch(text)
+    return quoted[2] if quoted else re.sub(r"\s#.*", "", text.strip()).strip()
 
 
 def _bare(text: str) -> str:

@@ -127,6 +127,29 @@ def test_url_or_empty_list_does_not_give_a_cluster_of_one(name, text, monkeypatc
         Node.from_env(tmp_path)
 
 
+@pytest.mark.parametrize("form", ["{} ", "{}\r", "{}  # the volume", '"{}"', "'{}' # see /docs\r"], ids=repr)
+def test_texts_are_cleaned_as_other_values_are(form: str, served, monkeypatch, tmp_path) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name, text in {"DIR": "data", "MODE": "Auto", "HOST": "::1", "SECRET": "s" * 16}.items():
+        monkeypatch.setenv(f"RAFTFAST_{name}", form.format(text))
+    found = with_environment(None, {})
+    assert (found["directory"], found["mode"], found["host"]) == ("data", "auto", "::1")
+    assert found["secret"] == form.format("s" * 16)
+    assert served()["host"] == "::1"
+
+
+@pytest.mark.parametrize(("existing", "text"), [("data ", "data "), ("app #2", "app #2/data")])
+def test_a_folder_that_exists_is_taken_as_it_is_written(existing, text, monkeypatch, tmp_path, caplog) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in ("data", existing):
+        Path(name).mkdir()
+    monkeypatch.setenv("RAFTFAST_DIR", text)
+    assert with_environment(None, {})["directory"] == text
+    assert "RAFTFAST_DIR is taken as it is written" in caplog.text
+    monkeypatch.setenv("RAFTFAST_DIR", '"new #3"')
+    assert with_environment(None, {})["directory"] == "new #3"
+
+
 def test_listen_may_be_only_a_port(tmp_path) -> None:
     node = Node(tmp_path, listen=":7001")
     assert (node.host, node.bus_port) == ("127.0.0.1", 7001)

@@ -14,7 +14,7 @@ from typing import Any, get_args, get_type_hints
 
 from raftfast.config import Config
 from raftfast.errors import ConfigError
-from raftfast.spelling import parse_bool, parse_duration, parse_float, parse_int, parse_list, parse_size
+from raftfast.spelling import parse_bool, parse_duration, parse_float, parse_int, parse_list, parse_size, parse_text
 
 from .arguments import NodeOptions
 
@@ -71,9 +71,22 @@ def variables() -> dict[str, str]:
     for variable, text in os.environ.items():
         if variable.upper().startswith(_PREFIX) and not _is_service_link(variable, text):
             name = variable[len(_PREFIX) :].lower()
-            if found.setdefault(name, text) != text:
+            value = _meant(name, text)
+            if found.setdefault(name, value) != value:
                 raise ConfigError(f"{_variable(name)} is set twice, in upper and lower case, with different values")
     return found
+
+
+def _meant(name: str, text: str) -> str:
+    """Returns a text without the blanks, quotes and comment that a file of variables may have left in it.
+
+    A path that exists as it is written stays, because it may hold the node's data. A secret stays too.
+    """
+    if name == "secret" or name not in _PARSERS or _PARSERS[name][0] is not str:
+        return text
+    if os.path.lexists(text) or ("#" in os.path.dirname(text) and os.path.isdir(os.path.dirname(text))):
+        return text
+    return parse_text(text).lower() if name == "mode" else parse_text(text)
 
 
 def _is_service_link(variable: str, text: str) -> bool:
@@ -112,6 +125,8 @@ def with_environment(directory: str | os.PathLike[str] | None, options: NodeOpti
     folder = found.pop("dir", None)
     if directory is None and folder is None and options.get("mode", found.get("mode")) != "client":
         raise ConfigError(f"{_PREFIX}DIR is not set: set it to the node's folder")
+    if directory is None and folder is not None and folder != parse_text(folder):
+        _log.warning("%sDIR is taken as it is written, with its blanks, quotes or #: %r", _PREFIX, folder)
     config = options.get("config")
     if config is None:
         config = Config(**settings)
