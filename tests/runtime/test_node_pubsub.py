@@ -174,6 +174,23 @@ def test_slow_subscriber_misses_the_oldest_messages(run: Any, tmp_path: Path) ->
     run(main())
 
 
+def test_missed_counts_what_the_node_drops_of_a_burst(run: Any, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0) as node:
+            messages, others = node.subscribe("a"), node.subscribe("b")
+            for _ in range(60):
+                node.publish("a", b"x" * 500_000)
+            await until(lambda: not node.pubsub._deliveries)
+            node.publish("a", b"last")
+            count = 0
+            while (await anext(messages)).data != b"last":
+                count += 1
+            assert node.pubsub.lost > 0
+            assert (count + messages.missed, others.missed) == (60, 0)
+
+    run(main())
+
+
 async def until(condition: Callable[[], bool]) -> None:
     while not condition():
         await asyncio.sleep(0)

@@ -190,7 +190,7 @@ class PubSub:
         kind = SHARD_CHANNELS if message.sharded else CHANNELS
         if not self._matchers and message.channel not in self.subscribers[kind]:
             return
-        if len(message.channel) <= _MAX_CHANNEL_BYTES and self._has_capacity():
+        if len(message.channel) <= _MAX_CHANNEL_BYTES and self._has_capacity(kind, message.channel):
             self._enqueue(message, _size(message))
 
     def _enqueue(self, message: Publish | Matching, size: int) -> None:
@@ -198,10 +198,14 @@ class PubSub:
         self._waiting_bytes += size
         self._schedule_turn()
 
-    def _has_capacity(self) -> bool:
+    def _has_capacity(self, kind: bytes, name: bytes) -> bool:
+        """Returns whether one more message may wait for these subscribers. If not, counts it as lost."""
         if self._waiting_bytes <= _MAX_WAITING_BYTES:
             return True
         self.lost += 1
+        for receiver in self.subscribers[kind].get(name, ()):
+            if isinstance(receiver, _Inbox):
+                receiver.missed += 1
         return False
 
     def _match(self, message: Publish) -> Iterator[int]:
@@ -215,7 +219,7 @@ class PubSub:
 
     def _deliver(self, kind: bytes, name: bytes, message: Publish) -> int:
         receivers = self.subscribers[kind].get(name, ())
-        if receivers and self._has_capacity():
+        if receivers and self._has_capacity(kind, name):
             size = _size(message) + 8 * len(receivers)
             self._deliveries.append((Delivery(kind, name, message), iter(tuple(receivers)), size))
             self._waiting_bytes += size
@@ -286,7 +290,8 @@ class Message(NamedTuple):
 class Messages:
     """An async iterator over the messages published on some channels since it was made. Returned by `Node.subscribe`.
 
-    If the reader is too slow, the oldest messages are dropped; `missed` counts them.
+    If the reader is too slow, the oldest messages are dropped. If more arrive at once than the node can hold, the
+    newest ones are. `missed` counts both.
     """
 
     def __init__(self, pubsub: PubSub, channels: Iterable[str], ended: asyncio.Future[None]) -> None:
@@ -326,7 +331,7 @@ class _Inbox:
         self.missed = 0
         self._bytes = 0
 
-    def put(self, delivery: Delivery) -> None:
+    def __call__(self, delivery: Delivery) -> None:
         self.messages.append(delivery.message)
         self._bytes += _size(delivery.message)
         while self._bytes > _MAX_INBOX_BYTES:
@@ -352,9 +357,8 @@ def _size(message: Publish) -> int:
 @contextmanager
 def _listening(pubsub: PubSub, channels: set[bytes], ended: asyncio.Future[None]) -> Iterator[_Inbox]:
     inbox = _Inbox()
-    receiver = inbox.put
     for channel in channels:
-        pubsub.subscribe(CHANNELS, channel, receiver)
+        pubsub.subscribe(CHANNELS, channel, inbox)
     ended.add_done_callback(inbox.end)
     try:
         yield inbox
@@ -362,7 +366,7 @@ def _listening(pubsub: PubSub, channels: set[bytes], ended: asyncio.Future[None]
         ended.remove_done_callback(inbox.end)
         inbox.end(ended)
         for channel in channels:
-            pubsub.unsubscribe(CHANNELS, channel, receiver)
+            pubsub.unsubscribe(CHANNELS, channel, inbox)
 
 
 def encoded(channel: str) -> bytes:
