@@ -43,6 +43,7 @@ _OF_NODE = {
     "pending_commands": "commands and cluster changes of this node that are not decided yet",
     "pending": "the same as raftfast_pending_commands, under its name of raftfast 0.1",
     "level": "level that the cluster has agreed on",
+    "links_by_old_secret": "open links that were authenticated with an older cluster secret than the newest",
 }
 _OF_PEERS = {
     "connected": "1 if this node's link to the member is up",
