@@ -6,8 +6,10 @@ import json
 import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, time
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import pytest
 
@@ -131,6 +133,24 @@ def test_command_that_the_log_has_twice_is_applied_once(node):
     stored = Stored(0, None)
     stored.apply_log(origin)
     assert stored.tables.table("counter:runs")[""].text == "1"
+
+
+@pytest.mark.parametrize(
+    ("stored", "wrong", "right"),
+    [
+        (date(2026, 12, 24), "24.12.2026", "2027-01-01"),
+        (datetime(2026, 12, 24, 18, tzinfo=UTC), "2027-01-01 9am", "2027-01-01T09:00:00+00:00"),
+        (time(18), "6 pm", "09:30:00"),
+        (UUID(int=1), "7", str(UUID(int=7))),
+    ],
+    ids=lambda each: type(each).__name__,
+)
+def test_set_refuses_a_text_that_the_service_could_not_read(node, cli, stored, wrong, right):
+    values = node.dict("values", list[type(stored)])
+    values.set("a", [stored])
+    assert "VALUE[0] is no " in cli("set", "values", "a", json.dumps([wrong]), code=1)
+    cli("set", "values", "a", json.dumps([right]))
+    assert str(values["a"][0]).replace(" ", "T") == right
 
 
 def test_service_reads_what_was_set_and_deleted(node, cli):

@@ -55,10 +55,10 @@ def command(
 ) -> int:
     """Back up a running node.
 
-    HOST:PORT is its bus port, with --secret-file if the cluster has a secret; the default is one from RAFTFAST_PEERS.
-    For a node of `raftfast serve`, it can also be the client port. The backup contains every write that was
-    acknowledged before the command started. Use `raftfast inspect` or `raftfast dump` to look at a backup, and
-    `raftfast restore` to create a cluster from it.
+    HOST:PORT is its bus port, with --secret-file if the cluster has a secret; the default is one from RAFTFAST_PEERS,
+    or that of RAFTFAST_DIR. For a node of `raftfast serve`, it can also be the client port. The backup contains every
+    write that was acknowledged before the command started. Use `raftfast inspect` or `raftfast dump` to look at a
+    backup, and `raftfast restore` to create a cluster from it.
     """
     # A secret from the environment does not say which of the two ports the address is.
     flags = click.get_current_context().params

@@ -22,6 +22,7 @@ from raftfast.messages import Message, Module
 from raftfast.node.access import Access
 from raftfast.node.admin_requests import ANSWER, PIECE, QUESTION
 from raftfast.node.environment import arguments_in_environment
+from raftfast.node.member_note import read_note
 from raftfast.runtime.net import Dialer, Link, PeerAuth
 from raftfast.runtime.net.link import BEFORE_HI
 
@@ -34,7 +35,7 @@ _STATUS_SECONDS = 5.0
 _TOO_OLD = "too old for this command: it runs raftfast 0.1, or it is a Valkey server"
 _NOT_OURS = "it has another secret, or this is not the bus port of a node"
 _NEEDS_SECRET = "it has a secret, or this is not the bus port of a node: use --secret-file"
-_NO_ADDRESS = "give HOST:PORT, the bus port of a member, or set RAFTFAST_PEERS"
+_NO_ADDRESS = "give HOST:PORT, the bus port of a member, or set RAFTFAST_PEERS or RAFTFAST_DIR"
 _REFUSAL_SECONDS = 0.05
 """Seconds within which a node with a secret closes a plain link. Older nodes first wait at least 0.1 s for HELLO."""
 
@@ -129,13 +130,14 @@ class Bus:
     def choose(self, address: str | None) -> str:
         """Returns `address`. For None, returns a member from RAFTFAST_PEERS that answers, if possible a ready one.
 
-        Raises Unanswered if none answers, and click.UsageError if the variable is not set.
+        Without that variable, returns the member of the folder RAFTFAST_DIR. Raises Unanswered if no member answers,
+        and click.UsageError if neither variable is set.
         """
         if address is not None:
             return address
         peers = arguments_in_environment(("peers",)).get("peers")
         if not peers:
-            raise click.UsageError(_NO_ADDRESS, click.get_current_context(silent=True))
+            return self._member_of_folder()
         waiting = []
         errors = []
         for peer in peers:
@@ -148,6 +150,22 @@ class Bus:
         if not waiting:
             raise Unanswered(f"no member in RAFTFAST_PEERS answers: {'; '.join(errors)}")
         return str(waiting[0])
+
+    def _member_of_folder(self) -> str:
+        folder = arguments_in_environment(("dir",)).get("dir")
+        if folder is None:
+            raise click.UsageError(_NO_ADDRESS, click.get_current_context(silent=True))
+        note = read_note(folder)
+        if note is None:
+            raise Unanswered(f"RAFTFAST_DIR: no member has left its address in {folder}: start it, or give HOST:PORT")
+        address = f"[{note.host}]:{note.port}" if ":" in note.host else f"{note.host}:{note.port}"
+        try:
+            found = self.run(self.ask(address, "status"))
+        except Unanswered as error:
+            raise Unanswered(f"the member of {folder} does not answer: {error.message}") from None
+        if found["id"] != note.node_id:
+            raise Unanswered(f"the member of {folder} does not run: another node has its address, {address}")
+        return address
 
     async def ask(self, address: str, question: str, **details: object) -> Any:
         """Asks a node, and returns its answer: bytes for a piece of a backup, otherwise parsed JSON.

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+from datetime import date, datetime, time
 from typing import Any
+from uuid import UUID
 
 import click
 
 from raftfast.hot.codec_record import MARK
 from raftfast.node.access import Access
+from raftfast.typed.encoding import form_of
 
 from .bus import Bus, RequestRefused, Unanswered, access_options, at_most_one, open_bus, path_of
 from .flag_types import Duration
@@ -26,6 +29,9 @@ _KINDS = {
     bool: "true or false",
     type(None): "null",
 }
+
+_TEXTS = {date: "date", datetime: "date with a time", time: "time", UUID: "UUID"}
+"""The types that can be told by their stored text."""
 
 _if_rev = click.option("--if-rev", type=click.IntRange(0), help="Only if the key has this revision (0: is missing).")
 
@@ -137,6 +143,22 @@ def _parse(value: str) -> Any:
         raise click.UsageError(f"VALUE is not JSON ({error}); a string needs quotes, as in '\"red\"'") from None
 
 
+def _rewritten(kind: type, text: str) -> str | None:
+    """Returns a text as a value of this type is stored, or None if it is no such value."""
+    form = form_of(kind)
+    try:
+        return str(json.loads(form.write(form.read(text))))
+    except (TypeError, ValueError):
+        return None
+
+
+def _text_difference(new: str, stored: str, path: str) -> str:
+    for kind, name in _TEXTS.items():
+        if _rewritten(kind, stored) == stored and _rewritten(kind, new) is None:
+            return f"{path} is no {name}, but the stored one is {json_line(stored)}"
+    return ""
+
+
 def _difference(new: Any, stored: Any, path: str, *, has_fields: bool = False) -> str:
     """Returns how the form of a new value differs from that of a stored one, or an empty string.
 
@@ -146,6 +168,8 @@ def _difference(new: Any, stored: Any, path: str, *, has_fields: bool = False) -
         return ""
     if type(new) is not type(stored):
         return f"{path} is {_KINDS[type(new)]}, but the stored one is {_KINDS[type(stored)]}"
+    if isinstance(new, str):
+        return _text_difference(new, stored, path)
     pairs = []
     if isinstance(new, list):
         pairs = [(f"{path}[{at}]", *pair) for at, pair in enumerate(zip(new, stored, strict=False))]

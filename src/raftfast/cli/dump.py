@@ -30,8 +30,9 @@ _LEVELS = {"state": 2, "later_commands": 1, "dicts": 2, "sets": 2, "counters": 1
 def command(source: str | None, access: Access) -> int:
     """Print a service's state, dicts, sets, counters, locks and queues as JSON.
 
-    HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS. The output then has every write
-    that was acknowledged before. A folder is read as it is, also while its node runs. Nothing is changed.
+    HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS, or that of RAFTFAST_DIR. The output
+    then has every write that was acknowledged before. A folder is read as it is, also while its node runs. Nothing is
+    changed.
     """
     path = path_of(source)
     if path is not None:

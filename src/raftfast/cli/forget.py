@@ -20,8 +20,8 @@ __all__ = ["command"]
 def command(address: str | None, member: str, access: Access) -> int:
     """Remove a member that is gone for good.
 
-    HOST:PORT is the bus port of any other member; the default is one from RAFTFAST_PEERS. MEMBER is a name or id from
-    `raftfast status`. Stop its process first.
+    HOST:PORT is the bus port of any other member; the default is one from RAFTFAST_PEERS, or that of RAFTFAST_DIR.
+    MEMBER is a name or id from `raftfast status`. Stop its process first.
     """
     with open_bus(access) as bus:
         if address is None:

@@ -21,9 +21,9 @@ __all__ = ["command"]
 def command(address: str | None, access: Access, as_json: bool) -> int:
     """Show the members of a running cluster: who leads, and who lags.
 
-    HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS. BEHIND is how many log entries a
-    member lacks, and LOG the entries that it has in memory. Nothing is changed. The exit code is 1 if there is no
-    leader.
+    HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS, or that of RAFTFAST_DIR. BEHIND is
+    how many log entries a member lacks, and LOG the entries that it has in memory. Nothing is changed. The exit code is
+    1 if there is no leader.
     """
     with open_bus(access) as bus:
         view = bus.run(query_cluster(bus, bus.choose(address)))

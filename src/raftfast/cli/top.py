@@ -33,8 +33,8 @@ __all__ = ["command", "lines"]
 def command(address: str | None, interval: float, access: Access) -> int:
     """Watch a running cluster: who leads, who lags, and how much it writes.
 
-    HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS. If that member ends, the others
-    are asked. Press q to leave.
+    HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS, or that of RAFTFAST_DIR. If that
+    member ends, the others are asked. Press q to leave.
     """
     console = Console()
     if not (console.is_terminal and sys.stdin.isatty()):

@@ -20,8 +20,8 @@ __all__ = ["command"]
 def command(address: str | None, to: str | None, access: Access) -> int:
     """Make another member the leader, for example before maintenance.
 
-    HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS. The current leader must be
-    reachable from here too.
+    HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS, or that of RAFTFAST_DIR. The
+    current leader must be reachable from here too.
     """
     with open_bus(access) as bus:
         address = bus.choose(address)
