@@ -15,7 +15,6 @@ from node_cluster import CONFIG, HOST, Journal
 from raftfast import Config, ConfigError, Node
 from raftfast.cli import serve
 from raftfast.cli.serve import load_config
-from raftfast.node import signals
 
 
 @pytest.fixture
@@ -162,12 +161,7 @@ def test_web_server_exits_with_1_if_its_node_has_failed(tmp_path: Path) -> None:
     assert (ended.returncode, ended.stdout) == (1, "begins\nan exit handler of the service\n"), ended.stderr
 
 
-def test_web_server_gets_sigterm_if_its_node_fails(
-    run, tmp_path: Path, asked: list[int], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(signals, "_must_fail", False)  # restored afterwards, because the test process goes on
-    monkeypatch.setattr(signal, "pthread_sigmask", lambda *some: None)
-
+def test_lifespan_in_a_test_only_raises_the_error_of_its_node(run, tmp_path: Path, asked: list[int]) -> None:
     async def main() -> None:
         node = Node(tmp_path / "n", host=HOST, bus_port=0, state_machine=Journal())
         async with node.lifespan():
@@ -177,4 +171,4 @@ def test_web_server_gets_sigterm_if_its_node_fails(
 
     with pytest.raises(ZeroDivisionError):
         run(main())
-    assert asked == [signal.SIGTERM]
+    assert asked == []

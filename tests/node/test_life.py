@@ -200,6 +200,25 @@ def test_sys_exit_in_the_state_machine_ends_the_loop_and_the_node(tmp_path: Path
     assert opened_in(tmp_path) == []
 
 
+@pytest.mark.parametrize("mode", ["member", "auto"])
+def test_failed_node_frees_folder_and_port_without_being_closed(run_on_both, tmp_path: Path, mode: str) -> None:
+    async def main() -> None:
+        node = Node(tmp_path / "n", mode=mode, bus_port=0, config=CONFIG)
+        await node.start()
+        await node.counter("n").add(7)
+        node._engine.driver.fail(StorageError("the disk is gone"))
+        while opened_in(tmp_path):
+            await asyncio.sleep(0.01)
+        async with Node(tmp_path / "n", bus_port=node.bus_port, config=CONFIG) as again:
+            assert await again.counter("n").get() == 7
+            with pytest.raises(NodeClosed, match="the disk is gone"):
+                await node.barrier()
+            await node.close()
+            assert await again.counter("n").add() == 8
+
+    run_on_both(main())
+
+
 # ---------------------------------------------------------------------- while others write
 
 

@@ -1,36 +1,61 @@
 """Runs a node as the lifespan of an ASGI application.
 
 A web server has its own signal handlers, and waits for the application to start. So a signal that stops the server also
-cancels a node that is still starting. If the node fails, the server is asked to stop, and the process ends as failed.
+cancels a node that is still starting. Servers go on serving if the lifespan ends by an error. So the server is then
+asked to stop, and the process ends as failed.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Protocol
 
-from .signals import followed_by, handlers, stop_as_failed
+from .exiting import is_server, stop_server
+from .signals import followed_by
 
 __all__ = ["lifespan"]
+
+_OWN_STOP_SECONDS = 1.0
+"""A server that was starting or stopping ends within this time, with its own exit code."""
+
+_log = logging.getLogger("raftfast.node")
 
 
 class _Node(AbstractAsyncContextManager[object], Protocol):
     @property
     def failure(self) -> BaseException | None: ...
+    @property
+    def ready(self) -> bool: ...
 
 
 @asynccontextmanager
-async def lifespan(node: _Node) -> AsyncIterator[None]:
+async def lifespan(node: _Node, app: object) -> AsyncIterator[None]:
     """Runs the node while the body runs: the time in which the server accepts requests."""
+    loop = asyncio.get_running_loop()
+    task = asyncio.current_task()
+    left_by: BaseException | None = None
     try:
         async with AsyncExitStack() as stack:
-            loop = asyncio.get_running_loop()
-            task = asyncio.current_task()
             with followed_by(lambda: task is not None and loop.call_soon_threadsafe(task.cancel)):
                 await stack.enter_async_context(node)
-            yield
+            try:
+                yield
+            except BaseException as error:
+                # A TaskGroup around this block cancels it at an error. So may a program that is no web application.
+                if isinstance(error, Exception) or app is not None:
+                    left_by = error
+                raise
     finally:
-        if node.failure is not None and handlers():
-            stop_as_failed()
+        if is_server() and node.failure is not None:
+            stop_server()
+        elif is_server() and left_by is not None:
+            loop.call_later(_OWN_STOP_SECONDS, _stop_if_running, node, left_by)
+
+
+def _stop_if_running(node: _Node, error: BaseException) -> None:
+    if is_server() and not node.ready:
+        _log.critical("the server stops, because an error has ended its lifespan and its node: %r", error)
+        stop_server()

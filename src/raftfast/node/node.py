@@ -66,6 +66,9 @@ class Node(MembershipCalls, Shared[S]):
     SIGINT. SIGTERM does the same if the process has no handler for it. If the node fails, the body is cancelled and the
     node's error is raised. Instead of the context, you can call `start()` and `close()`.
 
+    A node that fails gives up its folder and port at once. Unless it is closed within 10 seconds, its process then ends
+    with exit code 1, so that a supervisor can start it again.
+
     The errors of the cluster are `RaftError`s, whose `may_take_effect` tells whether the command may still be applied.
     Wrong arguments raise TypeError or ValueError, and the start raises OSError if the port is in use. If you cancel a
     call, it stops waiting, but the command may still take effect.
@@ -210,12 +213,13 @@ class Node(MembershipCalls, Shared[S]):
         """Runs the node while a web application runs: `FastAPI(lifespan=node.lifespan)`.
 
         The server accepts requests once the node is ready. If the application is started again, as tests do, the node
-        starts again from its folder.
+        starts again from its folder. If the node fails, or an error leaves the lifespan of a running server, the server
+        stops and its process ends with exit code 1.
         """
         if self._run.has_ended and not self._run.is_copy_inherited:
             self._machine.forget()
             self._run = Run(self, self._setup)
-        return lifespan(self)
+        return lifespan(self, app)
 
     async def __aenter__(self) -> Self:
         await self._run.enter(self.start)

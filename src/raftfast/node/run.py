@@ -17,7 +17,7 @@ from typing import Any, Protocol
 
 from raftfast.config import Config
 from raftfast.core.member import DataPlane, Event, FeedClient, PeerNames
-from raftfast.errors import NodeClosed, NotLinearizable
+from raftfast.errors import NodeClosed, NotLinearizable, StorageError
 from raftfast.hot import COMPILED
 from raftfast.runtime import procedures
 from raftfast.runtime.clocks import ClockWatch
@@ -30,7 +30,7 @@ from raftfast.runtime.storage import refuse_if_in_use
 from raftfast.runtime.wait_uncancelled import wait_uncancelled
 from raftfast.typed.shared import Machine
 
-from . import forked
+from . import exiting, forked
 from .access import Access
 from .admin_requests import AdminCalls, AdminRequests
 from .arguments import (
@@ -104,6 +104,10 @@ class Run:
         self._admin_requests: AdminRequests | None = None
         self._starting: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
+        self._releasing: asyncio.Task[None] | None = None
+        """Releases everything after a failure, before anybody closes the node."""
+        self.ends_process = True
+        """Whether the process ends if the node fails and is not closed in time."""
         self._signals = GracefulTerm()
         self._body = ContextTask()
         self._inherited = inherited
@@ -182,6 +186,7 @@ class Run:
         """Does what `Node.start` says."""
         if self._starting is not None or self.is_closed:
             raise NodeClosed("a node can be started only once: create a new one")
+        exiting.note_starter()
         # Runs in its own task, which releases everything even if the caller is cancelled repeatedly.
         starting = self._starting = asyncio.get_running_loop().create_task(self._start())
         starting.add_done_callback(self._start_ended)
@@ -301,13 +306,15 @@ class Run:
             raise
 
     def _start_ended(self, starting: asyncio.Task[None]) -> None:
-        """Marks a node that failed to start as closed.
+        """Marks a node that failed to start as closed, and watches one that has started.
 
         Retrieves the exception, so that asyncio does not warn about it.
         """
         if starting.cancelled() or starting.exception() is not None:
             self.is_closed = True
             self.subscribers.end()
+        else:
+            self.known().failed.add_done_callback(self._on_failed)
 
     def _begin(self, opened: Opened | FeedClient, disk_worker: ThreadPoolExecutor, auth: PeerAuth | None) -> Engine:
         """Starts what members and clients have in common."""
@@ -377,7 +384,8 @@ class Run:
         except RuntimeError:
             return
         if self._starting is None and self._inherited is not None and loop is not self._inherited.loop:
-            self._run_client(self._setup.access.open_in_child())
+            exiting.note_starter()
+            self._run_client(self._setup.access.open_in_child()).failed.add_done_callback(self._on_failed)
 
     def _use_own_copy(self) -> None:
         """Allows local reads in a forked child, once its copy of the state was replaced."""
@@ -386,6 +394,26 @@ class Run:
             self._machine.begin(self.known())
 
     # ------------------------------------------------------------------ end
+
+    def _on_failed(self, failed: asyncio.Future[None]) -> None:
+        """Frees folder and port for another process, and gives the program some time to close the node."""
+        error = failed.exception()
+        if self.is_closed or self._releasing is not None or error is None:
+            return
+        loop = failed.get_loop()
+        self._releasing = loop.create_task(self._release_failed())
+        if self.ends_process and not exiting.is_test():
+            loop.call_later(exiting.CLOSE_SECONDS, self._end_process, error)
+
+    async def _release_failed(self) -> None:
+        try:
+            await self._release("the node has failed")
+        except (OSError, StorageError) as error:
+            _log.error("the failed node can't close its folder: %s", error)
+
+    def _end_process(self, error: BaseException) -> None:
+        if not self.is_closed:
+            exiting.end_process(error)
 
     async def close(self) -> None:
         """Does what `Node.close` says."""
@@ -455,6 +483,13 @@ class Run:
             await wait_uncancelled(task)
 
     async def _end(self, reason: str) -> None:
+        try:
+            if self._releasing is not None:
+                await wait_uncancelled(self._releasing)
+        finally:
+            await self._release(reason)
+
+    async def _release(self, reason: str) -> None:
         """Ends all waiting calls and releases port, links, threads and folder, even if it is cancelled repeatedly."""
         engine = self.engine
         try:

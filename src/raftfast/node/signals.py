@@ -7,17 +7,14 @@ SIGTERM, on an event loop and in threads.
 from __future__ import annotations
 
 import asyncio
-import atexit
-import logging
 import os
 import signal
-import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from types import FrameType
 
-__all__ = ["GracefulTerm", "exit_by_term", "followed_by", "handlers", "in_child", "leave", "stop_as_failed"]
+__all__ = ["GracefulTerm", "exit_by_term", "followed_by", "in_child", "leave", "program_handles_term"]
 
 _TERMINATED = 128 + signal.SIGTERM
 """Exit code of a process killed by SIGTERM (128 + 15)."""
@@ -32,7 +29,13 @@ def exit_by_term() -> None:
         signal.signal(signal.SIGTERM, _exit)
 
 
-def handlers() -> dict[int, Callable[[int, FrameType | None], object]]:
+def program_handles_term() -> bool:
+    """Returns whether SIGTERM has a handler in Python that is not of this module."""
+    handler = signal.getsignal(signal.SIGTERM)
+    return callable(handler) and handler not in (_ours, _exit)
+
+
+def _handlers() -> dict[int, Callable[[int, FrameType | None], object]]:
     """Returns the process's own handlers for SIGTERM and SIGINT. Empty outside the main thread."""
     if threading.current_thread() is not threading.main_thread():
         return {}
@@ -42,11 +45,11 @@ def handlers() -> dict[int, Callable[[int, FrameType | None], object]]:
 
 @contextmanager
 def followed_by(then: Callable[[], object]) -> Iterator[None]:
-    """Calls `then` after the process's own `handlers` while the body runs.
+    """Calls `then` after the process's own handlers while the body runs.
 
     A web server's handler only notes the signal and waits for the application to start; `then` can end that start.
     """
-    before = handlers()
+    before = _handlers()
 
     def received(number: int, frame: FrameType | None) -> None:
         before[number](number, frame)
@@ -59,34 +62,6 @@ def followed_by(then: Callable[[], object]) -> Iterator[None]:
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
-
-
-_must_fail = False
-
-
-def stop_as_failed() -> None:
-    """Asks the web server of this process to stop, and makes the process end with exit code 1. For the main thread.
-
-    Servers that were stopped by SIGTERM exit successfully, or kill themselves by another SIGTERM. Supervisors that
-    restart a service after failures take both for a clean end.
-    """
-    global _must_fail
-    _must_fail = True
-    if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
-        _exit_if_failed()
-    signal.raise_signal(signal.SIGTERM)
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})  # holds back the other one
-
-
-@atexit.register
-def _exit_if_failed() -> None:
-    """Ends the process after all later exit handlers have run: an exit handler can't set the exit code."""
-    if _must_fail:
-        logging.shutdown()
-        for stream in (sys.stdout, sys.stderr):
-            with suppress(AttributeError, OSError, ValueError):  # there is none, or it is closed
-                stream.flush()
-        os._exit(1)
 
 
 def leave() -> None:

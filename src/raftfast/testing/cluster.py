@@ -104,6 +104,7 @@ class Cluster:
             **({"state": machine} if isinstance(machine, State) else {"state_machine": machine}),
             config=self.config,
         )
+        node._run.ends_process = False  # a test may leave a failed node as it is
         await node.start()
         self.machines[number : number + 1] = [machine]
         return node

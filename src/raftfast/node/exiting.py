@@ -1,0 +1,116 @@
+"""Ends a process with exit code 1 if it would otherwise run on without its node, so that a supervisor restarts it."""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import logging
+import os
+import signal
+import sys
+import threading
+from contextlib import suppress
+
+from . import signals
+
+__all__ = ["CLOSE_SECONDS", "end_process", "is_server", "is_test", "note_starter", "stop_server"]
+
+CLOSE_SECONDS = 10.0
+"""Seconds in which a program must close a node that has failed, if it wants to go on."""
+
+_STOP_SECONDS = 5.0
+"""Seconds for which a program that has missed that time may clean up."""
+
+_SERVER_STOP_SECONDS = 30.0
+"""Seconds for which a server may finish its requests. An endless response would keep uvicorn alive."""
+
+_log = logging.getLogger("raftfast.node")
+
+_must_fail = False
+_is_started_by_main = False
+_main_loop: asyncio.AbstractEventLoop | None = None
+
+
+def is_test() -> bool:
+    """Returns whether pytest runs in this process. Its children inherit only the variables."""
+    return "_pytest" in sys.modules and not os.environ.keys().isdisjoint(("PYTEST_VERSION", "PYTEST_CURRENT_TEST"))
+
+
+def is_server() -> bool:
+    """Returns whether the caller runs in a server: in the main thread, and the program handles SIGTERM."""
+    return _in_main_thread() and signals.program_handles_term() and not is_test()
+
+
+def note_starter() -> None:
+    """Learns how to reach the main thread later. Call it in the thread that asks for the start of a node."""
+    global _is_started_by_main, _main_loop
+    if _in_main_thread():
+        _is_started_by_main = True
+        with suppress(RuntimeError):
+            _main_loop = asyncio.get_running_loop()
+
+
+def stop_server(patience: float = _SERVER_STOP_SECONDS) -> None:
+    """Asks the server to stop, and ends it after `patience` seconds. For the main thread.
+
+    Servers that were stopped by SIGTERM exit successfully, or kill themselves by another SIGTERM. Supervisors that
+    restart a service after failures take both for a clean end.
+    """
+    _fail_within(patience)
+    signal.raise_signal(signal.SIGTERM)
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})  # holds back the other one
+
+
+def end_process(error: BaseException) -> None:
+    """Ends the process, because nobody has closed the node that failed with `error`. Any thread may call it."""
+    _log.critical("the process ends, because its node has failed: %r", error)
+    _fail_within(_STOP_SECONDS)
+    if _main_loop is not None and _main_loop.is_running():
+        with suppress(RuntimeError):  # it has just closed, so the program is ending
+            _main_loop.call_soon_threadsafe(_stop_main_loop)
+    elif _is_started_by_main and callable(signal.getsignal(signal.SIGTERM)):
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+    else:
+        _exit_if_failed()
+
+
+def _stop_main_loop() -> None:
+    if not signals.program_handles_term():
+        raise SystemExit(1)
+    stop_server(_STOP_SECONDS)
+
+
+def _in_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
+
+
+def _fail_within(seconds: float) -> None:
+    """Makes the exit code 1, and ends the process after this time if it has not ended by itself."""
+    global _must_fail
+    _must_fail = True
+    timer = threading.Timer(seconds, _exit_if_failed)
+    timer.daemon = True
+    try:
+        timer.start()
+    except RuntimeError:  # no thread can be started
+        _exit_if_failed()
+
+
+@atexit.register
+def _exit_if_failed() -> None:
+    """Ends the process after all later exit handlers have run: an exit handler can't set the exit code."""
+    if _must_fail:
+        logging.shutdown()
+        for stream in (sys.stdout, sys.stderr):
+            with suppress(AttributeError, OSError, ValueError):  # there is none, or it is closed
+                stream.flush()
+        os._exit(1)
+
+
+def _in_child() -> None:
+    global _must_fail, _main_loop
+    _must_fail = False
+    _main_loop = None
+
+
+os.register_at_fork(after_in_child=_in_child)
