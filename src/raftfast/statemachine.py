@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from .errors import StorageError
 
-__all__ = ["LeveledMachine", "LiveSnapshot", "StateMachine"]
+__all__ = ["LeveledMachine", "LiveSnapshot", "Replacement", "StateMachine", "prepare_restore"]
 
 _MAX_PLAIN_BYTES = 64 << 20
 """Bytes of a `LiveSnapshot` beyond which it is held compressed. That saves memory, but makes the pause longer."""
@@ -82,7 +82,24 @@ class StateMachine(ABC):
         `pieces` are the bytes that a `snapshot` gave, though they may be split differently. No pieces at all stand for
         an empty state: the node was reset. No other method runs meanwhile. The call is made in another thread, except
         for a reset. If the method raises, the snapshot is refused, and the old state must be unchanged.
+
+        The event loop runs meanwhile. So build the new state first, and put it in place with one assignment.
         """
+
+
+class Replacement:
+    """A state that a thread has read from a snapshot, and that no reader sees yet."""
+
+    def swap(self) -> None:
+        """Puts the new state in the place of the old one. Called once, on the event loop. It must not fail."""
+
+    def free(self) -> None:
+        """Frees the old state in short steps. Called in a thread after `swap`, while commands are applied again."""
+
+    def complete(self) -> None:
+        """Does both at once, for a caller that has no event loop to spare."""
+        self.swap()
+        self.free()
 
 
 class LeveledMachine(StateMachine):
@@ -108,6 +125,22 @@ class LeveledMachine(StateMachine):
     def needs_pause(self) -> bool:
         """Returns whether `snapshot` would return a `LiveSnapshot` now."""
         return False
+
+    def read_snapshot(self, pieces: Iterable[bytes]) -> Replacement:
+        """Does the long part of `restore`, and leaves the state as it is. A subclass defines one of the two."""
+        raise NotImplementedError
+
+    def restore(self, pieces: Iterable[bytes]) -> None:
+        """Replaces the whole state with a snapshot. If it raises, the state is unchanged."""
+        self.read_snapshot(pieces).complete()
+
+
+def prepare_restore(machine: StateMachine, pieces: Iterable[bytes]) -> Replacement:
+    """Reads a snapshot, and returns what is left to do. A machine with a `restore` of its own is restored at once."""
+    if isinstance(machine, LeveledMachine) and type(machine).restore is LeveledMachine.restore:
+        return machine.read_snapshot(pieces)
+    machine.restore(pieces)
+    return Replacement()
 
 
 class LiveSnapshot:

@@ -143,7 +143,7 @@ def test_node_that_lags_can_open_a_slot_that_has_moved_to_it(run, tmp_path: Path
             await first.move_slots([5], second.node_id)
             opening = asyncio.create_task(second.open_slot(5, to=first.node_id))
             await asyncio.sleep(0)
-            engine.member.pause.end(engine.clock())
+            engine.member.end_pause(engine.clock())
             await opening
             assert second.open_slots == OpenSlots(((5, first.node_id),), ())
 

@@ -116,7 +116,8 @@ class Host:
             origin = Origin.fresh(self.identity)
         else:
             origin = Origin.of_file(conf, self.address)
-            sessions = restore_state(storage, app_of(conf), self.machine, config)
+            sessions, replacement = restore_state(storage, app_of(conf), self.machine, config)
+            replacement.complete()
         self.due: Callable[[], None] | None = None
         self.workers: dict[Worker, deque[tuple[Callable[[], Any], Done]]] = {
             "disk": deque(),

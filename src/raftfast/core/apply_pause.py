@@ -36,6 +36,7 @@ class ApplyPause:
         """Whether the member kept up with its leader when the pause began."""
         self._began_at = 0.0
         self._excused_until = -math.inf
+        self._calls_wait_until = -math.inf
         self._others_until = -math.inf
 
     def begin(self, now: float, *, keeps_up: bool) -> None:
@@ -46,14 +47,26 @@ class ApplyPause:
             self._excused_until = math.inf
         self.readers += 1
 
-    def end(self, now: float) -> None:
-        """Removes a reader. After the last one, the member gets time to apply what has been committed meanwhile."""
+    def end(self, now: float, *, is_behind: bool) -> None:
+        """Removes a reader. After the last one, the member gets time to apply what has been committed meanwhile.
+
+        `is_behind` says whether a committed entry waits to be applied.
+        """
         self.readers -= 1
         if not self.readers:
             self._excused_until = now + max(self._config.node_timeout, now - self._began_at)
+            if is_behind:
+                self._calls_wait_until = max(self._calls_wait_until, now + (now - self._began_at))
+
+    def holds_calls(self, now: float, *, is_behind: bool) -> bool:
+        """Returns whether calls may be late because of a pause, so that they must not time out.
+
+        That takes at most twice as long as the pause, so that short pauses in a row can't suspend timeouts for good.
+        """
+        return (is_behind and self.readers > 0) or now < self._calls_wait_until
 
     def excuses(self, now: float) -> bool:
-        """Returns whether the member may be behind because of a pause. Its calls do not time out then."""
+        """Returns whether the member may be behind because of a pause."""
         return now < self._excused_until
 
     def on_notice(self, now: float) -> None:

@@ -147,6 +147,12 @@ class Context:
         )
 
     @property
+    def pause_holds_calls(self) -> bool:
+        """Whether calls must not time out now, because their outcome may be among the entries that a pause delays."""
+        raft = self.raft
+        return self.pause.holds_calls(self.now, is_behind=raft.commit_index > raft.last_applied)
+
+    @property
     def name(self) -> str:
         """The entry of `peers` that stands for this node; empty if it has none or does not know it yet."""
         return self.identity.address.name

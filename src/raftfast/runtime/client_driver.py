@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from typing import cast
 
 from raftfast.core.member import FeedClient, Orders
-from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.snapshot_format import state_of
 from raftfast.core.metadata.state import ClusterState
 from raftfast.errors import SnapshotError
@@ -16,7 +15,7 @@ from raftfast.hot import nodesconf
 from .compaction import Compaction
 from .disk_space import DiskSpace
 from .driver import Driver
-from .opening import restore_pieces
+from .opening import Restored, restore_pieces
 from .storage import SnapshotHead, Storage
 from .world import World
 
@@ -68,10 +67,14 @@ class ClientDriver(Driver):
         if self.member.to_restore is not None:
             index, pieces = self.member.to_restore
             self.member.to_restore = None
-            self.run_state(lambda: self._restore(pieces), lambda found: self.member.on_restored(index, *found))
+            self.run_state(lambda: self._restore(pieces), lambda found: self._on_restored(index, *found))
 
-    def _restore(self, pieces: deque[bytes]) -> tuple[ClusterState, Sessions]:
-        """Restores the state machine. Raises SnapshotError, which ends the client: no other snapshot would fit."""
+    def _on_restored(self, index: int, state: ClusterState, restored: Restored) -> None:
+        self.swap_in(restored.replacement)
+        self.member.on_restored(index, state, restored.sessions)
+
+    def _restore(self, pieces: deque[bytes]) -> tuple[ClusterState, Restored]:
+        """Reads a snapshot. Raises SnapshotError, which ends the client: no other snapshot would fit."""
         client = self.member
         head = SnapshotHead(sum(map(len, pieces)))
         crc = 0

@@ -24,7 +24,7 @@ from raftfast.core.member import (
 from raftfast.errors import NodeClosed, StorageError
 from raftfast.hot import Offload, batch, lead
 from raftfast.messages import AppendEntries, Message, Module
-from raftfast.statemachine import LeveledMachine, LiveSnapshot
+from raftfast.statemachine import LeveledMachine, LiveSnapshot, Replacement
 
 from .client_feeds import Feeds
 from .command_context import new_command_context
@@ -328,7 +328,7 @@ class Driver:
         """Runs work of the state machine in a thread, and applies nothing meanwhile."""
         member = self.member
         self.guard(member.begin_pause, self.world.clock())
-        self.run_state(partial(new_command_context().run, work), lambda _: member.pause.end(self.world.clock()))
+        self.run_state(partial(new_command_context().run, work), lambda _: member.end_pause(self.world.clock()))
 
     def _resize_entries(self, count: int, seconds: float, busy_seconds: float, began: float) -> None:
         """Sets how many commands the next entries get, after `count` entries were applied. An entry is one step.
@@ -533,13 +533,18 @@ class Driver:
         if live is not None:
             self.guard(member.begin_pause, self.world.clock())
             freeze = partial(live.freeze, lambda: member.closed)
-            self.run("state", freeze, lambda _: member.pause.end(self.world.clock()))
+            self.run("state", freeze, lambda _: member.end_pause(self.world.clock()))
 
         def done(result: Any) -> None:
             self.states_running -= 1
             then(result)
 
         self.run("state", work, done)
+
+    def swap_in(self, replacement: Replacement) -> None:
+        """Gives the state machine the state that a worker has read, in one step. A worker then frees the old one."""
+        replacement.swap()
+        self.run("state", replacement.free, lambda _: None)
 
     def _on_disk_checked(self) -> None:
         if self.disk.space.is_lost:

@@ -91,6 +91,8 @@ class Engine:
         if isinstance(opened, FeedClient):
             self.driver: Driver = ClientDriver(opened, self)
         else:
+            opened.replacement.swap()
+            self.workers["state"].submit(opened.replacement.free).add_done_callback(Future.result)  # logs an error
             self.driver = Driver(opened.member, opened.storage, opened.space, self, opened.extra_vars)
             self._writer = opened.storage.writer
             self.loop.add_reader(self._writer, self._on_written)

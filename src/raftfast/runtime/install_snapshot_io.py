@@ -12,7 +12,6 @@ from functools import partial
 from typing import TypeVar
 
 from raftfast.core.member import Capture, Member, Orders, PieceRead, PieceWrite
-from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.snapshot_format import UNNAMED_LEVEL, node_lines
 from raftfast.core.metadata.state import ClusterState
 from raftfast.core.orders import SnapshotName, SnapshotOrder
@@ -20,10 +19,11 @@ from raftfast.core.replication.outgoing_snapshots import OutgoingSnapshot
 from raftfast.core.severity import WARNING
 from raftfast.errors import InvariantViolation, SnapshotError, StorageError
 from raftfast.records import AppFile, StoredState
+from raftfast.statemachine import Replacement
 
 from .compaction import Compaction
 from .disk_space import DiskSpace
-from .opening import restore_state
+from .opening import Restored, restore_state
 from .storage import IncomingSnapshot, SnapshotCheck, SnapshotFile, Storage
 from .world import Jobs, World
 
@@ -256,16 +256,16 @@ class Transfers:
     def _install(self, name: SnapshotName, app: AppFile | None) -> None:
         member = self._member
 
-        def restore() -> Sessions | SnapshotError:
+        def restore() -> Restored | SnapshotError:
             ahead = member.ahead
             if name.last_included_index <= ahead.index and member.cluster_id == ahead.cluster_id:
-                return member.sessions
+                return Restored(member.sessions, Replacement())
             try:
                 return restore_state(self._storage, app, member.state_machine, member.config)
             except SnapshotError as error:
                 return error
 
-        def done(result: Sessions | SnapshotError) -> None:
+        def done(result: Restored | SnapshotError) -> None:
             # From here on the app file belongs to the rewrite that stores it, so `_abandon` must not remove it.
             self._jobs.run("pieces", self._forget_incoming, lambda _: None)
             if isinstance(result, SnapshotError):
@@ -273,7 +273,8 @@ class Transfers:
                 if app is not None:
                     self._compaction.discard_app(app)
             else:
-                member.on_installed(name, result, app, self._world.clock())
+                self._jobs.swap_in(result.replacement)
+                member.on_installed(name, result.sessions, app, self._world.clock())
                 self._compaction.on_state_replaced()
 
         self._jobs.run_state(restore, done)

@@ -18,7 +18,7 @@ from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.snapshot_format import split_sessions
 from raftfast.errors import SnapshotError, StorageError
 from raftfast.records import Address, AppFile, NodesConf
-from raftfast.statemachine import StateMachine
+from raftfast.statemachine import Replacement, StateMachine, prepare_restore
 
 from .disk_space import DiskSpace
 from .net import is_ours
@@ -27,6 +27,7 @@ from .storage import Loaded, Storage
 __all__ = [
     "Loading",
     "Opened",
+    "Restored",
     "give_up",
     "load_folder",
     "new_id",
@@ -45,6 +46,13 @@ class Loading(NamedTuple):
     origin: Origin
 
 
+class Restored(NamedTuple):
+    """What was read from an app state. The state machine has it only after `replacement.swap()`."""
+
+    sessions: Sessions
+    replacement: Replacement
+
+
 class Opened(NamedTuple):
     """A loaded member and its storage. `space` and `extra_vars` are arguments of `Driver`."""
 
@@ -52,6 +60,8 @@ class Opened(NamedTuple):
     storage: Storage
     space: DiskSpace
     extra_vars: Mapping[str, int | str]
+    replacement: Replacement
+    """The stored state of the state machine, which the event loop must swap in."""
     keeps_state: bool = False
     """Whether the state machine was left as a client had it; see `Member.take_over`."""
 
@@ -111,14 +121,16 @@ def restore_member(
     storage, loaded, origin = loading
     keeps_state = client is not None and client.is_ahead_of(origin)
     sessions = None
+    replacement = Replacement()
     if not keeps_state and (loaded.app is not None or client is not None):
-        sessions = _restored(storage, loaded.app, state_machine, config)
+        sessions, replacement = _restored(storage, loaded.app, state_machine, config)
     member = Member(origin, config, rng, new_id, state_machine, sessions, names, now=now)
     for warning in loaded.warnings:
         member.report(warning)
     space = DiskSpace(storage, config.disk_reserve_bytes)
     space.check()
-    return Opened(member, storage, space, loaded.stored.extra if loaded.stored is not None else {}, keeps_state)
+    extra_vars = loaded.stored.extra if loaded.stored is not None else {}
+    return Opened(member, storage, space, extra_vars, replacement, keeps_state)
 
 
 def _at_home(origin: Origin, address: Address) -> Origin:
@@ -132,7 +144,7 @@ def _at_home(origin: Origin, address: Address) -> Origin:
     return replace(origin, identity=replace(origin.identity, address=replace(stored, ip="")))
 
 
-def _restored(storage: Storage, app: AppFile | None, state_machine: StateMachine | None, config: Config) -> Sessions:
+def _restored(storage: Storage, app: AppFile | None, state_machine: StateMachine | None, config: Config) -> Restored:
     try:
         return restore_state(storage, app, state_machine, config)
     except SnapshotError as error:
@@ -142,8 +154,8 @@ def _restored(storage: Storage, app: AppFile | None, state_machine: StateMachine
 
 def restore_state(
     storage: Storage, app: AppFile | None, state_machine: StateMachine | None, config: Config
-) -> Sessions:
-    """Restores the state machine from an app state file, or to an empty state for None. Returns the sessions. Blocking.
+) -> Restored:
+    """Reads the sessions and the state machine's state from an app state file. None stands for empty ones. Blocking.
 
     Raises SnapshotError if the file or the state machine refuses the state; the state machine is then unchanged.
     StorageError and MemoryError pass through.
@@ -151,19 +163,18 @@ def restore_state(
     return restore_pieces(None if app is None else storage.read_app(app), state_machine, config)
 
 
-def restore_pieces(app: Iterable[bytes] | None, state_machine: StateMachine | None, config: Config) -> Sessions:
+def restore_pieces(app: Iterable[bytes] | None, state_machine: StateMachine | None, config: Config) -> Restored:
     """Does the same as `restore_state` with the bytes of an app state."""
     try:
         if app is None:
-            if state_machine is not None:
-                state_machine.restore(())
-            return Sessions.of(config)
+            return Restored(
+                Sessions.of(config), Replacement() if state_machine is None else prepare_restore(state_machine, ())
+            )
         if state_machine is None:
             raise SnapshotError("it holds the state of a state machine, but this node has none")
         table, rest = split_sessions(app)
         sessions = Sessions.decode(table, config.session_window, config.session_result_bytes, config.max_sessions)
-        state_machine.restore(rest)
-        return sessions
+        return Restored(sessions, prepare_restore(state_machine, rest))
     except (SnapshotError, StorageError, MemoryError):
         raise
     except Exception as error:

@@ -11,7 +11,7 @@ from typing import Any, Literal, Protocol
 from raftfast.core.member import Event
 from raftfast.hot import Offload
 from raftfast.messages import AppendEntries, Message
-from raftfast.statemachine import LiveSnapshot
+from raftfast.statemachine import LiveSnapshot, Replacement
 
 from .group_commit import Rewrite
 
@@ -133,6 +133,7 @@ class Jobs(Protocol):
     states_running: int
 
     def queue(self, job: Rewrite, /) -> None: ...
+    def swap_in(self, replacement: Replacement) -> None: ...
     def run(self, worker: Worker, work: Callable[[], Any], then: Callable[[Any], None]) -> None: ...
     def run_state(
         self, work: Callable[[], Any], then: Callable[[Any], None], live: LiveSnapshot | None = None

@@ -7,11 +7,12 @@ which operation of the workload the command belongs to. This module knows nothin
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from hashlib import blake2b
 from itertools import chain
 
 from raftfast.errors import InvariantViolation, RaftError, SnapshotError
-from raftfast.statemachine import LeveledMachine, LiveSnapshot, StateMachine
+from raftfast.statemachine import LeveledMachine, LiveSnapshot, Replacement, StateMachine, prepare_restore
 from raftfast.typed.router import Router
 from raftfast.typed.state import State
 
@@ -180,8 +181,8 @@ class WatchedMachine(LeveledMachine):
                 "generator function does not: its body runs only when it is iterated."
             )
 
-    def restore(self, pieces: Iterable[bytes]) -> None:
-        """Restores the hash and the machine's state. The machine gets an iterator, which it can read only once."""
+    def read_snapshot(self, pieces: Iterable[bytes]) -> Replacement:
+        """Reads the hash and the machine's state. The machine gets an iterator, which it can read only once."""
         rest = iter(pieces)
         head = b""
         while b"\n" not in head and (piece := next(rest, None)) is not None:
@@ -189,15 +190,35 @@ class WatchedMachine(LeveledMachine):
         first, _, begun = head.partition(b"\n")
         index, digest = first.split() if first else (b"0", b"00" * 16)
         try:
-            self.inner.restore(chain([begun] if begun else (), rest))
+            inner = prepare_restore(self.inner, chain([begun] if begun else (), rest))
         except Exception as error:
             raise MachineFault(f"restore() of a snapshot of index {int(index)} raised {error!r}") from error
-        self.index = int(index)
-        self.digest = bytes.fromhex(digest.decode())
-        self._watch.restored(self.index, self.digest)
-        if not first and (state := self._state(self.inner)) != (new := self._state(self._new())):
+        return _Watched(
+            inner, partial(self._on_restored, int(index), bytes.fromhex(digest.decode()), is_reset=not first)
+        )
+
+    def _on_restored(self, index: int, digest: bytes, *, is_reset: bool) -> None:
+        self.index = index
+        self.digest = digest
+        self._watch.restored(index, digest)
+        if is_reset and (state := self._state(self.inner)) != (new := self._state(self._new())):
             raise MachineFault(
                 f"restore(()) left the state {excerpt(state)}, but a new machine has {excerpt(new)}: restore() without "
                 "pieces must reset the machine to its initial state"
             )
         self.compare_state()
+
+
+class _Watched(Replacement):
+    """The new state of the machine under test. `then` runs in the same step as its swap."""
+
+    def __init__(self, inner: Replacement, then: Callable[[], None]) -> None:
+        self._inner = inner
+        self._then = then
+
+    def swap(self) -> None:
+        self._inner.swap()
+        self._then()
+
+    def free(self) -> None:
+        self._inner.free()

@@ -268,7 +268,8 @@ class SimulatedNode:
         if successor is not None and (machine := successor.machine) is not None:
             machine._watch = MachineWatch(self._checks, self)
         if not keeps_state and (app is not None or client is not None):
-            sessions = restore_state(storage, app, machine, config)
+            sessions, replacement = restore_state(storage, app, machine, config)
+            replacement.complete()
         self.node_id = origin.identity.node_id
         names = simulation.names_of(self)
         now = self.clock()

@@ -226,13 +226,6 @@ class Forms:
         except Changed as error:
             raise InvariantViolation(f"{self._plan.name}: {error}; see docs/updating.md") from None
 
-    def replace(self, values: dict[str, Any], new: dict[str, Any]) -> None:
-        """Replaces fields in `values`, and frees their old values in short steps."""
-        old = [(form.shape, [values[name]]) for name, form in self._fields.items() if name in new and name in values]
-        values.update(new)
-        for shape, held in old:
-            free(shape, held)
-
     def is_small(self, values: dict[str, Any]) -> bool:
         """Returns whether the fields can be written at once on the event loop. Takes no longer than that."""
         bytes_left = _SMALL_BYTES

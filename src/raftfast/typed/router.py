@@ -5,6 +5,7 @@ Only nodes with typed state use it. A user's `state_machine=` receives every com
 
 from __future__ import annotations
 
+import copy
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator
@@ -12,12 +13,14 @@ from itertools import chain
 
 from raftfast.errors import ConfigError, InvariantViolation, SnapshotError
 from raftfast.hot import typed
-from raftfast.statemachine import LeveledMachine, LiveSnapshot
+from raftfast.statemachine import LeveledMachine, LiveSnapshot, Replacement
 from raftfast.version import VERSION
 
+from . import stale
 from .plan import Conversion
 from .program import Program, is_same
 from .queue_tables import JobTables
+from .replacement import NewAttributes, NewFields
 from .reserve import may_use_reserve
 from .sizes import MAX_STATE_BYTES, MAX_TABLES_BYTES, SizeWatch
 from .state import State
@@ -191,24 +194,41 @@ class Router(typed.Dispatcher, LeveledMachine):
             return None
         return f"{VERSION} {compared[0]}", chain(_with_size(self.tables.snapshot()), compared[1])
 
-    def restore(self, pieces: Iterable[bytes]) -> None:
-        """Restores the tables and the user's own state. If it raises, both stay unchanged."""
+    def read_snapshot(self, pieces: Iterable[bytes]) -> Replacement:
+        """Reads the tables and the user's own state. They replace the present ones together."""
         of_tables, of_own = split_snapshot(iter(pieces))
-        tables = self.tables.read(self._tables_size.measured(of_tables))
-        if self.own is not None:
-            forms = self.own._inner.forms
-            before = forms.agreed
-            try:
-                forms.use(_agreed_in(tables.tables.get(PROGRAM, {})))
-                is_typed = type(self.own).restore is State.restore
-                self.own.restore(self._own_size.measured(of_own) if is_typed else of_own)
-            except BaseException:
-                forms.use(before)
-                raise
+        rows = self.tables.read(self._tables_size.measured(of_tables))
+        own = self.own
+        new_own = Replacement()
+        if own is not None:
+            forms = copy.copy(own._inner.forms)
+            forms.use(_agreed_in(rows.tables.get(PROGRAM, {})))
+            if type(own).restore is State.restore:
+                new_own = NewFields(own, self._own_size.measured(of_own), forms)
+            else:
+                new_own = NewAttributes(own, of_own, forms)
         elif not self.skips_own and any(of_own):
             raise SnapshotError("the snapshot holds a state, but this node has none: start it with state=")
-        self._set_conversion(None)
-        self.tables.replace(tables)
+        return _NewState(self, new_own, self.tables.replacement(rows))
+
+
+class _NewState(Replacement):
+    """Both parts of a typed state."""
+
+    def __init__(self, router: Router, own: Replacement, tables: Replacement) -> None:
+        self._router = router
+        self._own = own
+        self._tables = tables
+
+    def swap(self) -> None:
+        self._own.swap()
+        self._router._set_conversion(None)
+        with stale.unguarded():
+            self._tables.swap()  # last, because its listeners read both parts
+
+    def free(self) -> None:
+        self._own.free()
+        self._tables.free()
 
 
 def _agreed_in(table: dict[str, Item]) -> Program | None:

@@ -6,14 +6,16 @@ A local read is a plain attribute access. So the guard changes the object's clas
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
-__all__ = ["guard", "unguard"]
+__all__ = ["guard", "unguard", "unguarded"]
 
 _RESTORING_THREADS = ("raftfast-state", "raftfast-disk")
 _ORIGINAL = "__raftfast_original__"
+
+_this_thread = threading.local()
 
 
 def guard(copy: object, names: Collection[str], on_read: Callable[[], object]) -> None:
@@ -25,7 +27,7 @@ def guard(copy: object, names: Collection[str], on_read: Callable[[], object]) -
     original = type(copy)
 
     def read(self: object, name: str) -> Any:
-        if name in names and not threading.current_thread().name.startswith(_RESTORING_THREADS):
+        if name in names and not _is_replacing():
             on_read()
         return original.__getattribute__(self, name)
 
@@ -35,6 +37,20 @@ def guard(copy: object, names: Collection[str], on_read: Callable[[], object]) -
     members = {"__slots__": (), "__getattribute__": read, "__new__": new, _ORIGINAL: original}
     with suppress(TypeError):
         object.__setattr__(copy, "__class__", type(original.__name__, (original,), members))
+
+
+def _is_replacing() -> bool:
+    return getattr(_this_thread, "swaps", False) or threading.current_thread().name.startswith(_RESTORING_THREADS)
+
+
+@contextmanager
+def unguarded() -> Iterator[None]:
+    """Lets this thread read guarded copies, while it puts a new state in their place."""
+    _this_thread.swaps = True
+    try:
+        yield
+    finally:
+        _this_thread.swaps = False
 
 
 def unguard(copy: object) -> None:

@@ -36,6 +36,7 @@ from raftfast.statemachine import StateMachine
 from .commands import OTHER_VERSION, CommandSpec, Method
 from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH
 from .plan import Forms, Plan
+from .replacement import NewFields
 from .unhinted import Unhinted
 
 __all__ = ["BlockingState", "Call", "Command", "State", "command"]
@@ -136,7 +137,7 @@ def command(function: Callable[Concatenate[_S, _P], _R], /) -> Command[_S, _P, _
 class _Inner(typed.Executor):
     """The internals of a state, kept apart from its fields."""
 
-    __slots__ = ("adapt", "calls", "link", "link_many", "made_with", "mistakes", "plan", "writable")
+    __slots__ = ("adapt", "calls", "link", "link_many", "made_with", "mistakes", "plan", "stand_in", "writable")
 
     forms: Forms
 
@@ -145,6 +146,8 @@ class _Inner(typed.Executor):
         self.plan = plan
         self.made_with = made_with
         self.mistakes = _mistakes_of(type(state))
+        self.stand_in: State | None = None
+        """The copy on which a `restore` of the user runs. It is kept, because the class may have a finalizer."""
         self.link: Link | None = None
         """Proposes a command. None until the state belongs to a node."""
         self.link_many: LinkMany | None = None
@@ -354,11 +357,7 @@ class State(StateMachine):
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Replaces the fields by those of a snapshot. Fields that the snapshot lacks get their initial values."""
-        inner = self._inner
-        stored = inner.forms.read(pieces)
-        args, kwargs = inner.made_with
-        inner.forms.replace(vars(self), vars(type(self)(*args, **kwargs)) | stored)
-        inner.index = 0
+        NewFields(self, pieces, self._inner.forms).complete()
 
 
 class BlockingState(State):

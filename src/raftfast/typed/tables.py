@@ -13,6 +13,7 @@ from typing import TypeAlias
 from raftfast.hot import codec, typed
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import leads
+from raftfast.statemachine import Replacement
 
 from .encoding import Tree, form_of
 from .expiry import Lifetimes, sweep
@@ -271,10 +272,10 @@ class Tables(State):
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Replaces the tables by those of a snapshot. Raises ValueError and keeps the old tables if it is not one."""
-        self.replace(self.read(pieces))
+        self.replacement(self.read(pieces)).complete()
 
     def read(self, pieces: Iterable[bytes]) -> typed.TableSet:
-        """Returns the tables of a snapshot, for `replace`. Raises ValueError or TypeError if the format is wrong."""
+        """Returns the tables of a snapshot, for `replacement`. Raises ValueError or TypeError for a wrong format."""
         rows = self._new_rows()
         begun: list[bytes] = []
         for piece in pieces:
@@ -289,13 +290,30 @@ class Tables(State):
             raise ValueError("the snapshot ends in the middle of a line")
         return rows
 
-    def replace(self, rows: typed.TableSet) -> None:
-        """Replaces all tables, and frees the old ones in short steps. Watchers learn of every key that differs."""
-        old = [held for table in self._tables.values() for held in (list(table), list(table.values()))]
+    def replacement(self, rows: typed.TableSet) -> Replacement:
+        """Returns what puts these tables in the place of the present ones."""
+        return _NewRows(self, rows)
+
+
+class _NewRows(Replacement):
+    """The tables of a snapshot. With `swap`, watchers learn of every key that differs."""
+
+    def __init__(self, tables: Tables, rows: typed.TableSet) -> None:
+        self._tables = tables
         self._rows = rows
-        self._tables = rows.tables
-        for watcher in self._all_watchers():
+
+    def swap(self) -> None:
+        tables = self._tables
+        old = tables._rows
+        tables._rows = self._rows
+        tables._tables = self._rows.tables
+        self._rows = old
+        for watcher in tables._all_watchers():
             watcher.all_changed()
+
+    def free(self) -> None:
+        old = [held for table in self._rows.tables.values() for held in (list(table), list(table.values()))]
+        del self._rows
         while old:
             clear_in_steps(old.pop())
 

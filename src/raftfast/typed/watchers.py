@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import chain
@@ -44,14 +43,10 @@ class Watcher:
         self.event.set()
 
     def all_changed(self) -> None:
-        """Reports that the whole table may have changed. May be called from any thread."""
-
-        def notify() -> None:
-            self._is_new = True
+        """Reports that the whole table may have changed."""
+        self._is_new = True
+        if not self._loop.is_closed():  # a node may start again on another loop
             self.event.set()
-
-        with contextlib.suppress(RuntimeError):  # the loop is closed, so nothing waits for changes
-            self._loop.call_soon_threadsafe(notify)
 
     def node_ended(self) -> None:
         """Wakes the waiting task, so that it notices the end of the node."""

@@ -93,7 +93,7 @@ def test_calls_of_a_client_do_not_time_out_in_its_own_pause() -> None:
     world.run(0.1)
     read = client.barrier()
     world.run(5.0)
-    client.member.pause.end(world.now)
+    client.member.end_pause(world.now)
     world.done(command)
     world.done(read)
 

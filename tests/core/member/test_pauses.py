@@ -8,7 +8,7 @@ import pytest
 
 from raftfast.core.consensus import Standing
 from raftfast.errors import SnapshotError
-from raftfast.messages import AppendEntries
+from raftfast.messages import AppendEntries, Propose
 from raftfast.runtime.ready import is_ready
 from raftfast.statemachine import LeveledMachine, LiveSnapshot
 from wiring import Commands, Host, Wiring
@@ -87,6 +87,35 @@ def test_paused_member_that_is_cut_off_is_not_ready_and_its_calls_end_after_the_
     assert not is_ready(host.member)
     host.install_held = False
     world.until(lambda: command.answered, 6 * T)
+    assert command.error is not None
+
+
+@pytest.mark.parametrize("seconds", [0.05 * T, 10 * T], ids=["short pauses", "a long pause"])
+def test_pauses_suspend_no_timeout_without_a_majority(seconds: float) -> None:
+    world = formed()
+    host = world["b"]
+    world.isolate("b")
+    deadline = world.now + 3.5 * T
+    calls = [host.propose(b"own"), host.barrier()]
+    while world.now < deadline:
+        host.member.begin_pause(world.now)
+        world.run(min(seconds, deadline - world.now) + 0.01)
+        host.member.end_pause(world.now)
+        world.run(0.5 * T if seconds < T else 0.0)
+    assert all(call.error is not None for call in calls)
+
+
+def test_short_pauses_suspend_no_timeout_while_other_commands_are_committed() -> None:
+    world = formed()
+    host = world["b"]
+    world.held = lambda sender, to, message: sender is host and isinstance(message, Propose)
+    command = host.propose(b"own")
+    for _ in range(7):
+        host.member.begin_pause(world.now)
+        world.done(world["a"].propose(b"other"))
+        world.until(lambda: host.member.raft.commit_index > host.member.raft.last_applied)
+        host.member.end_pause(world.now)
+        world.run(0.6 * T)
     assert command.error is not None
 
 

@@ -342,7 +342,7 @@ class FeedClient(Member):
         for source in list(self._sources.values()):
             if now - source.heard_at > self.config.node_timeout:
                 self._close(source, "no answer within the node timeout")
-        if not self.pause.excuses(now):
+        if not self.pause_holds_calls:
             self.proposals.expire(now)
             self.barriers.expire(now)
 

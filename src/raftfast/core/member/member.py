@@ -380,7 +380,7 @@ class Member(Context):
         self.peers.tick(now)
         if self.pause.readers:
             self._announce_pause(now)
-        if not self.pause.excuses(now):
+        if not self.pause_holds_calls:
             self.proposals.expire(now)
             self.changes.expire(now)
             self.barriers.expire(now)
@@ -391,10 +391,14 @@ class Member(Context):
         self.snapshot_receiver.drop_if_overtaken()
 
     def begin_pause(self, now: float) -> None:
-        """Applies nothing until `pause.end`, because another thread reads the live state."""
+        """Applies nothing until `end_pause`, because another thread reads the live state."""
         self.set_time(now)
         self.pause.begin(now, keeps_up=self.keeps_up)
         self._announce_pause(now)
+
+    def end_pause(self, now: float) -> None:
+        """Ends what `begin_pause` has begun."""
+        self.pause.end(now, is_behind=self.raft.commit_index > self.raft.last_applied)
 
     def _announce_pause(self, now: float) -> None:
         for info in self.links.outbound.values():

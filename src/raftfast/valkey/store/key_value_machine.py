@@ -9,7 +9,7 @@ import hashlib
 import itertools
 from collections.abc import Iterable, Iterator
 
-from raftfast.statemachine import LeveledMachine
+from raftfast.statemachine import LeveledMachine, Replacement
 from raftfast.valkey.resp.replies import ReplyError, Value, bounded, encode_reply
 from raftfast.version import VERSION
 
@@ -76,16 +76,9 @@ class KeyValueStore(Keyspace, LeveledMachine):
         """Returns the approximate size of a snapshot: the keys and values without their lengths."""
         return self._nbytes
 
-    def restore(self, pieces: Iterable[bytes]) -> None:
-        """Replaces the state by that of a snapshot. Without any bytes, the store becomes empty.
-
-        Raises SnapshotError if the snapshot is invalid, and then keeps the old state.
-        """
-        self.replace_by(snapshot_encoding.parse(iter(pieces))).let_go()
-        for line in list(self.lines.values()):
-            for wake in list(line):
-                wake()
-        self._serve_readers(0)
+    def read_snapshot(self, pieces: Iterable[bytes]) -> Replacement:
+        """Reads a snapshot. Without any bytes, the store becomes empty. Raises SnapshotError if it is invalid."""
+        return _NewKeys(self, snapshot_encoding.parse(iter(pieces)))
 
     def _serve_readers(self, index: int) -> None:
         """Lets waiting reads look at the state right after the entry that changed it, before the next one.
@@ -146,3 +139,19 @@ class KeyValueStore(Keyspace, LeveledMachine):
     def keys(self, pattern: bytes = b"*") -> list[bytes]:
         """Returns the keys that match a glob pattern: `*`, `?`, `[a-z]`, `[^a]`. A backslash escapes a character."""
         return list(itertools.chain.from_iterable(self.keys_in_parts(pattern, self.clock())))
+
+
+class _NewKeys(Replacement):
+    def __init__(self, store: KeyValueStore, keys: Keyspace) -> None:
+        self._store = store
+        self._keys = keys
+
+    def swap(self) -> None:
+        self._keys = self._store.replace_by(self._keys)
+        for line in list(self._store.lines.values()):
+            for wake in list(line):
+                wake()
+        self._store._serve_readers(0)
+
+    def free(self) -> None:
+        self._keys.let_go()
