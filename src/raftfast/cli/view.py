@@ -7,6 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from raftfast.runtime.ready import CATCHING_UP
+
 from .bus import Bus, Unanswered
 from .text import one_line, printable
 
@@ -106,7 +108,8 @@ async def query_cluster(bus: Bus, address: str) -> ClusterReport:
     progress = {} if leader is None else {member["id"]: member for member in leader["members"]}
     for member in view.members:
         seen = progress.get(member["id"], {})
-        stored = member["last_index"] if member is leader else seen.get("match_index")
+        # The leader knows nothing of a log that has not matched its own yet, or that has lost entries.
+        stored = seen.get("match_index") or member.get("last_index")
         member["behind"] = None if leader is None or stored is None else max(0, leader["last_index"] - stored)
         member["snapshot_percent"] = seen.get("snapshot_percent")
     for member in view.members:
@@ -119,7 +122,8 @@ def _remark(member: dict[str, Any], known: str) -> str:
     """Returns what is unusual about a member, as text for people. `known` is what the headline says already."""
     if member["error"]:
         return str(member["error"])
-    if member["snapshot_percent"] is not None:
+    is_progressing = not member["waits_for"] or member["waits_for"].startswith(CATCHING_UP)
+    if member["snapshot_percent"] is not None and is_progressing:
         return f"snapshot {member['snapshot_percent']} %"
     return "" if member["waits_for"] == known else str(member["waits_for"])
 

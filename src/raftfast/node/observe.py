@@ -85,7 +85,7 @@ def _peers(engine: Engine, clock_offsets: dict[str, float]) -> Iterator[PeerStat
             member.is_voter(node_id),
             node_id in member.links.outbound,
             silent_for,
-            progress.match_index if progress is not None else None,
+            None if progress is None else 0 if progress.lost_log else progress.match_index,
             progress.next_index if progress is not None else None,
             progress.state.value if progress is not None else None,
             member.state.nodes[node_id].place,

@@ -210,9 +210,11 @@ class Transfers:
         The sender waits meanwhile, and then continues.
         """
         name = order.name
+        receiver = self._member.snapshot_receiver
         if not order.offset:
             self._held.clear()
-            if not self._space.fits(name.total):
+            receiver.lacks_space = not self._space.fits(name.total)
+            if receiver.lacks_space:
                 self._world.log(WARNING, f"a snapshot of {name.total} bytes waits for space on the disk")
                 self._held.append(order)
                 return
@@ -237,7 +239,6 @@ class Transfers:
                 return SnapshotError(str(error))
 
         def done(result: tuple[bytes, AppFile | None] | SnapshotError | None) -> None:
-            receiver = self._member.snapshot_receiver
             now = self._world.clock()
             if isinstance(result, SnapshotError):
                 receiver.on_refused(name, str(result))

@@ -47,7 +47,10 @@ def waits_for(member: Member) -> str:
         return "; ".join(_replaced(member))
     if member.phase is Phase.FORGOTTEN:
         return FORGOTTEN
-    if member.phase.may_found:
+    if member.lost_entries_in == (member.node_id, raft.current_term):
+        return "this node has lost entries, so it runs on an old copy of its folder: start it with an empty folder"
+    is_added = member.phase is Phase.FREE and raft.leader_id is not None  # its log is empty until a snapshot has come
+    if member.phase.may_found and not is_added:
         return founding.waits_for()
     joining = "waiting to be added to the cluster" if member.phase is Phase.JOINING else ""
     if raft.leader_id is None:
@@ -81,9 +84,13 @@ def _catching_up(member: Member, leader: str) -> str:
     receiver = member.snapshot_receiver
     if receiver.name is not None:
         total = receiver.name.total
+        if receiver.lacks_space:
+            return f"waiting for space on the disk for a snapshot of {total} bytes"
         if receiver.ordered == total:
             return f"{CATCHING_UP}installing a snapshot of {total} bytes"
         return f"{CATCHING_UP}{100 * receiver.ordered // total} % of a snapshot of {total} bytes have arrived"
+    if raft.awaits_snapshot and not raft.is_leader:
+        return f"{CATCHING_UP}waiting for {leader} to prepare a snapshot"
     committed = raft.commit_index if raft.is_leader else max(raft.commit_index, raft.leader_commit)
     if raft.last_applied < committed:
         return f"{CATCHING_UP}{raft.last_applied} of {committed} entries are applied"

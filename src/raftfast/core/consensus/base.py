@@ -79,6 +79,8 @@ class Core:
         self.verified_index = 0
         self.leader_commit = 0
         """The highest commit index that the leader of this term has told. It may be above this node's log."""
+        self.awaits_snapshot = False
+        """Whether the leader's last heartbeat was the one for a member that needs a snapshot."""
         self.lag = Lag(config)
         self.repl_offset = 0
         self.leadership: Leadership | None = None

@@ -55,6 +55,7 @@ class FollowerRules(Elections):
         self.reread_voters(index, voters)
         self.commit_index = max(self.commit_index, index)
         self.last_applied = index
+        self.awaits_snapshot = False
         self._trimming.clear()
         if sender == self._term_leader and link is not None:
             self.verified_index = max(self.verified_index, index)
@@ -171,6 +172,7 @@ class FollowerRules(Elections):
             return
         if not self.accept_leader(sender, message.leader_id, message.term, self.now, link, message.round):
             return
+        self.awaits_snapshot = not (prev or count or message.leader_commit)
         if prev and not message.prev_log_term:
             # The leader no longer knows the term, so nothing can be compared: it must go back, or send a snapshot.
             self._refuse_append(message, prev - 1, link)

@@ -36,7 +36,7 @@ from raftfast.core.replication.cluster_changes import GUARDED, Guarded, PendingC
 from raftfast.core.replication.install_snapshot_receiver import SnapshotReceiver
 from raftfast.core.replication.install_snapshot_sender import SnapshotSender
 from raftfast.core.replication.links import LinkInfo, Links
-from raftfast.core.replication.message_table import TRAFFIC
+from raftfast.core.replication.message_table import LOST_ENTRIES, TRAFFIC
 from raftfast.core.replication.outgoing_snapshots import OutgoingSnapshots
 from raftfast.core.replication.proposals import Proposals
 from raftfast.core.replication.read_barriers import Barriers, RemoteRead
@@ -83,6 +83,8 @@ class Member(Context):
         """Whether the node has ended, so that new callers get no answer."""
         self._end: Exception | None = None
         self._seen_role = self.raft.role
+        self.lost_entries_in = ("", 0)
+        """This node's id and term when a leader last told it that it has lost entries."""
         self._new_id = new_id
         self.on_log_dropped: Callable[[], None] = lambda: None
         """Called when the node starts over."""
@@ -357,6 +359,8 @@ class Member(Context):
             self._on_guarded(info, message)
         elif message.module_id == PAUSE_NOTICE.module_id:
             self.pause.on_notice(self.now)
+        elif message.module_id == LOST_ENTRIES.module_id:
+            self.lost_entries_in = (self.node_id, self.raft.current_term)
         elif message.module_id == OLDER_CLIENTS:
             try:
                 self.older_clients.on_report(info.node_id or "", message, self.now + 2 * self.config.node_timeout)
@@ -416,7 +420,7 @@ class Member(Context):
                 self.links.send(info, report, now)
 
     def _tell_members_that_lag(self, now: float) -> None:
-        """Tells members that they lack what this leader committed more than T ago (PROTOCOL 5.7).
+        """Tells members that they lack what this leader committed more than T ago (PROTOCOL 5.7), or have lost entries.
 
         On a slow link, an AppendEntries may wait for long, and its receiver can't see how old its commit index is. So
         this message takes the member's own link.
@@ -426,10 +430,11 @@ class Member(Context):
             return
         overdue = self.raft.lag.overdue_index
         for peer, progress in leadership.peers.items():
-            if progress.match_index < overdue and progress.linked and progress.state is ProgressState.REPLICATE:
+            lags = progress.match_index < overdue and progress.linked and progress.state is ProgressState.REPLICATE
+            if lags or progress.lost_log:
                 info = self.links.inbound.get(peer)
                 if info is not None and not info.is_valkey:
-                    self.links.send(info, m.ReadIndexOk(0, overdue), now)
+                    self.links.send(info, LOST_ENTRIES if progress.lost_log else m.ReadIndexOk(0, overdue), now)
 
     def set_time(self, now: float) -> None:
         """Sets the current time. Every input method calls this first.

@@ -41,6 +41,8 @@ class SnapshotReceiver:
         self.name: SnapshotName | None = None
         self.ordered = 0
         self.written = 0
+        self.lacks_space = False
+        """Whether the driver holds the pieces back, because the disk has no space for the whole snapshot."""
         self._is_full = False
         """Whether a piece was refused because too much waits to be written, and nothing was written since."""
         self._state: ClusterState | None = None

@@ -7,7 +7,10 @@ from typing import NamedTuple
 
 from raftfast import messages as m
 
-__all__ = ["TRAFFIC", "TrafficRule"]
+__all__ = ["LOST_ENTRIES", "TRAFFIC", "TrafficRule"]
+
+LOST_ENTRIES = m.Module(int.from_bytes(b"raftlost"), 0, b"")
+"""Tells a member why its leader sends it nothing: it has lost entries that it had acknowledged (PROTOCOL 5.3)."""
 
 
 class TrafficRule(NamedTuple):
