@@ -144,7 +144,7 @@ def test_messages_that_are_too_long_or_of_a_wrong_type_are_refused(run: Any, tmp
             for channel, data in (("a", b"x" * (1 << 20)), ("a" * 1025, b"")):
                 with pytest.raises(ProtocolError, match="at most 1 KiB, and at most 1 MiB together"):
                     node.publish(channel, data)
-            for channel, data in ((b"a", b""), ("a", "text"), ("a", None)):
+            for channel, data in ((b"a", b""), ("a", 5), ("a", None)):
                 with pytest.raises(TypeError):
                     node.publish(channel, data)  # type: ignore[arg-type]
             with pytest.raises(TypeError):
@@ -152,6 +152,8 @@ def test_messages_that_are_too_long_or_of_a_wrong_type_are_refused(run: Any, tmp
             assert node.publish("b", b"") == 0
             assert node.publish("a", b"x") == 1
             assert await anext(messages) == ("a", b"x")
+            assert node.publish("a", "grüß") == 1
+            assert await anext(messages) == ("a", "grüß".encode())
             del messages
             assert node.publish("a", b"") == 0, "nothing is kept for who is gone"
 

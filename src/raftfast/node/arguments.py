@@ -12,12 +12,12 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from itertools import pairwise
-from numbers import Real
 from typing import TypedDict
 
 from raftfast.config import BUS_PORT_OFFSET, Config
 from raftfast.core.member import DataPlane, PeerNames
 from raftfast.core.metadata.members import canonical_address
+from raftfast.durations import Duration, checked_timeout
 from raftfast.errors import ConfigError, ParseError
 from raftfast.hot import nodesconf
 from raftfast.messages import MAX_ADDRESS_BYTES
@@ -35,7 +35,7 @@ __all__ = [
     "checked_peers",
     "checked_place",
     "checked_port",
-    "checked_seconds",
+    "checked_ready_timeout",
     "checked_text",
     "is_hidden",
     "labelled",
@@ -56,7 +56,7 @@ class NodeOptions(TypedDict, total=False):
     mode: str
     peers: Iterable[str]
     listen: str | None
-    ready_timeout: float | None
+    ready_timeout: Duration | None
     host: str | None
     port: int | None
     bus_port: int | None
@@ -192,11 +192,12 @@ def checked_text(name: str, value: str) -> str:
     return value
 
 
-def checked_seconds(name: str, value: float | None) -> float | None:
-    """Returns `value` if it is a number or None. Raises TypeError otherwise."""
-    if value is not None and not isinstance(value, Real):
-        raise TypeError(f"{name} must be a number of seconds, not {value!r}")
-    return value
+def checked_ready_timeout(value: Duration | None) -> float | None:
+    """Returns `value` in seconds, or None. Raises TypeError, as for the other arguments of a node."""
+    try:
+        return checked_timeout("ready_timeout", value)
+    except ValueError as error:
+        raise TypeError(str(error)) from None
 
 
 def checked_mode(mode: str, directory: object, names: PeerNames) -> str:

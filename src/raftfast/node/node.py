@@ -19,6 +19,7 @@ from typing import Self, Unpack
 from raftfast.config import BUS_PORT_OFFSET, Config
 from raftfast.core.member import DataPlane, Event, Member
 from raftfast.core.metadata.view import ClusterView
+from raftfast.durations import Duration, checked_timeout
 from raftfast.errors import ClusterReset, ConfigError, NodeClosed, StorageError
 from raftfast.records import NodeRecord, OpenSlots
 from raftfast.runtime import procedures
@@ -38,7 +39,7 @@ from .arguments import (
     checked_peers,
     checked_place,
     checked_port,
-    checked_seconds,
+    checked_ready_timeout,
     checked_text,
 )
 from .backup import Backup
@@ -69,7 +70,7 @@ class Node(MembershipCalls, Shared[S]):
     A node that fails gives up its folder and port at once. Unless it is closed within 10 seconds, its process then ends
     with exit code 1, so that a supervisor can start it again.
 
-    The errors of the cluster are `RaftError`s, whose `may_take_effect` tells whether the command may still be applied.
+    Each error of the cluster is a `RaftError`. Its `may_take_effect` tells whether the command may still be applied.
     Wrong arguments raise TypeError or ValueError, and the start raises OSError if the port is in use. If you cancel a
     call, it stops waiting, but the command may still take effect.
 
@@ -122,7 +123,7 @@ class Node(MembershipCalls, Shared[S]):
         state: S = None,  # type: ignore[assignment]  # None: the node has no typed state
         peers: Iterable[str] = (),
         listen: str | None = None,
-        ready_timeout: float | None = None,
+        ready_timeout: Duration | None = None,
         host: str | None = None,
         port: int | None = None,
         bus_port: int | None = None,
@@ -170,7 +171,7 @@ class Node(MembershipCalls, Shared[S]):
             _log.warning("host=%r is ignored, because listen=%r names the host too", given_host, listen)
         self.port = self._place.port
         self._access.check(self.host, self._place.bus_port)
-        ready_timeout = checked_seconds("ready_timeout", ready_timeout)
+        ready_timeout = checked_ready_timeout(ready_timeout)
         proposer = self._proposer = Proposer(self._running)
         calls = NodeCalls(self.config, proposer.submit_typed, proposer.propose_many, self.barrier, self._running)
         self._machine = Machine(state, state_machine, calls)
@@ -290,7 +291,7 @@ class Node(MembershipCalls, Shared[S]):
         except StorageError as error:
             return self._proposer.submit_despite_low_disk(command, error)
 
-    async def propose(self, command: bytes, *, timeout: float | None = None, wait: bool = False) -> bytes | None:
+    async def propose(self, command: bytes, *, timeout: Duration | None = None, wait: bool = False) -> bytes | None:
         """Proposes a command and returns the state machine's answer, once the command is committed and applied here.
 
         Works on any member. Needs a node with `state_machine`.
@@ -301,6 +302,8 @@ class Node(MembershipCalls, Shared[S]):
 
         Raises the same errors as `submit` and its future.
         """
+        if timeout is not None:
+            timeout = checked_timeout("timeout", timeout)
         if wait:
             self._machine.check_bytes()
         future = self._proposer.enqueue([command], as_list=False)[0] if wait else self.submit(command)
@@ -315,7 +318,7 @@ class Node(MembershipCalls, Shared[S]):
             future.cancel()
         return future.result()
 
-    async def propose_many(self, commands: Iterable[bytes], *, timeout: float | None = None) -> list[bytes | None]:
+    async def propose_many(self, commands: Iterable[bytes], *, timeout: Duration | None = None) -> list[bytes | None]:
         """Proposes several commands in order and returns their answers in the same order. Waits for room if necessary.
 
         Waits until all commands are decided, then raises the first error, if any. The other commands may have been
@@ -323,7 +326,7 @@ class Node(MembershipCalls, Shared[S]):
         all commands together.
         """
         self._machine.check_bytes()
-        return await self._proposer.propose_many(list(commands), timeout)
+        return await self._proposer.propose_many(list(commands), checked_timeout("timeout", timeout))
 
     def session(self) -> Session:
         """Returns a session, in which each command is applied exactly once, even if it has to be sent again."""
@@ -355,16 +358,18 @@ class Node(MembershipCalls, Shared[S]):
 
     # ------------------------------------------------------------------ Pub/Sub
 
-    def publish(self, channel: str, data: bytes) -> int:
+    def publish(self, channel: str, data: bytes | str) -> int:
         """Sends a message to the subscribers of a channel on all members.
 
-        Returns the number of subscribers on this node.
+        Returns the number of subscribers on this node. Subscribers get a `str` as bytes in UTF-8.
 
         Messages are not stored. Each arrives at most once, and only at subscribers that listen now. Raises
         ProtocolError if the message is longer than 1 MiB.
         """
-        if not isinstance(data, bytes):
-            raise TypeError(f"data must be bytes, not {type(data).__name__}")
+        if isinstance(data, str):
+            data = data.encode()
+        elif not isinstance(data, bytes):
+            raise TypeError(f"data must be bytes or str, not {type(data).__name__}")
         return self._running().pubsub.publish(new_message(False, encoded(channel), data))
 
     def subscribe(self, channel: str, *channels: str) -> Messages:
@@ -407,7 +412,7 @@ class Node(MembershipCalls, Shared[S]):
             engine.schedule()
         await asyncio.shield(future)
 
-    def set_node_timeout(self, seconds: float) -> None:
+    def set_node_timeout(self, seconds: Duration) -> None:
         """Changes the node timeout until the process ends. Set the same value on all members. Raises ConfigError."""
         for config in (self.config, self._running().member.config):
             config.change_node_timeout(seconds)

@@ -14,6 +14,7 @@ from typing import Self
 from raftfast import node as _node
 from raftfast.blocking import Node
 from raftfast.config import Config
+from raftfast.durations import Duration, checked_seconds
 from raftfast.node.loop_thread import LoopThread
 from raftfast.statemachine import StateMachine
 from raftfast.typed.state import State
@@ -112,11 +113,11 @@ class BlockingCluster:
         """Returns the state machine of a node."""
         return self.machines[self._number_of(node)]
 
-    def leader(self, timeout: float = DEFAULT_TIMEOUT) -> Node:
+    def leader(self, timeout: Duration = DEFAULT_TIMEOUT) -> Node:
         """Waits until all live nodes agree on a leader, and returns it. Raises TimeoutError."""
         return self._blocking_nodes([self._thread.run(self._cluster.leader(timeout))])[0]
 
-    def followers(self, timeout: float = DEFAULT_TIMEOUT) -> list[Node]:
+    def followers(self, timeout: Duration = DEFAULT_TIMEOUT) -> list[Node]:
         """Returns the live nodes that follow the leader. Waits for a leader; raises TimeoutError."""
         return self._blocking_nodes(self._thread.run(self._cluster.followers(timeout)))
 
@@ -124,8 +125,9 @@ class BlockingCluster:
         """Returns whether all live nodes have applied the same entries and hold the same state."""
         return self._thread.call(self._cluster.converged)
 
-    def wait_until(self, condition: Callable[[], bool], timeout: float = DEFAULT_TIMEOUT) -> None:
+    def wait_until(self, condition: Callable[[], bool], timeout: Duration = DEFAULT_TIMEOUT) -> None:
         """Waits until `condition()` returns true. Calls it in this thread. Raises TimeoutError."""
+        timeout = checked_seconds("timeout", timeout, is_timeout=True)
         deadline = time.monotonic() + timeout
         while not condition():
             if time.monotonic() > deadline:

@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Self
 
 from raftfast.config import Config
+from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import MeetError, NodeClosed
 from raftfast.messages import Role
 from raftfast.node import Node
@@ -184,13 +185,13 @@ class Cluster:
         """Returns the state machine of a node."""
         return self.machines[self._number_of(node)]
 
-    async def leader(self, timeout: float = DEFAULT_TIMEOUT) -> Node:
+    async def leader(self, timeout: Duration = DEFAULT_TIMEOUT) -> Node:
         """Waits until all live nodes agree on a leader, and returns it. Raises TimeoutError."""
         await self.wait_until(lambda: self._agreed_leader() is not None, timeout)
         leader = self._agreed_leader()
         return leader if leader is not None else await self.leader(timeout)
 
-    async def followers(self, timeout: float = DEFAULT_TIMEOUT) -> list[Node]:
+    async def followers(self, timeout: Duration = DEFAULT_TIMEOUT) -> list[Node]:
         """Returns the live nodes that follow the leader. Waits for a leader; raises TimeoutError."""
         leader = await self.leader(timeout)
         return [node for node in self.live if node is not leader]
@@ -208,8 +209,9 @@ class Cluster:
         applied = {index for status in statuses for index in (status.last_applied, status.commit_index)}
         return len(applied) == 1 and len({node.state_digest() for node in self.live}) == 1
 
-    async def wait_until(self, condition: Callable[[], bool], timeout: float = DEFAULT_TIMEOUT) -> None:
+    async def wait_until(self, condition: Callable[[], bool], timeout: Duration = DEFAULT_TIMEOUT) -> None:
         """Waits until `condition()` returns true; checks it 100 times a second. Raises TimeoutError."""
+        timeout = checked_seconds("timeout", timeout, is_timeout=True)
         if not await self._poll_until(condition, timeout):
             raise TimeoutError(f"the condition did not hold within {timeout} seconds\n{self.describe()}")
 
