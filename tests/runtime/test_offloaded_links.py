@@ -119,6 +119,21 @@ def test_node_aborted_while_its_link_was_offloaded_still_has_its_id(run_on_both,
     run_on_both(main())
 
 
+@pytest.mark.parametrize("links", ["encrypted"], indirect=True)
+def test_offloaded_link_ends_when_its_keys_are_used_up(run_on_both, tmp_path):
+    async def main() -> None:
+        async with loaded(tmp_path) as (_, node):
+            await until(lambda: is_offloaded(node))
+            link = node._engine._offloaded
+            link.cipher._left = 0  # the leader's end of the link has bytes left
+            await link.wait_released()
+            assert link.close_reason == "it is time for new TLS keys"
+            await until(lambda: is_offloaded(node))
+            assert node._engine._offloaded.cipher is not link.cipher
+
+    run_on_both(main())
+
+
 def test_a_procedure_begins_after_the_link_was_taken_back(run, tmp_path):
     """A reset changes the log in its first step."""
 

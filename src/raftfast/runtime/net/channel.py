@@ -67,6 +67,8 @@ class Channel(asyncio.Protocol):
                     self._transport.write(cipher.encrypt(memoryview(data)[at : at + _PIECE]))
         except ssl.SSLError:
             self._transport.abort()
+        if cipher.end_reason is not None:
+            self.link.close(cipher.end_reason)
 
     def data_received(self, data: bytes) -> None:
         """Decrypts data from the socket and passes it to the link."""
