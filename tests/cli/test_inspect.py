@@ -104,7 +104,8 @@ def test_inspect_agrees_with_the_parser_about_every_vector(path, capsys):
         assert out.startswith(f"{path}: sound\n")
     else:
         assert (code, out) == (1, "")
-        assert err == f"{path}: {fault}\n"
+        assert err.startswith(f"{path}: {fault}")
+        assert err.count("\n") == 1
 
 
 def test_damage_is_reported_with_its_line_number_also_as_json(capsys):
@@ -193,11 +194,11 @@ def test_repair_tail_drops_a_damaged_last_line_and_keeps_a_copy(tmp_path, capsys
     assert before.startswith(file.read_bytes())
     assert [len(nodesconf.parse(each).entries) for each in (SOUND.read_bytes(), file.read_bytes())] == [11, 10]
     assert run(["inspect", "--repair-tail", str(file)]) == 0
-    assert "sound, nothing to repair" in capsys.readouterr().out
+    assert "no damaged line, nothing to repair" in capsys.readouterr().out
     assert run(["inspect", "--repair-tail", "--json", str(file)]) == 0
     out, err = capsys.readouterr()
     assert json.loads(out)["sound"]
-    assert "sound, nothing to repair" in err
+    assert "no damaged line, nothing to repair" in err
     assert len(list(tmp_path.glob("nodes.conf.copy-*"))) == 1
 
 

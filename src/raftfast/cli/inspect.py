@@ -7,6 +7,7 @@ takes the folder's lock and keeps a copy of the file.
 from __future__ import annotations
 
 import json
+import os
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -21,6 +22,7 @@ from raftfast.errors import EntryError, ParseError, StorageError
 from raftfast.hot import batch
 from raftfast.records import SLOTS, NodeRecord, NodesConf
 from raftfast.runtime import storage
+from raftfast.runtime.opening import check_folder
 from raftfast.typed.router import state_command
 from raftfast.version import LEVELS
 
@@ -36,8 +38,8 @@ __all__ = ["command", "describe", "facts"]
 def command(file: Path, as_json: bool, repair_tail: bool) -> int:
     """Show and check a node's folder, a nodes.conf or a backup.
 
-    The exit code is 0 if the file is sound. If it is damaged, the exit code is 1 and standard error has one line:
-    `FILE: line N: reason`.
+    The exit code is 0 if the file is sound. A folder is sound only if a node would start in it. Otherwise the exit code
+    is 1 and standard error has one line, such as `FILE: line N: reason`.
     """
     folder = file if file.is_dir() else None
     file = file / storage.CONF_NAME if folder is not None else file
@@ -47,10 +49,7 @@ def command(file: Path, as_json: bool, repair_tail: bool) -> int:
     elif storage.is_backup(file):  # a file that can't be read is reported below
         return _print_backup(file, as_json)
     try:
-        conf = storage.inspect(file)
-        if app := storage.app_of(conf):
-            storage.check_app(str(file.parent), app)
-        size_bytes = file.stat().st_size
+        conf, size_bytes = _read_checked(file)
     except (ParseError, StorageError) as error:
         lineno, reason = (error.lineno, error.reason) if isinstance(error, ParseError) else (0, str(error))
         if as_json:
@@ -68,11 +67,37 @@ def command(file: Path, as_json: bool, repair_tail: bool) -> int:
     return 0
 
 
+def _read_checked(file: Path) -> tuple[NodesConf, int]:
+    """Returns the content and the size of a sound file. Raises ParseError or StorageError.
+
+    A file with another name than `nodes.conf` belongs to no node, so it only has to be undamaged.
+    """
+    directory = str(file.parent)
+    is_in_folder = file.name == storage.CONF_NAME
+    if is_in_folder and os.path.isdir(directory) and not os.path.exists(file):
+        check_folder(directory, None)
+    conf = storage.inspect(file)
+    while True:
+        size_bytes = file.stat().st_size
+        app = storage.app_of(conf)
+        try:
+            if is_in_folder:
+                check_folder(directory, conf if size_bytes else None)
+            elif app is not None:
+                storage.check_app(directory, app)
+        except StorageError:
+            conf = storage.inspect(file)
+            if storage.app_of(conf) == app:  # otherwise a running node has stored a newer state meanwhile
+                raise
+        else:
+            return conf, size_bytes
+
+
 def _repair(file: Path) -> Iterator[str]:
     """Removes a damaged last log line and says what was done. Raises StorageError if no repair is safe."""
     done = storage.repair_tail(str(file.parent), file.name)
     if done is None:
-        yield f"{printable(str(file))}: sound, nothing to repair"
+        yield f"{printable(str(file))}: no damaged line, nothing to repair"
         return
     yield f"{printable(str(file))}: {printable(done.reason)}"
     yield f"  dropped    {len(done.dropped)} bytes: {printable(done.dropped[:200].decode('utf-8', 'surrogateescape'))}"

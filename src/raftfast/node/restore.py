@@ -36,7 +36,17 @@ from raftfast.core.metadata.snapshot_format import split_sessions, state_of, tab
 from raftfast.core.metadata.state import ClusterState, VerdictKind
 from raftfast.errors import ParseError, SnapshotError, StorageError
 from raftfast.records import Address, AppFile, HardState, NodesConf, StoredState
-from raftfast.runtime.storage import CONF_NAME, BackupFile, BackupHead, Disk, Storage, copy_aside, inspect, refusal_of
+from raftfast.runtime.storage import (
+    CONF_NAME,
+    BackupFile,
+    BackupHead,
+    Disk,
+    Storage,
+    copy_aside,
+    inspect,
+    refusal_of,
+    refuse_if_lost,
+)
 from raftfast.runtime.storage.disk import error_at
 
 __all__ = [
@@ -132,7 +142,7 @@ def restore(file: str, directory: str, disk: Disk | None = None) -> Restored:
         storage, _ = Storage.open(directory, disk=disk, check=refuse_node)
         app = None
         try:
-            storage.refuse_if_lost()
+            refuse_if_lost(directory, storage.disk)
             if pieces is not None:
                 app = storage.write_app(head.index, pieces)
             stored, hard_state = restored_state(identity, head, state, app)

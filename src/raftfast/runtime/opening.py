@@ -22,12 +22,13 @@ from raftfast.statemachine import Replacement, StateMachine, prepare_restore
 
 from .disk_space import DiskSpace
 from .net import is_ours
-from .storage import Loaded, Storage
+from .storage import Loaded, Storage, check_stored
 
 __all__ = [
     "Loading",
     "Opened",
     "Restored",
+    "check_folder",
     "give_up",
     "load_folder",
     "new_id",
@@ -99,13 +100,28 @@ def load_folder(directory: str, address: Address, on_lock: Callable[[Storage], o
 
     def check(conf: NodesConf) -> None:
         """Raises StorageError if no node can have written this file. Called before anything is rewritten."""
-        try:
-            found.append(_at_home(Origin.of_file(conf, address), address))
-        except StorageError as error:
-            raise StorageError(f"{directory}: {error}; the file was not changed") from error
+        found.append(_at_home(_origin_of(directory, conf, address), address))
 
     storage, loaded = Storage.open(directory, check=check, claims=True, on_lock=on_lock)
     return Loading(storage, loaded, found[0] if found else Origin.fresh(Identity(new_id(), new_id(), address)))
+
+
+def check_folder(directory: str, conf: NodesConf | None) -> None:
+    """Raises the StorageError with which a start would refuse a folder. Takes no lock and changes nothing. Blocking.
+
+    `conf` is the parsed `nodes.conf`, or None if that is missing or empty. Only the user's program can tell whether its
+    state machine accepts the stored state.
+    """
+    check_stored(directory, conf)
+    if conf is not None:
+        _origin_of(directory, conf, Address("", 0, 0, "", {}))  # the announced address does not matter
+
+
+def _origin_of(directory: str, conf: NodesConf, address: Address) -> Origin:
+    try:
+        return Origin.of_file(conf, address)
+    except StorageError as error:
+        raise StorageError(f"{directory}: {error}; the file was not changed") from error
 
 
 def restore_member(

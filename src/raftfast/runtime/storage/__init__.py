@@ -9,8 +9,8 @@ from __future__ import annotations
 from .backup_file import BackupFile, BackupHead, BackupWriter, is_backup
 from .conffile import app_of, inspect, refusal_of
 from .disk import Disk
-from .folder import CONF_NAME, LOCK_NAME, FolderInUse, check_app, refuse_if_in_use
-from .log_store import Loaded, Storage
+from .folder import CONF_NAME, LOCK_NAME, FolderInUse, check_app, refuse_if_in_use, refuse_if_lost
+from .log_store import Loaded, Storage, check_stored
 from .repair import copy_aside, repair_tail
 from .snapshot_files import IncomingSnapshot, SnapshotCheck, SnapshotFile, SnapshotHead
 
@@ -30,10 +30,12 @@ __all__ = [
     "Storage",
     "app_of",
     "check_app",
+    "check_stored",
     "copy_aside",
     "inspect",
     "is_backup",
     "refusal_of",
     "refuse_if_in_use",
+    "refuse_if_lost",
     "repair_tail",
 ]

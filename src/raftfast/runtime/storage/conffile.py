@@ -18,9 +18,10 @@ from raftfast.version import LEVELS
 
 from .disk import PIECE_BYTES, error_at
 
-__all__ = ["app_of", "head_of", "inspect", "log_texts", "refusal_of", "salt_of", "stored_in"]
+__all__ = ["app_of", "head_of", "inspect", "log_texts", "parse", "refusal_of", "salt_of", "stored_in"]
 
 _ID = re.compile("[0-9a-z]{40}")
+_CRLF_LINE = re.compile(rb"[^\n]*\r\n")
 
 _OWN_VARS = frozenset(
     {
@@ -33,6 +34,17 @@ _MAX_STORED_INDEX = (1 << 63) - 1
 """Highest index of a stored state with which a node starts. It leaves half of the possible indexes for the log."""
 
 
+def parse(data: bytes) -> NodesConf:
+    """Parses the bytes of a `nodes.conf`. Raises ParseError, which says so if the line ends were converted."""
+    try:
+        return nodesconf.parse(data)
+    except ParseError as error:
+        if not _CRLF_LINE.match(data):
+            raise
+        cause = "the file has CRLF line ends, so an editor, Git or a transfer in text mode has changed it"
+        raise ParseError(f"{error.reason}; {cause}", error.lineno) from error
+
+
 def inspect(path: str | os.PathLike[str]) -> NodesConf:
     """Parses a `nodes.conf` without locking or changing anything.
 
@@ -43,7 +55,7 @@ def inspect(path: str | os.PathLike[str]) -> NodesConf:
     while True:
         try:
             with open(path, "rb") as file:
-                return nodesconf.parse(file.read())
+                return parse(file.read())
         except OSError as error:
             raise error_at(os.fspath(path), error) from error
         except ParseError as error:

@@ -21,7 +21,17 @@ from raftfast.runtime import descriptors
 
 from .disk import PIECE_BYTES, Disk, error_at, read_pieces, write_all
 
-__all__ = ["CONF_NAME", "LOCK_NAME", "AppWriter", "Folder", "FolderInUse", "check_app", "refuse_if_in_use"]
+__all__ = [
+    "CONF_NAME",
+    "LOCK_NAME",
+    "AppWriter",
+    "Folder",
+    "FolderInUse",
+    "check_app",
+    "refuse_if_copied",
+    "refuse_if_in_use",
+    "refuse_if_lost",
+]
 
 CONF_NAME = "nodes.conf"
 LOCK_NAME = "raftfast.lock"
@@ -91,6 +101,50 @@ def refuse_if_in_use(directory: str) -> None:
         _lock(disk, fd, directory)
     finally:
         disk.close(fd)
+
+
+def refuse_if_lost(directory: str, disk: Disk) -> None:
+    """Raises StorageError if app state files exist. Call it if `nodes.conf` is missing or empty.
+
+    A node stores its file before any app state, so the file was lost. The first rewrite would remove the app state too.
+    """
+    if states := sorted(filter(_APP_NAME.fullmatch, disk.names(directory))):
+        raise StorageError(
+            f"{os.path.join(directory, CONF_NAME)} is missing or empty, but {states[-1]} beside it holds a node's "
+            "state: restore the file, or start in an empty folder to begin without that state"
+        )
+
+
+def refuse_if_copied(directory: str, disk: Disk) -> None:
+    """Raises StorageError if `Folder.claim` would refuse the folder as a copy. Takes no lock and changes nothing."""
+    try:
+        fd = disk.open(os.path.join(directory, LOCK_NAME), os.O_RDONLY)
+    except FileNotFoundError:
+        return
+    try:
+        _compare_marks(directory, _written_mark(disk, fd), _true_mark(disk, fd))
+    finally:
+        disk.close(fd)
+
+
+def _written_mark(disk: Disk, lock_fd: int) -> bytes:
+    mark = disk.pread(lock_fd, 64, 0).partition(b"\n")[2]
+    return mark if _MARK.fullmatch(mark) else b""  # it was not synced, so a crash may have left anything
+
+
+def _true_mark(disk: Disk, lock_fd: int) -> bytes:
+    born = disk.birth_time(lock_fd)
+    return b"" if born is None else b"made %d\n" % born
+
+
+def _compare_marks(directory: str, written: bytes, true: bytes) -> None:
+    if written and true and written != true:
+        raise StorageError(
+            f"{directory} is a copy of a node's folder: two nodes with the same id can make the cluster "
+            "lose data. If it was moved here and the original is gone for good, remove "
+            f"{os.path.join(directory, LOCK_NAME)} and start again; otherwise start in an empty folder, "
+            "and the node joins with a new id"
+        )
 
 
 class Folder:
@@ -170,8 +224,7 @@ class Folder:
             raise error_at(path, error) from error
         try:
             _lock(self.disk, fd, self.directory)
-            mark = self.disk.pread(fd, 64, 0).partition(b"\n")[2]
-            self._mark = mark if _MARK.fullmatch(mark) else b""  # it was not synced, so a crash may have left anything
+            self._mark = _written_mark(self.disk, fd)
             self._write_lock_file(fd)
         except BaseException as error:
             self.disk.close(fd)
@@ -193,15 +246,9 @@ class Folder:
         time survives mounting a volume again. Raises StorageError if the mark does not match, unless the folder is
         empty. If the file system does not provide creation times, nothing is marked.
         """
-        born = self.disk.birth_time(self._lock_fd)
-        mark = b"" if born is None else b"made %d\n" % born
-        if self._mark and mark and self._mark != mark and not is_fresh:
-            raise StorageError(
-                f"{self.directory} is a copy of a node's folder: two nodes with the same id can make the cluster "
-                "lose data. If it was moved here and the original is gone for good, remove "
-                f"{self.file(LOCK_NAME)} and start again; otherwise start in an empty folder, "
-                "and the node joins with a new id"
-            )
+        mark = _true_mark(self.disk, self._lock_fd)
+        if not is_fresh:
+            _compare_marks(self.directory, self._mark, mark)
         self._mark = mark
         self._write_lock_file(self._lock_fd)
 
@@ -221,10 +268,6 @@ class Folder:
             self.claim(is_fresh=True)
 
     # App state files
-
-    def app_file_names(self) -> list[str]:
-        """Returns the names of all existing app state files, whether needed or not."""
-        return sorted(filter(_APP_NAME.fullmatch, self.disk.names(self.directory)))
 
     def write_app(self, index: int, pieces: Iterable[bytes], cancelled: Callable[[], bool] = lambda: False) -> AppFile:
         """Writes an app state file durably under a new name. The file is held until it is stored or discarded.

@@ -18,13 +18,13 @@ from raftfast.hot import Writer, nodesconf
 from raftfast.hot.nodesconf_filled import MAX_FILLER_BYTES
 from raftfast.records import AppFile, HardState, NodesConf, StoredState
 
-from .conffile import head_of, log_texts, next_hard_state, refusal_of, rewritten_hard_state, salt_of, stored_in
+from .conffile import head_of, log_texts, next_hard_state, parse, refusal_of, rewritten_hard_state, salt_of, stored_in
 from .disk import Disk, check_written, error_at, open_new, read_exactly, write_all
-from .folder import CONF_NAME, Folder, check_app
+from .folder import CONF_NAME, Folder, check_app, refuse_if_copied, refuse_if_lost
 from .log_file import ConfFile
 from .snapshot_files import IncomingSnapshot, SnapshotFile
 
-__all__ = ["Loaded", "Storage"]
+__all__ = ["Loaded", "Storage", "check_stored"]
 
 _NO_STATE = HardState(0, None)
 
@@ -47,6 +47,32 @@ def _new_head(stored: StoredState, hard: HardState, salt: int = 0) -> _Head:
     """Returns the head of a new file and its salt, which is a new one unless given. Raises as `head_of` does."""
     salt = salt or (secrets.randbits(64) | 1 if stored.is_filled else 0)
     return head_of(stored, hard, salt), salt
+
+
+def check_stored(directory: str, conf: NodesConf | None) -> None:
+    """Raises the StorageError with which `Storage.open` would refuse a node this folder.
+
+    It takes no lock and changes nothing. `conf` is the parsed `nodes.conf`, or None if that is missing or empty.
+    """
+    disk = Disk()
+    try:
+        if conf is None:
+            refuse_if_lost(directory, disk)
+        else:
+            refuse_if_copied(directory, disk)
+            _checked_state(directory, conf, disk)
+    except OSError as error:
+        raise error_at(error.filename or directory, error) from error
+
+
+def _checked_state(directory: str, conf: NodesConf, disk: Disk) -> StoredState:
+    """Returns the stored state. Raises StorageError if no node can start with it, or its app state file is damaged."""
+    if refusal := refusal_of(conf):
+        raise StorageError(f"{os.path.join(directory, CONF_NAME)}: {refusal}; the file was not changed")
+    stored = stored_in(conf)
+    if stored.app is not None:
+        check_app(directory, stored.app, disk)
+    return stored
 
 
 class Storage(Folder):
@@ -148,14 +174,16 @@ class Storage(Folder):
             raise StorageError(f"{self.path} is in use by another process")
         data = read_exactly(self.disk, fd, self.disk.size(fd), 0)
         if claims and not data:
-            self.refuse_if_lost()
+            refuse_if_lost(self.directory, self.disk)
         if claims:
             self.claim(is_fresh=not data)
         if not data:
             return Loaded(None, None, _NO_STATE, None)
-        conf, stored = self._parse(data)
-        if stored.app is not None:
-            check_app(self.directory, stored.app, self.disk)
+        try:
+            conf = parse(data)
+        except ParseError as error:
+            raise StorageError(f"{self.path}: {error}; the file was not changed") from error
+        stored = _checked_state(self.directory, conf, self.disk)
         check(conf)
         self._stored = stored
         voted_for = conf.vars.get("votedFor")
@@ -176,18 +204,6 @@ class Storage(Folder):
             self._made_here = True
             return fd
 
-    def refuse_if_lost(self) -> None:
-        """Raises StorageError if the node's file is missing but app state files exist.
-
-        A node stores its file before any app state, so the file was lost. The first rewrite would remove the app state
-        too.
-        """
-        if states := self.app_file_names():
-            raise StorageError(
-                f"{self.path} is missing or empty, but {states[-1]} beside it holds a node's state: restore "
-                "the file, or start in an empty folder to begin without that state"
-            )
-
     def _remove_if_empty(self) -> None:
         """Removes the node's file if it is still empty. After a failed rename another file may be there."""
         fd = self.disk.open(self.path, os.O_RDONLY)
@@ -197,15 +213,6 @@ class Storage(Folder):
             self.disk.close(fd)
         if is_empty:
             self.disk.unlink(self.path)
-
-    def _parse(self, data: bytes) -> tuple[NodesConf, StoredState]:
-        try:
-            conf = nodesconf.parse(data)
-        except ParseError as error:
-            raise StorageError(f"{self.path}: {error}; the file was not changed") from error
-        if refusal := refusal_of(conf):
-            raise StorageError(f"{self.path}: {refusal}; the file was not changed")
-        return conf, stored_in(conf)
 
     # Properties
 

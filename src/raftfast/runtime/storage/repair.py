@@ -13,6 +13,7 @@ from raftfast.errors import ParseError, StorageError
 from raftfast.hot import nodesconf
 from raftfast.hot.nodesconf_filled import BLANK, SEAL, SEAL_BYTES
 
+from .conffile import parse
 from .disk import PIECE_BYTES, Disk, error_at, open_new, read_exactly, write_all
 from .folder import CONF_NAME, Folder
 
@@ -110,7 +111,7 @@ def _last_record(path: str, data: bytes) -> tuple[int, bytes, str] | None:
     A last line that only lacks its line end is completed, not dropped.
     """
     try:
-        nodesconf.parse(data)
+        parse(data)
         return None
     except ParseError as error:
         fault = error
