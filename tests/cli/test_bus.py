@@ -6,12 +6,13 @@ import asyncio
 import json
 import socket
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from raftfast import Config, State, blocking, command
+from raftfast import Config, Node, State, blocking, command
 from raftfast.cli import bus, run
 from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.cli.view import ClusterReport, table
@@ -176,3 +177,54 @@ def test_status_table_shows_lag_and_snapshots_in_80_columns():
     assert "100000" in rows[1]
     assert rows[1].endswith("snapshot 45 %")
     assert rows[2].endswith("Connection refused")
+
+
+def test_status_table_shows_why_a_snapshot_stands_still():
+    reason = "waiting for space on the disk for a snapshot of 900 bytes"
+    log = {"first_index": 1, "last_index": 0, "behind": 9}
+    member = {"name": "b:1", "role": "follower", "leader": "a:1", "error": None, "snapshot_percent": 0, **log}
+    view = ClusterReport({**member, "waits_for": ""}, [{**member, "waits_for": reason}])
+    assert table(view, "", lambda member: "")[1].endswith(reason)
+
+
+@pytest.mark.slow
+def test_status_shows_a_member_on_an_old_copy_of_its_folder(cluster, secret, tmp_path, capsys):
+    leader = next(node for node in cluster if node.is_leader)
+    number = next(number for number, node in enumerate(cluster) if node is not leader)
+    folder = tmp_path / f"node-{number}"
+    peers = [leader.cluster.nodes[node.node_id].name for node in cluster]
+    name = peers[number]
+
+    def status_when(holds: Callable[[dict], bool]) -> dict:
+        for _ in range(600):
+            run(["status", peers[cluster.index(leader)], "--secret-file", str(secret), "--json"])
+            members = json.loads(capsys.readouterr().out)["members"]
+            member = next(each for each in members if each["name"] == name)
+            if holds(member):
+                return member
+            time.sleep(0.05)
+        pytest.fail(f"the member stays at {member}")
+
+    options = {"peers": peers, "listen": name, "secret_file": secret, "config": Config(node_timeout=5)}
+    cluster[number].close()
+    old = {file: file.read_bytes() for file in folder.iterdir()}
+    cluster[number] = blocking.Node(folder, state=Counter(), **options)
+    cluster[number].start()
+    for _ in range(30):
+        leader.state.add(1)
+    status_when(lambda member: member["behind"] == 0)
+    cluster[number].close()
+    for file, content in old.items():
+        file.write_bytes(content)
+
+    async def start_again() -> dict:
+        node = Node(folder, state=Counter(), **options)
+        starting = asyncio.create_task(node.start())
+        try:
+            return await asyncio.to_thread(status_when, lambda member: "old copy" in member.get("waits_for", ""))
+        finally:
+            starting.cancel()
+            await asyncio.wait([starting])
+            await node.close()
+
+    assert asyncio.run(start_again())["behind"] >= 30
