@@ -89,10 +89,10 @@ def test_a_backup_never_replaces_a_file_and_a_damaged_one_is_not_restored(cluste
     assert run(["restore", str(out), "--dir", str(new)]) == 1
     out.write_bytes(sound)
     new.mkdir()
-    (new / "something").touch()
+    (new / "app-1-0123456789abcdef").touch()
     assert run(["restore", str(out), "--dir", str(new)]) == 1
-    assert "not empty" in capsys.readouterr().err
-    assert [path.name for path in new.iterdir()] == ["something"]
+    assert "holds a node's state" in capsys.readouterr().err
+    assert {path.name for path in new.iterdir()} == {"app-1-0123456789abcdef", "raftfast.lock"}
 
 
 def test_only_one_backup_can_be_open_and_wrong_reads_are_refused(cluster):

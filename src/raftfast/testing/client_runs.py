@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import Any, cast
 
 from raftfast.core.member import FeedClient, Origin, PeerNames
+from raftfast.errors import ClusterRestored
 from raftfast.runtime.client_driver import ClientDriver
 
 from .invariants import BrokenInvariant, MachineWatch
 from .machine import WatchedMachine
 from .process import SimulatedNode
+from .restores import Restores
 from .simulation import Simulation
 
 __all__ = ["ClientSimulation", "SimulatedClient"]
@@ -17,7 +19,23 @@ __all__ = ["ClientSimulation", "SimulatedClient"]
 _FIRST_NUMBER = 101
 
 
-class SimulatedClient(SimulatedNode):
+class _Process(SimulatedNode):
+    """A process that may end because of a restore. Its supervisor starts a member again."""
+
+    simulation: ClientSimulation
+
+    def node_fails(self, error: BaseException) -> None:
+        if isinstance(error, ClusterRestored):
+            self.simulation.restores.on_ended(self, error)
+            if not self.is_client:
+                self._timeline.soon(self.simulation.restart_later, self, 0.1)
+        elif self.is_client:
+            raise error
+        else:
+            super().node_fails(error)
+
+
+class SimulatedClient(_Process):
     """A process with a real client and its driver. `home` is the node whose folder it shares, if any."""
 
     is_client = True
@@ -34,6 +52,7 @@ class SimulatedClient(SimulatedNode):
         self.life += 1
         self._clear()
         self._applied = 0
+        simulation.restores.forget(self)
         machine = WatchedMachine(simulation.new_machine, MachineWatch(self._checks, self), simulation.state_of)
         names = PeerNames(tuple(sorted({node.name for node in simulation.nodes})))
         client = self.member = FeedClient(
@@ -55,33 +74,45 @@ class SimulatedClient(SimulatedNode):
     def turn_is_over(self) -> bool:
         """Checks that the copy never goes back, and is what the log says."""
         member = self.member
+        has_returned = self.simulation.restores.has_returned(self)
         truth = self._checks.truth_of(self)
         if member is None or truth is None or self.driver.states_running:
             return False
         applied = member.raft.last_applied
         if applied < self._applied:
             raise BrokenInvariant(f"client {self.number} went back from entry {self._applied} to {applied}")
-        if applied > self._applied and self.digest != truth.digest_at(member.sessions.revision_after(applied)):
+        is_due = applied > self._applied or has_returned
+        if is_due and self.digest != truth.digest_at(member.sessions.revision_after(applied)):
             raise BrokenInvariant(f"client {self.number} has another state than the members after entry {applied}")
         self._applied = applied
         return False
 
-    def node_fails(self, error: BaseException) -> None:
-        raise error
-
 
 class ClientSimulation(Simulation):
-    """A simulation with clients. They make calls and suffer faults. A node often restarts by a client's take-over."""
+    """A simulation with clients. They make calls and suffer faults. A node often restarts by a client's take-over.
+
+    In half of the runs, operators restore the cluster.
+    """
 
     def __init__(self, seed: int, nodes: int = 3, *, clients: int = 4, **options: Any) -> None:
         """`options` are those of `Simulation`."""
         self.clients: list[SimulatedClient] = []
         self.takeovers = 0
+        self.restores = Restores(self)
         super().__init__(seed, nodes, **options)
         self._client_count = clients
+        self._has_restores = False
         if not options.keys() - {"keep", "by_name"}:
             by_name = " --by-name" if options.get("by_name") else ""
             self.again = f"python -m raftfast.testing --clients --seed {seed} --nodes {nodes}{by_name} runs it again"
+
+    def _new_node(self) -> SimulatedNode:
+        self.nodes.append(_Process(self, self.nodes[-1].number + 1 if self.nodes else 1))
+        return self.nodes[-1]
+
+    def run(self, duration: float | None = None) -> None:
+        self._has_restores = False
+        super().run(duration)
 
     def form(self) -> None:
         super().form()
@@ -90,6 +121,8 @@ class ClientSimulation(Simulation):
             self.clients[-1].start()
         self.workload.callers = lambda: [*self.members(), *(client for client in self.clients if client.is_up)]
         self._disturb_later()
+        if self._has_restores:
+            self.restores.begin()
 
     def _disturb_later(self) -> None:
         self.timeline.at(self.timeline.now + self.rng.expovariate(1.0) * self.config.node_timeout, self._disturb)
@@ -128,13 +161,19 @@ class ClientSimulation(Simulation):
             if process.home is node and isinstance(client, FeedClient) and is_idle and self.rng.random() < 0.8:
                 if origin.cluster_id != client.cluster_id and not (origin.cluster_id is None and self.names.listed):
                     return None
-                self.takeovers += 1
                 client.stop_following()
+                try:
+                    client.is_ahead_of(origin)
+                except ClusterRestored as error:
+                    process.driver.fail(error)
+                    return None
+                self.takeovers += 1
+                self.restores.on_takeover(process, node)
                 return process
         return None
 
     def converge(self) -> None:
-        """Also checks that each client can write."""
+        """Also checks that each client can write, unless a restore has ended it."""
         for client in self.clients:
             client.recover()
             if not client.is_up:
@@ -142,9 +181,12 @@ class ClientSimulation(Simulation):
         super().converge()
         for client in self.clients:
             self._write_through(client)
+        self.restores.check_numbers()
 
     def _write_through(self, client: SimulatedClient) -> None:
-        if not client.is_up:  # it has taken over a folder meanwhile
+        if not self.run_until(lambda: not self.restores.is_left_behind(client), 20 * self.config.node_timeout):
+            self.fail(f"client {client.number} neither follows the restored cluster nor ends")
+        if not client.is_up:  # it has ended, or taken over a folder
             client.start()
         for _ in range(5):
             operation = self.propose(client, self.workload.new_command())

@@ -164,6 +164,8 @@ class Checks:
         """Takes the nodes. With `one_cluster`, only one cluster may ever commit entries."""
         self._one_cluster = one_cluster
         self.truths: dict[str, ClusterTruth] = {}
+        self.former_truths: dict[int, ClusterTruth] = {}
+        """The history that a restore has abandoned, by the number of each client that still has it."""
         self.forgiven_criticals = ("the disk has stopped responding: stepping down as leader",)
         self.readiness = ReadinessCheck()
         self._nodes = nodes
@@ -181,7 +183,7 @@ class Checks:
     def truth_of(self, node: SimulatedNode) -> ClusterTruth | None:
         """Returns what is known about the node's cluster; None if it has none."""
         cluster_id = node.log_cluster_id
-        return None if cluster_id is None else self.truth(cluster_id)
+        return None if cluster_id is None else self.former_truths.get(node.number) or self.truth(cluster_id)
 
     def _node_of(self, node_id: str) -> SimulatedNode | None:
         for node in self._nodes:
@@ -337,7 +339,7 @@ class Checks:
         member.state.verify()
         member.sessions.verify()
         truth = self.truth_of(node)
-        if truth is None or member.raft.last_applied != len(truth.committed) - 1:
+        if truth is None or not member.ahead.index <= member.raft.last_applied == len(truth.committed) - 1:
             return
         if [client_id.encode() for client_id in member.sessions] != list(truth.sessions.open):
             raise BrokenInvariant(f"the open sessions of node {node.number} are not those of the log")
@@ -457,7 +459,8 @@ class Checks:
                     f"node {node.number} has the wrong cluster state after entry {applied}:\n"
                     f"{node_lines(member.state).decode()}It should be:\n{truth.state_at(applied).decode()}"
                 )
-        if node.digest != truth.digest_at(member.sessions.revision_after(applied)):
+        # A client's copy is checked when the log reaches it. Before that, the member may find another history in it.
+        if applied >= member.ahead.index and node.digest != truth.digest_at(member.sessions.revision_after(applied)):
             raise BrokenInvariant(
                 f"node {node.number}: the state machine differs from that of other nodes after entry {applied}"
             )

@@ -38,6 +38,7 @@ class _Token:
     """The receiver of an answer. For a node it looks like a future."""
 
     node: SimulatedNode | None = None
+    is_forgotten = False
 
     def done(self) -> bool:
         """Returns False even after an answer, so that a second answer is noticed."""
@@ -45,11 +46,13 @@ class _Token:
 
     def set_result(self, result: Any) -> None:
         """Takes the result of a success."""
-        self.answered(result, None)
+        if not self.is_forgotten:
+            self.answered(result, None)
 
     def set_exception(self, error: Exception) -> None:
         """Takes an error."""
-        self.answered(None, error)
+        if not self.is_forgotten:
+            self.answered(None, error)
 
     def answered(self, result: Any, error: Exception | None) -> None:
         """Takes the node's answer."""
@@ -318,7 +321,7 @@ class Workload:
         return barrier
 
     def _ask(self, barrier: Barrier, node: SimulatedNode) -> None:
-        if node.member is None:
+        if node.member is None or barrier.is_forgotten:
             return
         if self._serves(node):
             node.member.barriers.intake.submit(b"", barrier)
@@ -457,6 +460,16 @@ class Workload:
                 self.try_again(operation)
             else:
                 self.ended(operation, "unknown")
+
+    def start_over(self) -> None:
+        """Forgets all operations and sessions, because the cluster is restored. Their answers are ignored."""
+        self.check_end()
+        for operation in self.open:
+            operation.state = "unknown"
+            operation.is_forgotten = True
+        self.open.clear()
+        self._sessions.clear()
+        self._never.clear()
 
     # ------------------------------------------------------------------ the end of a run
 
