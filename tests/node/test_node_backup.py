@@ -131,6 +131,7 @@ def test_backup_that_cannot_be_written_raises_error_and_node_goes_on(run, tmp_pa
             assert isinstance(await error_of(node.backup()), StorageError)
             node._engine.driver.disk.space.reserve_bytes = 0
             node._engine.driver.disk.space.shortage = node._engine.member.proposals.low_disk_reason = ""
+            await node.barrier()
             assert running(node)
             assert await node.propose(b"y") == b"2"
 

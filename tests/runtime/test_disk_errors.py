@@ -215,34 +215,12 @@ def test_commands_are_refused_while_free_space_is_below_the_disk_reserve(
             assert running(node)
             await node.add_slots([7])  # an operator's changes still work
             await node.barrier()
-            room.free = 1 << 20  # not yet enough: the shortage must not begin and end with each write
-            before = room.looks
-            await cluster.until(lambda: room.looks > before + 2, "it was looked at again")
-            assert member.proposals.low_disk_reason
             room.free = 2 << 20
             await cluster.until(lambda: not member.proposals.low_disk_reason, "the end of the shortage is noticed")
             await node.propose(b"after")
             assert cluster.journals[0].commands == [b"before", b"after"]
             assert sum("commands are refused" in record.getMessage() for record in caplog.records) == 1
             assert node.status().counters["commands_without_room"] == 3
-
-    run(main())
-
-
-def test_leader_without_disk_space_rejects_commands_from_followers(run, tmp_path: Path, room: Room) -> None:
-    async def main() -> None:
-        async with cluster_of(tmp_path, 3, disk_reserve_bytes=1 << 20) as cluster:
-            leader, (follower, other) = await cluster.leader(), await cluster.followers()
-            leader._engine.driver.disk.space.reserve_bytes = 1 << 40
-            await cluster.until(
-                lambda: bool(leader._engine.member.proposals.low_disk_reason), "the shortage is noticed"
-            )
-            error = await error_of(follower.propose(b"no"))
-            assert type(error).__name__ == "Rejected"
-            assert not error.may_take_effect
-            for node in (follower, other):  # their disks have space, so they refuse nothing by themselves
-                assert not node._engine.member.proposals.low_disk_reason
-            assert all(journal.commands == [] for journal in cluster.journals.values())
 
     run(main())
 

@@ -184,7 +184,7 @@ def test_leader_without_disk_space_accepts_followers_commands_that_free_space(ru
             await cluster.until(lambda: short(leader), "the shortage is noticed")
             error = await error_of(follower.propose(b"no"))
             assert isinstance(error, Rejected)
-            assert str(error) == "the leader refused the proposal: its disk is nearly full"
+            assert "the leader refused the proposal: its disk is nearly full" in str(error)
             await follower.propose(b"delete")
             for node in (leader, follower):
                 assert node._engine.member.state_machine.commands == [b"delete"]
@@ -193,18 +193,17 @@ def test_leader_without_disk_space_accepts_followers_commands_that_free_space(ru
 
 
 def test_follower_short_of_disk_space_still_stores_what_its_leader_sends(run, tmp_path: Path, room: Room) -> None:
-    """The leader only refuses commands if its own disk is short of space. A follower that can write counts as a
-    copy."""
+    """A follower that can write counts as a copy. Its own commands need no space before the leader sends them back."""
 
     async def main() -> None:
-        async with cluster_of(tmp_path, 2, disk_reserve_bytes=RESERVE, rewrite_min_bytes=400) as cluster:
-            leader, (follower,) = await cluster.leader(), await cluster.followers()
+        async with cluster_of(tmp_path, 3, disk_reserve_bytes=RESERVE, rewrite_min_bytes=400) as cluster:
+            leader, (follower, other) = await cluster.leader(), await cluster.followers()
+            await cluster.kill(cluster.number_of(other))
             room.set(follower, 0)
             await cluster.until(lambda: short(follower), "the shortage is noticed")
             for number in range(30):
-                await leader.propose(b"%d " % number + b"x" * 50)  # commits only if both nodes store it
+                await follower.propose(b"%d " % number + b"x" * 50)  # commits only if both nodes store it
             assert running(follower)
-            assert isinstance(await error_of(follower.propose(b"no")), StorageError)
             await settled(follower._engine)
             before = stored(follower)
             assert before < follower.status().last_applied

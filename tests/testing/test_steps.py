@@ -10,8 +10,7 @@ import pytest
 
 from raftfast.config import Config
 from raftfast.core.member import Phase
-from raftfast.core.replication.proposals import Proposals
-from raftfast.errors import NodeClosed, StorageError
+from raftfast.errors import NodeClosed
 from raftfast.messages import ReadIndexNo
 from raftfast.records import StoredState
 from raftfast.testing import CALM, Faults, SimulatedNode, Simulation, SimulationFailure
@@ -143,38 +142,6 @@ def test_uncommitted_entries_are_not_copied_again_with_each_commit(monkeypatch: 
         wait(simulation, lambda: raft.last_applied > applied)  # noqa: B023
     assert raft.log.last_index - raft.last_applied > 100
     assert copied <= len(writes)
-
-
-def fill(simulation: Simulation, leader: SimulatedNode) -> list[Operation]:
-    """Leaves the leader's disk a little more space than the reserve, and keeps writing. Returns the writes."""
-    leader.fill_disk(SETTINGS.disk_reserve_bytes + 500)
-    writes: list[Operation] = []
-    for _ in range(60):
-        if leader.is_up:
-            writes.append(simulation.propose(leader, b"r0 " + b"x" * 60))
-            simulation.run_for(0.1)
-    return writes
-
-
-def test_leader_without_disk_space_refuses_commands_and_stays_leader() -> None:
-    simulation, leader, (follower, _) = formed()
-    writes = fill(simulation, leader)
-    assert leads(leader)
-    assert isinstance(writes[-1].error, StorageError)
-    assert writes[-1].state == "never"
-    forwarded = simulation.propose(follower, b"r0 x")
-    wait(simulation, lambda: forwarded.state == "never")
-    leader.fill_disk(None)
-    simulation.run_for(2.0)  # it checks the space each second
-    write(simulation, leader)
-    simulation.converge()
-
-
-def test_leader_that_ignores_the_reserve_fails_when_its_disk_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
-    simulation, leader, _ = formed()
-    monkeypatch.setattr(Proposals, "low_disk_reason", property(lambda proposals: "", lambda proposals, text: None))
-    fill(simulation, leader)
-    assert not leader.is_up
 
 
 # ---------------------------------------------------------------------- processes and clocks

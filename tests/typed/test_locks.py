@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from node_cluster import CONFIG, error_of
+from node_cluster import CONFIG, error_of, until
 from raftfast import Lease, LeaseLost, Node, NodeClosed, State
+from raftfast.runtime.storage import Disk
 from raftfast.testing import Cluster
 from raftfast.typed import locks
 from raftfast.typed.locks import Once
@@ -252,7 +253,9 @@ def test_lock_can_be_released_by_another_task(run, tmp_path: Path) -> None:
     run(main())
 
 
-def test_singleton_waits_while_the_disk_is_full(run, tmp_path: Path) -> None:
+def test_singleton_waits_while_the_disk_is_full(run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftfast.runtime.disk_space._CHECK_INTERVAL", 0.01)
+
     async def main() -> None:
         async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
             proposals, done = node._engine.member.proposals, list[int]()
@@ -260,12 +263,13 @@ def test_singleton_waits_while_the_disk_is_full(run, tmp_path: Path) -> None:
             async def work(lease: Lease) -> None:
                 done.append(lease.token)
 
-            proposals.low_disk_reason = "the disk is full"
+            monkeypatch.setattr(Disk, "free_bytes", lambda disk, path: 0)
+            await until(lambda: bool(proposals.refusal), "the shortage is noticed", lambda: [node])
             working = asyncio.create_task(node.singleton("x", work))
-            for _ in range(10):
-                await asyncio.sleep(0)
+            counters = node._engine.member.counters
+            await until(lambda: counters.get("commands_without_room", 0) > 2, "it is refused", lambda: [node])
             assert not working.done()
-            proposals.low_disk_reason = ""
+            monkeypatch.undo()
             await working
             assert done
 

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from raftfast.core.member import Member
+from raftfast.core.replication.proposals import NO_SPACE
 from raftfast.errors import NodeClosed, RaftError, Rejected, StorageError
 from raftfast.hot import batch
 from raftfast.messages import ReadIndexNo, ReadIndexOk, Reject
@@ -79,9 +80,8 @@ class Requests:
         unpacked = batch.unpack(b"0 " + entry)
         if unpacked is None or unpacked[1] is None:
             raise ValueError("a client may only propose the commands of a session")
-        key, client_id, sequence, commands = unpacked
-        member = self._member
-        proposals = member.proposals
+        key, client_id, sequence, _ = unpacked
+        proposals = self._member.proposals
         self._note_session(caller, client_id or "")
         request = _Request(caller, lambda _: None, partial(_reject, caller.link, b"APP " + key))
 
@@ -91,10 +91,7 @@ class Requests:
 
         caller.waiting_bytes += len(entry)
         try:
-            frees_space = (
-                proposals.low_disk_reason and not proposals.is_disk_full and all(map(member.frees_disk_space, commands))
-            )
-            if not sequence or frees_space:
+            if not sequence:
                 add(now)
             else:
                 proposals.admit(request, 1, len(entry), add, now, wait=True)
@@ -181,4 +178,5 @@ def _reject(link: Link, entry: bytes, error: Exception) -> None:
     if isinstance(error, NodeClosed):  # also if this member is forgotten: the client sends the entry to another one
         return
     if isinstance(error, Rejected | StorageError) and not error.may_take_effect:
-        link.send(Reject("full" if isinstance(error, StorageError) else "rejected", entry))
+        lacks_space = isinstance(error, StorageError) or str(error) == NO_SPACE
+        link.send(Reject("full" if lacks_space else "rejected", entry))

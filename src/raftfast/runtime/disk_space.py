@@ -1,6 +1,7 @@
 """Watches the free disk space, so that commands are refused before the disk is full.
 
-`DiskSpace` measures it. `DiskMonitor` decides when to measure, and tells the member to refuse or accept commands.
+`DiskSpace` measures it. `DiskMonitor` decides when to measure, and tells the member. What follows from a shortage is
+decided in `core/membership/shortage.py` and `compaction.py`.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ class DiskSpace:
         elif not self.shortage:
             self.shortage = (
                 f"{self._storage.path}: {free} bytes are free on the disk, but {self.reserve_bytes} "
-                f"(disk_reserve_bytes) and {rewrite} for the next rewrite are needed: commands are refused"
+                f"(disk_reserve_bytes) and {rewrite} for the next rewrite are needed"
             )
 
     def subtract(self, nbytes: int) -> None:
@@ -113,6 +114,7 @@ class DiskMonitor:
         self._member = member
         self._world = world
         self._on_checked = on_checked
+        member.shortage.on_news = self.start_check
         self.update_limits()
 
     def on_stored(self) -> None:
@@ -132,10 +134,13 @@ class DiskMonitor:
     def _end_check(self, _: None) -> None:
         self.check_at = self._world.clock() + _CHECK_INTERVAL
         self.update_limits()
+        snapshot = self._member.outgoing_snapshots.newest
+        if self.space.shortage and snapshot is not None:  # it is removed as soon as no transfer uses it
+            snapshot.kept_until = min(snapshot.kept_until, self._world.clock() + self._member.config.node_timeout)
         self._on_checked()
 
     def update_limits(self) -> None:
-        """Derives from the last measurement whether the member accepts commands, and `max_unchecked_bytes`."""
+        """Tells the member the result of the last measurement, and derives `max_unchecked_bytes` from it."""
         space = self.space
         proposals = self._member.proposals
         proposals.is_disk_full = space.is_full
@@ -143,4 +148,4 @@ class DiskMonitor:
         self.max_unchecked_bytes = min(self._member.config.rewrite_min_bytes / 8, space.spare_bytes / 4)
         if proposals.low_disk_reason != space.shortage:
             proposals.low_disk_reason = space.shortage
-            self._world.log(WARNING, space.shortage or "the disk has enough space again: commands are accepted")
+            self._world.log(WARNING, space.shortage or "the disk has enough space again")

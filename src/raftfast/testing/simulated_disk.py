@@ -65,8 +65,10 @@ class SimulatedDisk:
         self.hard = _NO_STATE
         self.lines: list[bytes] = []
         self.apps: dict[str, bytes] = {}
-        self.space_left: int | None = None
-        """Bytes that may still be written; None: unlimited."""
+        self.size: int | None = None
+        """Bytes that the disk has; None: unlimited."""
+        self.snapshot_bytes = 0
+        """Bytes of the files of snapshots that are being sent or received."""
         self.fails = False
         """Whether the next write fails."""
         self.failed = None
@@ -80,6 +82,8 @@ class SimulatedDisk:
         self._ends = [0]
         """Byte offset of the start of the log, followed by the end of each line."""
         self._is_crashing = False
+        self._share: int | None = None
+        """Bytes that another program leaves to the node, including those that the node uses; None: all."""
 
     def copy(self) -> SimulatedDisk:
         """Returns a copy of the durable state and log. Later changes to this disk do not affect it."""
@@ -115,7 +119,28 @@ class SimulatedDisk:
     @property
     def state_bytes(self) -> int:
         stored = self.stored
-        return 0 if stored is None else _NODE_BYTES * len(stored.nodes) + (stored.app.length if stored.app else 0)
+        return 0 if stored is None else self.head_bytes(len(stored.nodes)) + (stored.app.length if stored.app else 0)
+
+    @staticmethod
+    def head_bytes(nodes: int) -> int:
+        """Returns about how many bytes the head of the file has in a cluster of that many nodes."""
+        return _NODE_BYTES * nodes
+
+    @property
+    def used_bytes(self) -> int:
+        """Bytes of all files of the node."""
+        head = 0 if self.stored is None else self.head_bytes(len(self.stored.nodes))
+        return head + self._ends[-1] - self._ends[0] + sum(map(len, self.apps.values())) + self.snapshot_bytes
+
+    @property
+    def space_left(self) -> int | None:
+        """Bytes that may still be written; None: unlimited. Setting it has another program take the rest."""
+        limits = [limit for limit in (self.size, self._share) if limit is not None]
+        return min(limits) - self.used_bytes if limits else None
+
+    @space_left.setter
+    def space_left(self, room: int | None) -> None:
+        self._share = None if room is None else self.used_bytes + room
 
     @property
     def rewrite_bytes(self) -> int:
@@ -137,6 +162,7 @@ class SimulatedDisk:
 
     def write_app(self, index: int, pieces: Iterable[bytes], cancelled: object = None) -> AppFile:
         data = b"".join(pieces)
+        self.require_space(len(data))
         self._app_count += 1
         app = AppFile(f"app-{index}-{self._app_count:016x}", len(data), nodesconf.crc64(data))
         self.apps[app.name] = data
@@ -161,9 +187,10 @@ class SimulatedDisk:
         self, head: bytes, *, pieces: Iterable[bytes] | None, index: int, cancelled: object
     ) -> _Outgoing:
         if pieces is None:
-            return _Outgoing(head)
+            return _Outgoing(self, head, 0)
         app = b"".join(pieces)
-        return _Outgoing(head + app_line(len(app), nodesconf.crc64(app)) + app)
+        self.require_space(len(app))
+        return _Outgoing(self, head + app_line(len(app), nodesconf.crc64(app)) + app, len(app))
 
     @property
     def stored_state(self) -> StoredState:
@@ -172,7 +199,7 @@ class SimulatedDisk:
     def open_outgoing(self, head: bytes, app: AppFile) -> _Outgoing:
         if app.name not in self.apps:
             raise StorageError(f"{app.name} is no longer kept")
-        return _Outgoing(head + app_line(app.length, app.crc) + self.apps[app.name])
+        return _Outgoing(self, head + app_line(app.length, app.crc) + self.apps[app.name], 0)
 
     def incoming(self, index: int, total: int) -> _Incoming:
         return _Incoming(self, index, total)
@@ -187,14 +214,16 @@ class SimulatedDisk:
         self._is_crashing = False
 
     def _write(self, nbytes: int) -> None:
-        """Uses up free space. Raises DiskFault if the disk has an error or too little space."""
+        """Raises DiskFault if the disk has an error, or too little space for a write to the node's file."""
         if self.fails:
             self.fails = False
             raise DiskFault("the disk reported an error")
-        if self.space_left is not None:
-            if nbytes > self.space_left:
-                raise DiskFault(f"{self.path}: no space left for {nbytes} bytes")
-            self.space_left -= nbytes
+        self.require_space(nbytes)
+
+    def require_space(self, nbytes: int) -> None:
+        """Raises DiskFault if that many bytes do not fit."""
+        if nbytes > self.free_bytes():
+            raise DiskFault(f"{self.path}: no space left for {nbytes} bytes")
 
     def rewrite(
         self,
@@ -204,16 +233,13 @@ class SimulatedDisk:
         hard_state: HardState | None = None,
         reset: bool = False,
     ) -> None:
-        """Replaces the stored state. That needs no free space here."""
         hard = rewritten_hard_state(self.hard, hard_state, self.stored_index, stored, keep_above, reset=reset)
         if stored.app is not None and stored.app.name not in self.apps:
             raise InvariantViolation(f"{stored.app.name} was discarded, so it cannot be part of the stored state")
-        self._write(0)
+        gone = len(self.lines) if keep_above is None else min(keep_above - self.stored_index, len(self.lines))
+        self._write(self.head_bytes(len(stored.nodes)) + self._ends[-1] - self._ends[gone])
         if self._is_crashing and self._rng.random() < 0.4:
             raise _ProcessDied  # the rename was not durable
-        gone = len(self.lines) if keep_above is None else min(keep_above - self.stored_index, len(self.lines))
-        if self.space_left is not None:
-            self.space_left += self._ends[gone] - self._ends[0]
         old = self.stored.app if self.stored is not None else None
         self.stored = stored
         self.hard = self._hard_in_head = hard
@@ -342,6 +368,7 @@ class SimulatedDisk:
 
         Drops an incomplete line at the end.
         """
+        self.snapshot_bytes = 0
         if self.stored is None:
             return None
         data = bytes(self._filled_file(self.stored).data) if self.is_filled else self._plain_file(self.stored)
@@ -367,8 +394,11 @@ class SimulatedDisk:
 class _Outgoing:
     """An outgoing snapshot: see `SnapshotFile`."""
 
-    def __init__(self, data: bytes) -> None:
+    def __init__(self, disk: SimulatedDisk, data: bytes, file_bytes: int) -> None:
+        disk.snapshot_bytes += file_bytes
         self.total = len(data)
+        self._disk = disk
+        self._file_bytes = file_bytes
         self._data: bytes | None = data
 
     def read(self, offset: int, size: int) -> bytes:
@@ -377,6 +407,8 @@ class _Outgoing:
         return self._data[offset : offset + size]
 
     def close(self) -> None:
+        self._disk.snapshot_bytes -= self._file_bytes
+        self._file_bytes = 0
         self._data = None
 
 
@@ -389,13 +421,23 @@ class _Incoming:
         self._total = total
         self._data = bytearray()
         self._app: AppFile | None = None
+        self._is_over = False
 
     def write(self, offset: int, data: bytes) -> None:
+        if self._is_over:
+            raise SnapshotError("this snapshot was finished, refused or abandoned")
         if offset != len(self._data):
             raise InvariantViolation(f"a snapshot piece has offset {offset}, but the next one is {len(self._data)}")
+        try:
+            self._disk.require_space(len(data))
+        except DiskFault:
+            self.abandon()
+            raise
+        self._disk.snapshot_bytes += len(data)
         self._data += data
 
     def finish(self) -> tuple[bytes, AppFile | None]:
+        self._end()
         if len(self._data) != self._total:
             raise SnapshotError("the snapshot is incomplete")
         head = SnapshotHead(self._total)
@@ -405,6 +447,12 @@ class _Incoming:
             self._app = self._disk.write_app(self._index, [app])
         return bytes(head.nodes), self._app
 
+    def _end(self) -> None:
+        if not self._is_over:
+            self._is_over = True
+            self._disk.snapshot_bytes -= len(self._data)
+
     def abandon(self) -> None:
+        self._end()
         if self._app is not None:
             self._disk.discard_app(self._app)

@@ -22,7 +22,7 @@ from raftfast.runtime.ready import is_ready
 from raftfast.statemachine import StateMachine
 from raftfast.typed.state import State
 
-from . import catching_up, second_process
+from . import catching_up, disk_sizes, second_process
 from .drawing import commands_of
 from .faults import Faults, draw_config, draw_faults
 from .founders import disturb_founding
@@ -226,6 +226,7 @@ class Simulation:
         """
         timeout = self.config.node_timeout
         has_slow_links = self.faults.slow_link > 0
+        has_full_disks = self.faults.full_disk > 0
         if self.new_machine is not None:
             second_process.start()  # it gets ready meanwhile
         self.form()
@@ -245,6 +246,10 @@ class Simulation:
         if has_slow_links:
             self._wait_for_convergence()
             catching_up.return_over_slow_link(self)
+        if has_full_disks:
+            self._wait_for_convergence()
+            with _FailureReport(self):
+                disk_sizes.check_shortages(self)
         self.converge()
 
     def form(self) -> None:

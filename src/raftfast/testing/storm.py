@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 from raftfast.core.consensus import Standing
 from raftfast.core.metadata.entries import AddVoter, DelVoter, NodeForget
 
+from . import disk_sizes
+
 if TYPE_CHECKING:
     from .process import SimulatedNode
     from .simulation import Simulation
@@ -34,11 +36,14 @@ class Storm:
     def begin(self) -> None:
         """Starts to inject faults."""
         self.is_active = bool(self._kinds)
+        if self.simulation.faults.full_disk:
+            disk_sizes.give_sizes(self.simulation)
         self._wait()
 
     def end(self) -> None:
         """Stops injecting faults. Faults that have begun go on until they end or are healed."""
         self.is_active = False
+        disk_sizes.remove_sizes(self.simulation)
 
     def _wait(self) -> None:
         if self.is_active:

@@ -10,7 +10,17 @@ import pytest
 from raftfast.core.consensus import Standing
 from raftfast.core.member import Phase
 from raftfast.core.metadata.entries import AddVoter, NodeForget
-from raftfast.errors import Busy, ClusterReset, CommandFailed, Dropped, Forgotten, NodeClosed, RaftError, Rejected
+from raftfast.errors import (
+    Busy,
+    ClusterReset,
+    CommandFailed,
+    Dropped,
+    Forgotten,
+    NodeClosed,
+    RaftError,
+    Rejected,
+    StorageError,
+)
 from raftfast.messages import AppendEntries, Reject
 from wiring import Commands, Host, Token, Wiring
 
@@ -38,6 +48,13 @@ def formed(**knobs: Any) -> Wiring:
     world = Wiring("abc", machine=Machine, **knobs)
     world.form("abc")
     return world
+
+
+def fill_all_disks(world: Wiring) -> None:
+    for host in world.hosts.values():
+        host.driver.disk.space.shortage = "the disk is full"
+        host.driver.guard(host.driver.disk.update_limits)
+    world.settle()
 
 
 def ask(world: Wiring, entry: bytes) -> list[Any]:
@@ -77,12 +94,12 @@ def test_refusal_of_a_malformed_batch_has_only_its_head(data: bytes) -> None:
 
 def test_refusal_of_an_entry_reaches_each_of_its_callers() -> None:
     world = formed()
-    a, b = world["a"], world["b"]
+    b = world["b"]
     world.done(b.propose(b"opens the client"))
-    a.member.proposals.low_disk_reason = "the disk is full"
+    fill_all_disks(world)
     tokens = [b.propose(b"%d" % number) for number in range(3)]
     world.settle()
-    assert [type(token.error) for token in tokens] == [Rejected] * 3
+    assert [type(token.error) for token in tokens] == [StorageError] * 3
     assert not any(token.error.may_take_effect for token in tokens)  # type: ignore[union-attr]
 
 
@@ -90,7 +107,7 @@ def test_leader_always_accepts_the_opening_of_a_session() -> None:
     """If the next entry were accepted without it, up to 4,096 callers would get an unknown outcome."""
 
     def no_room(host: Host) -> None:
-        host.member.proposals.low_disk_reason = "the disk is full"
+        fill_all_disks(host.wiring)
 
     def overfull(host: Host) -> None:
         host.member.raft.log.append(host.member.raft.current_term, b"1 APP - " + b"x" * 5000)
@@ -132,10 +149,10 @@ def test_waiting_caller_gets_room_even_if_no_entry_is_applied() -> None:
     """The proposal that took the room was refused or expired, so no applied entry causes a check for room."""
     for ends in ("refused", "expired"):
         world = formed(max_pending=1)
-        a, b = world["a"], world["b"]
+        b = world["b"]
         world.done(b.propose(b"opens the client"))
         if ends == "refused":
-            a.member.proposals.low_disk_reason = "the disk is full"
+            fill_all_disks(world)
         else:
             world.isolate("b")
         first, second = b.propose(b"1"), Token()

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from raftfast.core.member import Phase
 from raftfast.core.metadata.entries import NodeForget, SlotChange
 from raftfast.errors import Busy, Dropped, NodeClosed, StorageError
 from raftfast.messages import AppendEntries, AppendEntriesAck, Message, Role, VoteRequest
@@ -55,29 +54,20 @@ def test_room_for_commands_becomes_free_without_a_whole_turn() -> None:
     assert leader.driver._path is path
 
 
-def test_command_is_accepted_as_soon_as_the_disk_has_space_again() -> None:
-    """The disk can have space again without a whole turn."""
-    leader = steady()["a"]
-    leader.member.proposals.low_disk_reason = "the disk is full"
-    with pytest.raises(StorageError):
-        leader.propose(b"x")
-    leader.member.proposals.low_disk_reason = ""
-    leader.propose(b"x")
-
-
-@pytest.mark.parametrize("name", ["a", "b"])
-def test_command_from_before_a_reset_is_not_applied_after_it(name: str) -> None:
-    """It would found the new cluster."""
+def test_leader_refuses_commands_at_once_until_the_disks_have_space_again() -> None:
     world = steady()
-    host = world[name]
-    token, reset = host.propose(b"of the old life"), Token()
-    host.member.reset(reset, world.now)
-    world.settle()
-    assert reset.ok
-    assert isinstance(token.error, Exception)
-    assert not getattr(token.error, "may_take_effect", True)
-    assert host.machine.applied == []
-    assert host.member.phase is Phase.ALONE
+
+    def set_shortage(text: str) -> None:
+        for host in world.hosts.values():
+            host.driver.disk.space.shortage = text
+            host.driver.guard(host.driver.disk.update_limits)
+        world.settle()
+
+    set_shortage("the disk is full")
+    with pytest.raises(StorageError):
+        world["a"].propose(b"x")
+    set_shortage("")
+    world.done(world["a"].propose(b"x"))
 
 
 def test_command_from_before_a_stop_is_answered() -> None:

@@ -25,6 +25,7 @@ from raftfast.core.membership.lifecycle import FORGOTTEN, Lifecycle
 from raftfast.core.membership.meeting import Meetings
 from raftfast.core.membership.peers import Peers
 from raftfast.core.membership.roles import Roles
+from raftfast.core.membership.shortage import SPACE_NOTICE, Shortage
 from raftfast.core.metadata.entries import Entry, NodeForget, carries_commands
 from raftfast.core.metadata.sessions import Sessions, stamped_id
 from raftfast.core.metadata.state import ClusterState
@@ -41,7 +42,7 @@ from raftfast.core.replication.outgoing_snapshots import OutgoingSnapshots
 from raftfast.core.replication.proposals import Proposals
 from raftfast.core.replication.read_barriers import Barriers, RemoteRead
 from raftfast.core.severity import CRITICAL
-from raftfast.errors import Busy, Forgotten, Rejected, StorageError
+from raftfast.errors import Busy, Forgotten, Rejected
 from raftfast.records import Address
 from raftfast.statemachine import StateMachine
 from raftfast.version import since
@@ -102,7 +103,8 @@ class Member(Context):
         )
         self.meetings = Meetings(self, self.links, self.peers, self.proposals, self.changes, self.lifecycle)
         self.founding = Founding(self, self.links, self.peers, self.lifecycle)
-        self._leader = LeaderWork(self, self.links, self.proposals, self.changes, new_id)
+        self.shortage = Shortage(self, self.links, self.proposals)
+        self._leader = LeaderWork(self, self.links, self.proposals, self.changes, self.shortage, new_id)
         self.raft.first_entry = lambda: self.leader.first_entry()
         self.roles = Roles(self, self.links, self.changes)
         self.applier = Applier(self, self.peers, self.proposals, self.changes, self.barriers, self.lifecycle)
@@ -145,7 +147,7 @@ class Member(Context):
     def leader(self) -> LeaderWork:
         """The tasks of this node's current leadership."""
         if self._leader.leadership is not self.raft.leadership:
-            self._leader = LeaderWork(self, self.links, self.proposals, self.changes, self._new_id)
+            self._leader = LeaderWork(self, self.links, self.proposals, self.changes, self.shortage, self._new_id)
         return self._leader
 
     @property
@@ -359,6 +361,8 @@ class Member(Context):
             self._on_guarded(info, message)
         elif message.module_id == PAUSE_NOTICE.module_id:
             self.pause.on_notice(self.now)
+        elif message.module_id == SPACE_NOTICE:
+            self.shortage.on_notice(info.node_id or "", message, self.now)
         elif message.module_id == LOST_ENTRIES.module_id:
             self.lost_entries_in = (self.node_id, self.raft.current_term)
         elif message.module_id == OLDER_CLIENTS:
@@ -481,9 +485,8 @@ class Member(Context):
     def _refuse_command(self) -> None:
         """Raises an error if commands cannot be accepted now.
 
-        This is StorageError while the disk is nearly full, Busy while too much of this leader's log is uncommitted, or
-        an error of `refuse_if_unable`. Cluster changes are still accepted then: they are small, and an operator may
-        need them.
+        This is Busy while too much of this leader's log is uncommitted, or an error of `refuse_if_unable`. Cluster
+        changes are still accepted while it is Busy: they are small, and an operator may need them.
         """
         self.refuse_if_unable()
         if self.names.listed and self.phase.is_outside:
@@ -494,12 +497,9 @@ class Member(Context):
             raise Busy(
                 f"{self.raft.uncommitted} log entries are not committed yet; the log has {self.raft.log.nbytes} bytes"
             )
-        if self.proposals.low_disk_reason:  # must be checked last: see `frees_disk_space`
-            self.count("commands_without_room")
-            raise StorageError(self.proposals.low_disk_reason)
 
     def frees_disk_space(self, command: bytes) -> bool:
-        """Returns whether a command that was refused only for lack of disk space would free some."""
+        """Returns whether a command that was refused only for lack of disk space may use the reserve."""
         return self.state_machine is not None and self.state_machine.makes_room(command)
 
     def _refuse_read(self, count: int, nbytes: int) -> None:
@@ -590,6 +590,7 @@ class Member(Context):
             self.meetings.advance(now)
         if self.names.listed:
             self.founding.advance(now)
+        self.shortage.advance(now)
         if self.raft.leadership is not None:
             self.leader.release_waiting(now)
         if self.changes:
@@ -664,7 +665,7 @@ class Member(Context):
         proposals.admit_waiting(now)
         if not proposals.has_unsent:
             return
-        if raft.accepts_proposals:
+        if self.leader.appends_now:
             self.leader.append_commands(proposals.take_unsent(raft.current_term, now), now)
             proposals.intake.is_held = proposals.intake.is_held or self.leader.is_overfull
             self.orders.busy |= proposals.has_unsent

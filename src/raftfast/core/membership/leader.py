@@ -33,11 +33,12 @@ from raftfast.core.phase import Phase
 from raftfast.core.replication.cluster_changes import Guarded, PendingChanges
 from raftfast.core.replication.links import Links
 from raftfast.core.replication.proposals import Proposals
-from raftfast.errors import Conflict, EntryError, Rejected
+from raftfast.errors import Conflict, EntryError, Rejected, StorageError
 from raftfast.hot import batch as hot_batch
 from raftfast.messages import Reject
 
 from .policy import LeaderView, failovers, failure_entries, nodes_to_forget, refusal_of_join, voter_entry
+from .shortage import Shortage
 
 __all__ = ["LeaderWork"]
 
@@ -61,13 +62,20 @@ class LeaderWork:
     """
 
     def __init__(
-        self, context: Context, links: Links, proposals: Proposals, changes: PendingChanges, new_id: Callable[[], str]
+        self,
+        context: Context,
+        links: Links,
+        proposals: Proposals,
+        changes: PendingChanges,
+        shortage: Shortage,
+        new_id: Callable[[], str],
     ) -> None:
         self._context = context
         self._new_id = new_id
         self._links = links
         self._proposals = proposals
         self._changes = changes
+        self._shortage = shortage
         self._appended: dict[bytes, tuple[int, float]] = {}
         """The cluster entries that this leader has appended lately, the oldest first, each with its index and time."""
         self._appended_floor = 0
@@ -91,13 +99,22 @@ class LeaderWork:
         """Whether no proposal and no voter change of the policy is waiting."""
         return not self._waiting and self._wanted_change is None
 
+    @property
+    def appends_now(self) -> bool:
+        """Whether this node leads, and is neither handing over nor about to."""
+        return self._context.raft.accepts_proposals and not self._shortage.holds_commands
+
     # ------------------------------------------------------------------ proposals
 
     def append_commands(self, entries: list[bytes], now: float) -> None:
         """Appends entries with this node's own commands, in order."""
         if entries and self._context.phase is Phase.ALONE:
             self._raise_level(now)  # not earlier, see `Context.next_level`
-        if entries and self._context.raft.accepts_proposals and not self.has_foreign_member:
+        if (
+            entries
+            and self._context.raft.accepts_proposals
+            and not (self.has_foreign_member or self._proposals.refusal)
+        ):
             self._context.raft.propose(entries, now)
             return
         for raw in entries:
@@ -122,28 +139,14 @@ class LeaderWork:
         request = _ProposalRequest(raw, link, since)
         config = self._context.config
         opens = opens_client(raw)  # always accepted, because the client's later commands have no effect without it
-        if self._proposals.low_disk_reason and carries_commands(raw) and not opens and not self._frees_disk_space(raw):
-            self._context.count("commands_without_room")
-            self._refuse(request, Rejected(self._proposals.low_disk_reason), "full")
-        elif self.is_overfull and not opens:
+        if self.is_overfull and not opens:
             self._context.count("proposals_over_limit")  # they expire unless they are sent again in time
         elif (
             opens
-            or raft.accepts_proposals
+            or self.appends_now
             or (len(self._waiting) < config.max_pending and len(raw) <= config.max_pending_bytes - self._waiting_bytes)
         ):
             self._defer(request)  # appended in this turn, after everything that came earlier
-
-    def _frees_disk_space(self, raw: bytes) -> bool:
-        """Returns whether every command of an entry frees disk space, and enough space is left to store the entry."""
-        machine = self._context.state_machine
-        if machine is None or self._proposals.is_disk_full:
-            return False
-        try:
-            unpacked = hot_batch.unpack(b"0 " + raw)
-        except EntryError:
-            return False
-        return unpacked is not None and all(map(machine.makes_room, unpacked[3]))
 
     def release_waiting(self, now: float) -> None:
         """Handles forwarded proposals, and retries waiting ones. It is called in each turn, before our own proposals
@@ -156,7 +159,7 @@ class LeaderWork:
             self._raise_level(now)  # at once, so that the first command already has the new level
         if self._wanted_change is not None and context.raft.accepts_proposals:
             self._try_wanted(now)
-        if self._waiting and context.raft.accepts_proposals:
+        if self._waiting and self.appends_now:
             waiting = self._waiting
             self._waiting = []
             self._waiting_bytes = 0
@@ -187,7 +190,10 @@ class LeaderWork:
             return False
         if carries_commands(request.raw):
             self._check_commands(request.raw)
-            return self._append(request, now)
+            if self._shortage.accepts(request.raw):
+                return self._append(request, now)
+            self._refuse_for_space(request)
+            return True
         if self._may_be_in_log(request):
             return True  # the proposer learns the outcome from that entry
         entry = parse_entry(request.raw)
@@ -310,6 +316,13 @@ class LeaderWork:
             except EntryError:
                 continue  # it has no effect when applied either
         return state
+
+    def _refuse_for_space(self, request: _ProposalRequest) -> None:
+        self._shortage.count_refusal()
+        if request.link is None:
+            self._proposals.on_refused(request.raw, StorageError(self._proposals.refusal))
+        else:
+            self._refuse(request, Rejected(self._proposals.refusal), "full")
 
     def _refuse(self, request: _ProposalRequest, error: Rejected, reason: str = "rejected") -> None:
         if request.link is None:

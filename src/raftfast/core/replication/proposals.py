@@ -18,10 +18,13 @@ from raftfast.errors import Busy, Dropped, Expired, RaftError, Rejected, Storage
 from raftfast.hot import batch as hot_batch
 from raftfast.messages import Reject
 
-__all__ = ["ClientSession", "Proposal", "Proposals", "SessionOver"]
+__all__ = ["NO_SPACE", "ClientSession", "Proposal", "Proposals", "SessionOver"]
 
 _MAX_ENTRY_BYTES = (1 << 20) - 128
 """The maximum size of one entry's commands, unless it has only one: an entry cannot be split."""
+
+NO_SPACE = "the leader refused the proposal: its disk is nearly full, or those of too many voters are"
+"""The text of the error after a REJECT with the reason `full`."""
 
 
 ClientSession = hot_batch.ClientSession
@@ -53,9 +56,15 @@ class Proposals:
         self._new_id = new_id
         self._answer = answer
         self._refuse = refuse
-        self._low_disk_reason = ""
+        self.low_disk_reason = ""
+        """Why this node's own disk is short of space; empty if there is enough."""
         self.is_disk_full = False
-        """Whether even commands that free disk space are refused."""
+        """Whether most of its reserve is used up too."""
+        self.refusal = ""
+        """Why this node, as the leader, refuses commands for lack of disk space; empty if it does not."""
+        self.count_refusal: Callable[[], None] = lambda: None
+        self._apart_until = 0.0
+        """Until when calls get entries of their own, because a leader had no space for one. 0 once that is over."""
         self.now = 0.0
         """The time at which entries were last applied."""
         self.waiting: OrderedDict[Any, tuple[int, int, Callable[[float], object]]] = OrderedDict()
@@ -64,7 +73,7 @@ class Proposals:
         self._batches: deque[hot_batch.Batch] = deque()
         self.unsent: list[Proposal] = []
         self.intake = hot_batch.Intake(
-            self._check_admission,
+            self._check_submit,
             config.max_pending,
             config.max_pending_bytes,
             min(_MAX_ENTRY_BYTES, config.max_append_bytes - 128),
@@ -155,15 +164,25 @@ class Proposals:
 
     # ------------------------------------------------------------------ room
 
-    @property
-    def low_disk_reason(self) -> str:
-        """Why commands are refused for lack of disk space; empty if there is enough."""
-        return self._low_disk_reason
-
-    @low_disk_reason.setter
-    def low_disk_reason(self, why: str) -> None:
-        self._low_disk_reason = why
+    def refuse_for_space(self, why: str) -> None:
+        """Sets `refusal`."""
+        self.refusal = why
         self.intake.is_held = True
+
+    @property
+    def keeps_calls_apart(self) -> bool:
+        """Whether each call gets an entry of its own.
+
+        A leader that lacks space refuses an entry as a whole. So a renewal of a lock must not share one with a write.
+        """
+        return bool(self.refusal or self._apart_until)
+
+    def _check_submit(self, count: int, nbytes: int) -> None:
+        """Does `_check_admission` for `intake.submit`, whose caller learns at once that this leader has no space."""
+        self._check_admission(count, nbytes)
+        if self.refusal:
+            self.count_refusal()
+            raise StorageError(self.refusal)
 
     def _check_admission(self, count: int, nbytes: int) -> None:
         """Accepts the given number of commands and bytes, or raises the error that refuses them."""
@@ -171,7 +190,12 @@ class Proposals:
         if self.waiting:
             raise Busy(f"{len(self.waiting)} callers are already waiting for room")
         self.check_capacity(count, nbytes)
-        self.intake.is_held = False
+        self.intake.is_held = self.keeps_calls_apart
+        self._begin_call()
+
+    def _begin_call(self) -> None:
+        if self.keeps_calls_apart:
+            self._batches += self.intake.take_batches()
 
     def check_capacity(self, count: int, nbytes: int) -> None:
         """Raises Busy if this many more commands and bytes would exceed the limits."""
@@ -218,20 +242,14 @@ class Proposals:
                 except RaftError as error:
                     self._answer((token, None, error))
                 else:
+                    self._begin_call()
                     add(now)
             del self.waiting[token]
         return len(self.waiting) < before
 
     def enqueue_despite_low_disk(self, token: Any, command: bytes) -> None:
-        """Accepts a command that frees disk space, although there is too little.
-
-        Raises StorageError if the remaining space is reserved, and also Busy and EntryError.
-        """
-        size = hot_batch.measure(command)
-        if self.is_disk_full:
-            raise StorageError(self._low_disk_reason)
-        self.check_capacity(1, size)
-        self.intake.enqueue(token, (command,), size)
+        """Accepts a command that may use the reserve, after `intake.submit` has refused it with StorageError."""
+        self.intake.enqueue(token, (command,), hot_batch.measure(command))
 
     def enqueue(self, token: Any, commands: list[bytes], size: int, now: float, *, as_list: bool) -> None:
         """Accepts one part of the commands from `intake.cut` when there is room. Raises the error that refuses them,
@@ -322,17 +340,24 @@ class Proposals:
 
     def on_reject(self, message: Reject) -> None:
         """Handles a REJECT of commands. After `transfer` the proposal stays, because the next leader gets it."""
-        if message.reason != "transfer":
-            reason = "its disk is nearly full" if message.reason == "full" else message.reason
-            self.on_refused(message.entry, Rejected(f"the leader refused the proposal: {reason}"))
+        if message.reason == "full":
+            for proposal in self.pending.with_key(_key_of(message.entry)):
+                self._apart_until = max(self._apart_until, proposal.deadline)
+                self.intake.is_held = True
+            error = (
+                StorageError(f"{self.low_disk_reason}, and {NO_SPACE}") if self.low_disk_reason else Rejected(NO_SPACE)
+            )
+            self.on_refused(message.entry, error)
+        elif message.reason != "transfer":
+            self.on_refused(message.entry, Rejected(f"the leader refused the proposal: {message.reason}"))
 
     def outstanding(self) -> list[Proposal]:
         """Returns all outstanding proposals that have an identity, in order."""
         return list(self.pending)
 
-    def on_refused(self, entry: bytes, error: Rejected) -> None:
+    def on_refused(self, entry: bytes, error: RaftError) -> None:
         """Handles a refusal by a leader. An entry that was sent twice may still be in the log (PROTOCOL 6.4)."""
-        key = entry.partition(b" ")[2].partition(b" ")[0]
+        key = _key_of(entry)
         if any(proposal.sent_count > 1 for proposal in self.pending.with_key(key)):
             self.complete(
                 key, None, UnknownOutcome("the proposal was refused, but an earlier copy may have been applied")
@@ -371,6 +396,8 @@ class Proposals:
         without it. This includes the sessions of clients whose entries this node forwards.
         """
         self._pack(now, _MAX_ENTRY_BYTES)
+        if now >= self._apart_until:
+            self._apart_until = 0.0
         needed_openings = cache(self._needed_openings)  # only computed if there is an opening
         late = []
         for proposal in self.pending:
@@ -407,6 +434,10 @@ class Proposals:
         for proposal in list(self.pending):
             self._fail(proposal, error(proposal.sent_count > 0))
         self.pending.clients = []
+
+
+def _key_of(entry: bytes) -> bytes:
+    return entry.partition(b" ")[2].partition(b" ")[0]
 
 
 def _in_other_session(old: Proposal, client: ClientSession) -> Proposal:

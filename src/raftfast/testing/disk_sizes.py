@@ -1,0 +1,143 @@
+"""Gives the disks of a run a size, and checks that a cluster finds its way out of a shortage of space.
+
+Another program shares each disk. It is modelled by the space that it leaves: see `SimulatedNode.fill_disk`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from raftfast.errors import Rejected, StorageError
+from raftfast.version import since
+
+from .workload import Operation
+
+if TYPE_CHECKING:
+    from .process import SimulatedNode
+    from .simulation import Simulation
+
+__all__ = ["check_shortages", "check_small_disks", "check_with_short_disks", "give_sizes", "leave", "remove_sizes"]
+
+_SPARE_BYTES = (5000, 20_000, 100_000)
+"""What a disk has beyond its reserve and four copies of the first state. The states of a run grow by about as much."""
+
+_SLACK_BYTES = 1000
+"""What a disk that is just large enough has beyond the reserve and two copies of the data."""
+
+_COMMANDS = 15
+"""Commands in each check. Their log lines are more than `_SLACK_BYTES`."""
+
+_PATIENCE = 60
+"""Node timeouts for one command. A node that could not store its state waits ten times as long as the attempt took."""
+
+_REST = 5
+"""Node timeouts after which a member that has handed over is ready to do so again."""
+
+
+def give_sizes(simulation: Simulation) -> None:
+    """Limits the size of each disk. A node whose write does not fit stops, and starts again."""
+    config = simulation.config
+    spare = simulation.rng.choice(_SPARE_BYTES)
+    for node in simulation.nodes:
+        node.disk.size = node.disk.used_bytes + config.disk_reserve_bytes + 4 * _data_bytes(node) + spare
+        node.note("size", f"{node.disk.size} bytes")
+        node.restart_after = config.node_timeout
+
+
+def remove_sizes(simulation: Simulation) -> None:
+    """Undoes `give_sizes`."""
+    for node in simulation.nodes:
+        node.disk.size = None
+
+
+def leave(node: SimulatedNode, room: int) -> None:
+    """Has the other program leave `room` bytes free, just before the node's next check of the disk."""
+    node.fill_disk(room, restart_after=node.config.node_timeout)
+    if node.is_up:
+        node.now(node.driver.disk.start_check)
+
+
+def check_shortages(simulation: Simulation) -> None:
+    """Checks that commands are accepted if a majority has space for the data and the reserve.
+
+    The cluster must be healthy. Raises SimulationFailure.
+    """
+    leader = simulation.leader()
+    if leader is None or leader.member is None or leader.machine is None or not simulation.config.disk_reserve_bytes:
+        return
+    if all(node.member and node.member.own_level >= since.CLIENT_LEVELS for node in simulation.nodes):
+        voters = [node for node in simulation.nodes if node.node_id in leader.member.raft.voters]
+        simulation.rng.shuffle(voters)
+        if simulation.rng.random() < 0.8:
+            voters.sort(key=lambda node: node is not leader)
+        simulation.run_for(_REST * simulation.config.node_timeout)
+        check_with_short_disks(simulation, voters[: (len(voters) - 1) // 2])
+    check_small_disks(simulation)
+
+
+def check_with_short_disks(simulation: Simulation, short: list[SimulatedNode]) -> None:
+    """Keeps less than the reserve free on the disks of a minority. No command may be refused, at any member."""
+    reserve = simulation.config.disk_reserve_bytes
+    rooms = {node: simulation.rng.randrange(reserve // 2, reserve) for node in short}
+
+    def fill() -> None:
+        for node, room in rooms.items():
+            leave(node, room)
+
+    for _ in range(_COMMANDS):
+        refusal = _write(simulation, fill)
+        if refusal is not None:
+            simulation.fail(f"a command was refused although a majority has plenty of disk space: {refusal}")
+        simulation.run_for(simulation.config.heartbeat_interval)
+    simulation.heal()
+
+
+def check_small_disks(simulation: Simulation) -> None:
+    """Leaves each node space for its data, a rewrite and the reserve, but not for a long log. Commands must go on."""
+    reserve = simulation.config.disk_reserve_bytes
+
+    def fill() -> None:
+        for node in simulation.nodes:
+            disk = node.disk
+            data = _data_bytes(node)
+            room = reserve + 2 * data + _SLACK_BYTES - disk.rewrite_bytes
+            # Nothing could free a disk that has no space to write the state.
+            leave(node, max(room, 2 * data + _SLACK_BYTES))
+
+    for _ in range(_COMMANDS):
+        _write(simulation, fill)
+    simulation.heal()
+
+
+def _write(simulation: Simulation, fill: Callable[[], None]) -> Exception | None:
+    """Proposes commands at random members until one is applied. Returns the last refusal for lack of space, if any."""
+    config = simulation.config
+    limit = simulation.timeline.now + _PATIENCE * config.node_timeout
+    refusal = None
+    while simulation.timeline.now < limit:
+        fill()
+        if members := simulation.members():
+            operation = _propose(simulation, simulation.rng.choice(members))
+            if operation.state == "done":
+                return refusal
+            if isinstance(operation.error, Rejected | StorageError) and "disk" in str(operation.error):
+                refusal = operation.error
+        simulation.run_for(config.node_timeout / 2)
+    simulation.fail(f"no command is accepted although a majority has space for the data and the reserve: {refusal}")
+
+
+def _propose(simulation: Simulation, node: SimulatedNode) -> Operation:
+    operation = simulation.propose(node, simulation.workload.new_command())
+    simulation.run_until(lambda: operation.state != "open", 2 * simulation.config.proposal_timeout)
+    return operation
+
+
+def _data_bytes(node: SimulatedNode) -> int:
+    """Returns the size of the node's stored state, or of the state that it would store now if that is larger."""
+    disk = node.disk
+    member = node.member
+    if member is None or member.state_machine is None or member.installing:
+        return disk.state_bytes
+    app_bytes = len(member.sessions.encode()) + sum(map(len, member.state_machine.snapshot()))
+    return max(disk.state_bytes, disk.head_bytes(len(member.state.nodes)) + app_bytes)

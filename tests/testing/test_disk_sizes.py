@@ -1,0 +1,203 @@
+"""Simulated disks that are short of space: who leads, what is refused, and that the checks find a missing remedy."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from raftfast.config import Config
+from raftfast.core.membership.shortage import Shortage
+from raftfast.errors import Rejected, StorageError
+from raftfast.runtime.compaction import Compaction
+from raftfast.testing import CALM, SimulatedNode, Simulation, SimulationFailure, disk_sizes
+from raftfast.testing.workload import Operation
+
+RESERVE = 20_000
+SETTINGS = Config(node_timeout=1.0, disk_reserve_bytes=RESERVE, session_result_bytes=0)
+
+
+def formed(nodes: int = 3, **settings: Any) -> tuple[Simulation, SimulatedNode, list[SimulatedNode]]:
+    """Returns a cluster, its leader, and the other nodes."""
+    simulation = Simulation(1, nodes, config=replace(SETTINGS, **settings), faults=CALM)
+    simulation.form()
+    simulation.converge()
+    leader = simulation.leader()
+    assert leader is not None
+    return simulation, leader, [node for node in simulation.nodes if node is not leader]
+
+
+def write_everywhere(simulation: Simulation, seconds: float, size: int = 1) -> list[Operation]:
+    """Proposes a command at each member 20 times a second. Returns them when all are answered."""
+    writes = []
+    for _ in range(int(20 * seconds)):
+        writes += [simulation.propose(node, b"r0 " + b"x" * size) for node in simulation.members()]
+        simulation.run_for(0.05)
+    assert simulation.run_until(lambda: not simulation.workload.open, 10.0)
+    return writes
+
+
+def outcomes(writes: list[Operation]) -> set[Any]:
+    return {type(each.error) if each.error else each.state for each in writes}
+
+
+def term_of(simulation: Simulation) -> int:
+    return max(node.disk.hard.current_term for node in simulation.nodes)
+
+
+# ---------------------------------------------------------------------- who leads
+
+
+@pytest.mark.parametrize("room", [RESERVE - 1, RESERVE // 4 - 1], ids=["short", "full"])
+def test_leader_that_is_short_of_space_hands_over_and_no_write_fails(room: int) -> None:
+    simulation, leader, _ = formed()
+    term = term_of(simulation)
+    disk_sizes.leave(leader, room)
+    assert outcomes(write_everywhere(simulation, 3.0)) == {"done"}
+    assert simulation.leader() is not leader
+    assert term_of(simulation) == term + 1
+    assert leader.is_up
+    simulation.converge()
+
+
+def test_leader_hands_over_to_a_voter_with_space() -> None:
+    for short in range(4):
+        simulation, leader, others = formed(5)
+        term = term_of(simulation)
+        for node in (leader, others[short]):
+            node.fill_disk(RESERVE // 2)
+        assert outcomes(write_everywhere(simulation, 1.5)) == {"done"}
+        assert simulation.leader() not in (leader, others[short])
+        assert term_of(simulation) == term + 1
+
+
+def test_member_that_is_still_short_hands_over_each_time_that_it_gets_the_leadership() -> None:
+    simulation, short, _ = formed()
+    short.fill_disk(RESERVE // 2)
+    simulation.run_for(1.5)
+    term = term_of(simulation)
+    simulation.leader().transfer(short.node_id)
+    assert outcomes(write_everywhere(simulation, 1.5)) == {"done"}
+    assert simulation.leader() is not short
+    assert term_of(simulation) == term + 2
+
+
+@pytest.mark.parametrize("spared", [None, "leader", "follower"])
+def test_commands_are_refused_and_the_leader_stays_if_a_majority_is_short(spared: str | None) -> None:
+    """A leader with space would otherwise fill the other disks to the last byte, and those members would end."""
+    simulation, leader, others = formed()
+    term = term_of(simulation)
+    short = [node for node in simulation.nodes if node is not {"leader": leader, "follower": others[0]}.get(spared)]
+    for node in short:
+        node.fill_disk(RESERVE // 2)
+    simulation.run_for(1.5)
+    refused = {StorageError, Rejected} if spared == "follower" else {StorageError}
+    assert outcomes(write_everywhere(simulation, 6.0)) == refused
+    assert term_of(simulation) == term
+    for node in short[1:]:
+        node.fill_disk(None)
+    simulation.run_for(1.5)
+    assert outcomes(write_everywhere(simulation, 0.5)) == {"done"}
+
+
+def test_leader_keeps_its_role_if_the_others_have_a_release_that_says_nothing_about_disks() -> None:
+    simulation, leader, (follower, _) = formed(max_level=3)
+    leader.fill_disk(RESERVE // 2)
+    simulation.run_for(1.5)
+    writes = [simulation.propose(node, b"r0 x") for node in (leader, follower)]
+    simulation.run_for(0.1)
+    assert [type(each.error) for each in writes] == [StorageError, Rejected]
+    assert simulation.leader() is leader
+
+
+def test_leader_whose_successor_dies_tries_again() -> None:
+    simulation, leader, others = formed(5)
+    leader.fill_disk(RESERVE // 2)
+    leadership = leader.member.raft.leadership
+    assert simulation.run_until(lambda: leadership.transfer_target is not None, 5.0)
+    next(node for node in others if node.node_id == leadership.transfer_target).crash(power=True)
+    assert simulation.run_until(lambda: simulation.leader() not in (leader, None), 10.0)
+    assert outcomes(write_everywhere(simulation, 0.5)) == {"done"}
+
+
+def test_leader_that_ignores_the_reserve_ends_when_its_disk_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    simulation, leader, _ = formed(1)
+    leader.fill_disk(RESERVE // 8)
+    monkeypatch.setattr(Shortage, "advance", lambda shortage, now: None)
+    write_everywhere(simulation, 1.0, size=3000)
+    assert not leader.is_up
+
+
+# ---------------------------------------------------------------------- compaction
+
+
+def test_log_is_compacted_before_it_causes_a_shortage() -> None:
+    simulation, _, _ = formed()
+    term = term_of(simulation)
+    for node in simulation.nodes:
+        disk_sizes.leave(node, RESERVE + 30_000)
+    assert outcomes(write_everywhere(simulation, 4.0, size=300)) == {"done"}
+    assert term_of(simulation) == term
+
+
+@pytest.mark.parametrize("room", [RESERVE - 1, RESERVE // 2, RESERVE // 5])
+def test_shortage_ends_by_a_compaction_also_if_the_whole_log_would_not_fit_again(room: int) -> None:
+    """The state does not tell its size. It might have grown by the whole log, but it has not."""
+    simulation, node, _ = formed(1)
+    write_everywhere(simulation, 4.0, size=300)
+    assert node.disk.rewrite_bytes > RESERVE + 5000
+    node.fill_disk(room)
+    simulation.run_for(1.5)
+    assert not node.disk.lines
+    assert outcomes(write_everywhere(simulation, 0.1)) == {"done"}
+
+
+def test_compaction_of_a_state_that_has_outgrown_the_disk_leaves_space_for_the_log() -> None:
+    simulation, node, _ = formed(1)
+    for number in range(10):
+        simulation.propose(node, b"large%d %b" % (number, b"x" * 1000))
+    simulation.run_for(0.1)
+    stored = node.disk.stored_index
+    node.fill_disk(10_500)
+    node.driver.disk.space.check()
+    assert node.compact()
+    simulation.run_for(3.0)
+    assert node.is_up
+    assert node.disk.stored_index == stored
+    assert "the state can't be stored now" in simulation.trace.text()
+
+
+def test_file_of_a_compaction_in_progress_causes_no_shortage() -> None:
+    simulation, node, _ = formed(1)
+    simulation.propose(node, b"large " + b"x" * 50_000)
+    simulation.run_for(0.1)
+    node.fill_disk(RESERVE + node.disk.rewrite_bytes + 5000)
+    assert node.compact()
+    assert simulation.run_until(lambda: any(len(data) > 50_000 for data in node.disk.apps.values()), 1.0)
+    assert node.driver.compaction.in_progress
+    node.driver.disk.space.check()
+    assert not node.driver.disk.space.shortage
+
+
+# ---------------------------------------------------------------------- the checks of whole runs
+
+
+def test_checks_of_shortages_pass() -> None:
+    simulation, _, _ = formed()
+    disk_sizes.check_shortages(simulation)
+    simulation.converge()
+
+
+def test_check_finds_a_leader_that_does_not_hand_over(monkeypatch: pytest.MonkeyPatch) -> None:
+    simulation, leader, _ = formed()
+    monkeypatch.setattr(Shortage, "_hand_over", lambda shortage, of_majority, now: False)
+    with pytest.raises(SimulationFailure, match="although a majority has"):
+        disk_sizes.check_with_short_disks(simulation, [leader])
+
+
+def test_check_finds_a_log_that_is_too_short_to_be_compacted(monkeypatch: pytest.MonkeyPatch) -> None:
+    simulation, _, _ = formed()
+    monkeypatch.setattr(Compaction, "_disk_needs_it", lambda compaction: False)
+    with pytest.raises(SimulationFailure, match="no command is accepted although a majority has space"):
+        disk_sizes.check_small_disks(simulation)
