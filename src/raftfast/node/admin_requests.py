@@ -200,7 +200,7 @@ def report_of(engine: Engine) -> dict[str, Any]:
         "version": VERSION,
         "cluster": status.cluster_id,
         "role": "learner" if status.learner else status.role.value,
-        "ready": is_ready(member),
+        "ready": is_ready(member, engine.clock()),
         "waits_for": status.waits_for,
         "term": status.term,
         "leader": None if status.leader_id is None else name_of(status.leader_id),

@@ -450,7 +450,10 @@ class Node(MembershipCalls, Shared[S]):
     @property
     def ready(self) -> bool:
         """Whether this node can serve: it is an up-to-date member, follows a leader, and votes if it may."""
-        return self._run.is_working and is_ready(self._member()) and self._machine.is_published
+        if not self._run.is_working:
+            return False
+        engine = self._run.known()
+        return is_ready(engine.member, engine.clock()) and self._machine.is_published
 
     @property
     def bus_port(self) -> int:

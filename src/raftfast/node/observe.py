@@ -44,7 +44,7 @@ def status_of(engine: Engine, clock_offsets: dict[str, float]) -> Status:
         voters=raft.voters,
         pending=member.proposals.intake.count,
         caught_up_by=member.caught_up_by,
-        waits_for=waits_for(member),
+        waits_for=waits_for(member, engine.clock()),
         peers=tuple(_peers(engine, clock_offsets)),
         links=tuple(_links(engine)),
         links_by_old_secret=0 if engine.auth is None else engine.auth.links_by_old_secret,

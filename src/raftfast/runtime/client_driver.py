@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from typing import cast
+from functools import partial
+from typing import Protocol, cast
 
 from raftfast.core.member import FeedClient, Orders
 from raftfast.core.metadata.snapshot_format import state_of
@@ -44,16 +45,32 @@ class _NoCompaction(Compaction):
         return None
 
 
+class ClientWorld(World, Protocol):
+    """The surroundings of a client."""
+
+    def lease_clock(self) -> float:
+        """Returns a time in seconds that, unlike `clock`, goes on while the machine is suspended."""
+
+
 class ClientDriver(Driver):
     """Runs a `FeedClient` in a `World`."""
 
     member: FeedClient
+    world: ClientWorld
     _compaction_class = _NoCompaction
 
-    def __init__(self, client: FeedClient, world: World) -> None:
+    def __init__(self, client: FeedClient, world: ClientWorld) -> None:
         storage = cast(Storage, _NoStorage())
         super().__init__(client, storage, DiskSpace(storage, 0), world)
         self.disk.check_at = float("inf")
+        self._suspended_seconds = world.lease_clock() - world.clock()
+
+    def _turn(self) -> None:
+        now = self.world.clock()
+        before = self._suspended_seconds
+        self._suspended_seconds = self.world.lease_clock() - now
+        self.member.on_stood_still(self._suspended_seconds - before, now)
+        super()._turn()
 
     def dial_failed(self, key: str, reason: str) -> None:
         self.member.on_dial_failed(key, reason)
@@ -67,22 +84,32 @@ class ClientDriver(Driver):
         if self.member.to_restore is not None:
             index, pieces = self.member.to_restore
             self.member.to_restore = None
-            self.run_state(lambda: self._restore(pieces), lambda found: self._on_restored(index, *found))
+            self.run_state(partial(self._restore, pieces), partial(self._on_restored, index))
 
-    def _on_restored(self, index: int, state: ClusterState, restored: Restored) -> None:
-        self.swap_in(restored.replacement)
-        self.member.on_restored(index, state, restored.sessions)
+    def _on_restored(self, index: int, found: tuple[ClusterState, Restored] | SnapshotError) -> None:
+        if isinstance(found, SnapshotError):
+            self.member.on_snapshot_damaged(str(found))
+        else:
+            state, restored = found
+            self.swap_in(restored.replacement)
+            self.member.on_restored(index, state, restored.sessions)
 
-    def _restore(self, pieces: deque[bytes]) -> tuple[ClusterState, Restored]:
-        """Reads a snapshot. Raises SnapshotError, which ends the client: no other snapshot would fit."""
+    def _restore(self, pieces: deque[bytes]) -> tuple[ClusterState, Restored] | SnapshotError:
+        """Reads a snapshot, or returns how it is damaged.
+
+        Raises SnapshotError if a sound one does not fit this program. That ends the client: no other one would fit.
+        """
         client = self.member
         head = SnapshotHead(sum(map(len, pieces)))
         crc = 0
-        for _ in range(len(pieces)):
-            pieces.append(head.feed(pieces.popleft()))
-            crc = nodesconf.crc64(pieces[-1], crc)
         try:
+            for _ in range(len(pieces)):
+                pieces.append(head.feed(pieces.popleft()))
+                crc = nodesconf.crc64(pieces[-1], crc)
             head.check(crc)
+        except SnapshotError as error:
+            return error
+        try:
             state = state_of(bytes(head.nodes), client.config.known_level)
             app = None if head.app_length is None else _drained(pieces)
             return state, restore_pieces(app, client.state_machine, client.config)

@@ -150,8 +150,6 @@ class Feeds:
                 self._close(feed, "the client has ended")
 
     def _on_poll(self, feed: _Feed, poll: FeedPoll, now: float) -> None:
-        member = self._member
-        config = self._config
         stream = feed.stream
         refusal = self._refusal()
         if not refusal and poll.needs_state and stream.after is None:
@@ -165,19 +163,33 @@ class Feeds:
         if stream.after is None and poll.after is not None:
             stream.after = poll.after
             stream.needs_state = poll.needs_state
+        feed.link.send(self._offer(poll, now).encode())
+        stream.send()
+
+    def _offer(self, poll: FeedPoll, now: float) -> FeedOffer:
+        member = self._member
+        raft = member.raft
+        config = self._config
         trouble = ""
-        if not is_ready(member):
-            trouble = waits_for(member)
+        if not is_ready(member, now):
+            trouble = waits_for(member, now)
         elif member.next_level < since.CLIENTS:
             trouble = f"waiting for the cluster to agree on level {since.CLIENTS}"
-        raft = member.raft
-        limits = [config.session_window, config.session_result_bytes, config.max_sessions]
-        place = (raft.current_term, raft.leader_id, raft.last_applied)
-        stamps = member.state.lineage.text if poll.after is None else None
-        feed.link.send(
-            FeedOffer(member.node_id, member.cluster_id, trouble, *place, limits, member.next_level, stamps).encode()
+        learned_at, committed = (None if raft.is_leader else raft.lag.newest) or (raft.now, raft.commit_index)
+        return FeedOffer(
+            node_id=member.node_id,
+            cluster_id=member.cluster_id,
+            waits_for=trouble,
+            term=raft.current_term,
+            leader_id=raft.leader_id,
+            applied=raft.last_applied,
+            limits=[config.session_window, config.session_result_bytes, config.max_sessions],
+            level=member.next_level,
+            stamps=member.state.lineage.text if poll.after is None else None,
+            committed=committed,
+            age=now - learned_at,
+            node_timeout=config.node_timeout,
         )
-        stream.send()
 
     def _refusal(self) -> str:
         """Returns why this member serves no clients, or an empty text."""

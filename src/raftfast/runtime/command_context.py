@@ -5,7 +5,10 @@ from __future__ import annotations
 import contextvars
 import decimal
 
-__all__ = ["new_command_context"]
+__all__ = ["IS_UPDATING_STATE", "new_command_context"]
+
+IS_UPDATING_STATE = contextvars.ContextVar("raftfast.is_updating_state", default=False)
+"""Whether the running code applies an entry, or puts a restored state in place."""
 
 
 def new_command_context() -> contextvars.Context:
@@ -16,4 +19,5 @@ def new_command_context() -> contextvars.Context:
     context = contextvars.copy_context()
     # The copy would share the mutable decimal context with the task that starts the node.
     context.run(decimal.setcontext, decimal.getcontext().copy())
+    context.run(IS_UPDATING_STATE.set, True)
     return context

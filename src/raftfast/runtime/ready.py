@@ -14,14 +14,24 @@ CATCHING_UP = "catching up: "
 """The beginning of each text of `waits_for` that shows progress."""
 
 
-def is_ready(member: Member) -> bool:
+def is_ready(member: Member, now: float | None = None) -> bool:
     """Returns whether the node serves calls: it is a member that reaches its leader, keeps up with it, and votes if it
-    may. A client is ready while a ready member feeds it."""
+    may. A client is ready if a ready member feeds it, and it keeps up too.
+
+    Pass `now` outside of a turn. The member knows only the time of its last input, and may have stood still since.
+    """
+    now = member.now if now is None else now
     if isinstance(member, FeedClient):
-        return not member.waits_for
-    is_current = member.keeps_up and _reaches_leader(member)
+        return not member.waits_for(now)
+    is_current = _keeps_up(member, now) and _reaches_leader(member)
     votes = member.is_voter(member.node_id) or len(member.state.voters()) >= member.config.max_voters
     return member.phase.is_inside and is_current and votes and member.raft.last_applied >= member.ahead.index
+
+
+def _keeps_up(member: Member, now: float) -> bool:
+    raft = member.raft
+    reached = raft.commit_index if member.pause.excuses(now) else raft.last_applied
+    return member.keeps_up and (raft.is_leader or raft.lag.keeps_up(reached, now))
 
 
 def _reaches_leader(member: Member) -> bool:
@@ -34,16 +44,17 @@ def leads(member: Member) -> bool:
     return not member.closed and member.raft.is_leader
 
 
-def waits_for(member: Member) -> str:
-    """Returns what the node waits for, as text for people.
+def waits_for(member: Member, now: float | None = None) -> str:
+    """Returns what the node waits for, as text for people. `now` is that of `is_ready`.
 
     On a ready leader, names the members that are being replaced.
     """
+    now = member.now if now is None else now
     if isinstance(member, FeedClient):
-        return member.waits_for
+        return member.waits_for(now)
     raft = member.raft
     founding = member.founding
-    if is_ready(member):
+    if is_ready(member, now):
         return "; ".join(_replaced(member))
     if member.phase is Phase.FORGOTTEN:
         return FORGOTTEN
@@ -73,7 +84,7 @@ def waits_for(member: Member) -> str:
     leader = "this node" if raft.is_leader else member.display_name(raft.leader_id, heard)
     if member.phase.is_inside and not _reaches_leader(member):
         return f"waiting for a link to the leader, {leader} ({founding.why_unanswered(leader)})"
-    if member.keeps_up:
+    if _keeps_up(member, now):
         return joining or "waiting to become a voter"
     return _catching_up(member, leader)
 

@@ -6,10 +6,14 @@ from typing import Any, cast
 
 from raftfast.core.member import FeedClient, Origin, PeerNames
 from raftfast.errors import ClusterRestored
+from raftfast.messages import Message
 from raftfast.runtime.client_driver import ClientDriver
+from raftfast.runtime.ready import is_ready
 
+from .client_readiness import ClientReadinessCheck
 from .invariants import BrokenInvariant, MachineWatch
 from .machine import WatchedMachine
+from .network import End
 from .process import SimulatedNode
 from .restores import Restores
 from .simulation import Simulation
@@ -17,6 +21,9 @@ from .simulation import Simulation
 __all__ = ["ClientSimulation", "SimulatedClient"]
 
 _FIRST_NUMBER = 101
+
+_BYTES_PER_TIMEOUT = (3_000, 30_000)
+"""The speeds of a client's slow link."""
 
 
 class _Process(SimulatedNode):
@@ -61,10 +68,26 @@ class SimulatedClient(_Process):
         client.cluster_id = simulation.cluster_id  # a node that was wiped may be a cluster of its own for a while
         if self.home is not None:
             client.set_home(self.home.node_id, (self.home.ip, 17000))
+        self._readiness = ClientReadinessCheck(self.number, client, self._checks.readiness)
         self.driver = ClientDriver(client, self)
         client.proposals.intake.serve(lambda: None, self.driver.request_turn)
         self.note("start", "client")
         self.driver.schedule()
+
+    def lease_clock(self) -> float:
+        """Returns the time of `clock`, because simulated machines never sleep."""
+        return self.clock()
+
+    def send(self, end: End, messages: list[Message]) -> None:
+        for message in messages:
+            self._readiness.on_sent(end.id, message, self._timeline.now)
+        super().send(end, messages)
+
+    def _deliver_messages(self, end: End, messages: list[Message]) -> None:
+        for message in messages:
+            if not end.closed:
+                super()._deliver_messages(end, [message])
+                self._readiness.on_read(end.id, message)
 
     def say_goodbye(self) -> None:
         """Ends the process as a script does."""
@@ -72,7 +95,7 @@ class SimulatedClient(_Process):
         self.later(0.001, self.stop)
 
     def turn_is_over(self) -> bool:
-        """Checks that the copy never goes back, and is what the log says."""
+        """Checks `ready`, and that the copy never goes back and is what the log says."""
         member = self.member
         has_returned = self.simulation.restores.has_returned(self)
         truth = self._checks.truth_of(self)
@@ -85,6 +108,8 @@ class SimulatedClient(_Process):
         if is_due and self.digest != truth.digest_at(member.sessions.revision_after(applied)):
             raise BrokenInvariant(f"client {self.number} has another state than the members after entry {applied}")
         self._applied = applied
+        if self.paused_until <= self._timeline.now:
+            self._readiness.check(self._timeline.now, self.clock(), truth.committed_in)
         return False
 
 
@@ -135,7 +160,7 @@ class ClientSimulation(Simulation):
         client = rng.choice(self.clients)
         node = rng.choice(self.nodes)
         seconds = self.config.node_timeout * rng.choice((0.3, 2.0, 12.0)) * rng.random()
-        kind = rng.randrange(7)
+        kind = rng.randrange(8)
         if not client.is_up:
             client.start()
         elif kind == 0:
@@ -151,6 +176,9 @@ class ClientSimulation(Simulation):
         elif kind == 5 and client.home is not None and client.home.is_up:
             client.home.crash()
             self.restart_later(client.home, 0.1 * rng.random())
+        elif kind == 6:
+            pairs = self.throttle(client, rng.choice(_BYTES_PER_TIMEOUT) / self.config.node_timeout)
+            self.timeline.at(self.timeline.now + seconds, self.network.unthrottle, pairs)
         else:
             node.trim()
 
@@ -173,7 +201,7 @@ class ClientSimulation(Simulation):
         return None
 
     def converge(self) -> None:
-        """Also checks that each client can write, unless a restore has ended it."""
+        """Also checks that each client becomes ready and can write, unless a restore has ended it."""
         for client in self.clients:
             client.recover()
             if not client.is_up:
@@ -188,6 +216,8 @@ class ClientSimulation(Simulation):
             self.fail(f"client {client.number} neither follows the restored cluster nor ends")
         if not client.is_up:  # it has ended, or taken over a folder
             client.start()
+        if not self.run_until(lambda: client.member is None or is_ready(client.member), 20 * self.config.node_timeout):
+            self.fail(f"client {client.number} is not ready after healing")
         for _ in range(5):
             operation = self.propose(client, self.workload.new_command())
             self.run_until(lambda: not self.workload.open, 10 * self.config.node_timeout)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -15,9 +16,9 @@ from .oracles import BrokenInvariant
 if TYPE_CHECKING:
     from .process import SimulatedNode
 
-__all__ = ["ReadinessCheck"]
+__all__ = ["MARGIN", "ReadinessCheck"]
 
-_MARGIN = 0.2
+MARGIN = 0.2
 """A member may notice that it is T behind this much earlier or later, as a part of T."""
 
 
@@ -62,6 +63,18 @@ class ReadinessCheck:
         self._committed: dict[tuple[str, int, int | None], int] = {}
         """The commit index at the start of each round, by leader, term and round."""
         self._following: dict[tuple[int, int, str, int], _Following] = {}
+        self._heard: dict[tuple[str, int], deque[_Contact]] = {}
+
+    def heard(self, node_id: str, term: int) -> Sequence[_Contact]:
+        """Returns the last contacts of a member in a term, in virtual time. A leader is in contact with itself."""
+        return self._heard.get((node_id, term), ())
+
+    def _note_heard(self, node: SimulatedNode, term: int, committed: int, told: int | None) -> None:
+        heard = self._heard.setdefault((node.node_id, term), deque())
+        now = node.simulation.timeline.now
+        heard.append(_Contact(now, committed, told))
+        while now - heard[0].at > 2 * node.config.node_timeout:
+            heard.popleft()
 
     def on_sent(self, member: Member, message: Message) -> None:
         """Records the commit index of a leader whose turn has ordered a message."""
@@ -81,6 +94,7 @@ class ReadinessCheck:
         now = node.clock()
         contacts = following.contacts
         contacts.append(_Contact(now, committed, following.told if message.leader_commit else None))
+        self._note_heard(node, message.term, committed, contacts[-1].told)
         while now - contacts[0].at > 2 * member.config.node_timeout:
             contacts.popleft()
 
@@ -98,7 +112,9 @@ class ReadinessCheck:
         link = member.leader_link
         ready_on = following.ready_on
         following.ready_on = None
-        if is_ready(member):
+        if raft.is_leader:
+            self._note_heard(node, raft.current_term, raft.commit_index, raft.commit_index)
+        if is_ready(member, node.clock()):
             self._check_earlier_terms(node, member, committed_in)
             if not raft.is_leader:
                 self._check_applied(node, member, following)
@@ -112,7 +128,7 @@ class ReadinessCheck:
             raise BrokenInvariant(f"node {node.number} is ready, but has not applied entry {lacking} of a former term")
 
     def _check_applied(self, node: SimulatedNode, member: Member, following: _Following) -> None:
-        since = node.clock() - (1 + _MARGIN) * member.config.node_timeout
+        since = node.clock() - (1 + MARGIN) * member.config.node_timeout
         applied = _reached(member)
         if not any(each.committed <= applied and each.at >= since for each in reversed(following.contacts)):
             committed = min((each.committed for each in following.contacts if each.at >= since), default=None)
@@ -120,7 +136,7 @@ class ReadinessCheck:
             raise BrokenInvariant(f"node {node.number} is ready with {applied} applied entries, but its leader {truth}")
 
     def _check_behind(self, node: SimulatedNode, member: Member, following: _Following) -> None:
-        since = node.clock() - (1 - _MARGIN) * member.config.node_timeout
+        since = node.clock() - (1 - MARGIN) * member.config.node_timeout
         applied = _reached(member)
         if applied < following.overdue:
             return

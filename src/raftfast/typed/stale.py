@@ -10,16 +10,16 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
+from raftfast.runtime.command_context import IS_UPDATING_STATE
+
 __all__ = ["guard", "unguard", "unguarded"]
 
 _RESTORING_THREADS = ("raftfast-state", "raftfast-disk")
 _ORIGINAL = "__raftfast_original__"
 
-_this_thread = threading.local()
-
 
 def guard(copy: object, names: Collection[str], on_read: Callable[[], object]) -> None:
-    """Calls `on_read` before each read of these attributes, except in the threads that replace the copy.
+    """Calls `on_read` before each read of these attributes, except while the node updates the copy.
 
     `on_read` must raise, or wait until the copy is current. Does nothing if the object can't change its class.
     """
@@ -27,7 +27,7 @@ def guard(copy: object, names: Collection[str], on_read: Callable[[], object]) -
     original = type(copy)
 
     def read(self: object, name: str) -> Any:
-        if name in names and not _is_replacing():
+        if name in names and not _is_updating():
             on_read()
         return original.__getattribute__(self, name)
 
@@ -39,18 +39,18 @@ def guard(copy: object, names: Collection[str], on_read: Callable[[], object]) -
         object.__setattr__(copy, "__class__", type(original.__name__, (original,), members))
 
 
-def _is_replacing() -> bool:
-    return getattr(_this_thread, "swaps", False) or threading.current_thread().name.startswith(_RESTORING_THREADS)
+def _is_updating() -> bool:
+    return IS_UPDATING_STATE.get() or threading.current_thread().name.startswith(_RESTORING_THREADS)
 
 
 @contextmanager
 def unguarded() -> Iterator[None]:
     """Lets this thread read guarded copies, while it puts a new state in their place."""
-    _this_thread.swaps = True
+    token = IS_UPDATING_STATE.set(True)
     try:
         yield
     finally:
-        _this_thread.swaps = False
+        IS_UPDATING_STATE.reset(token)
 
 
 def unguard(copy: object) -> None:

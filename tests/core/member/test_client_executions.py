@@ -2,64 +2,16 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterable, Iterator
 
 import pytest
 
-from raftfast.core.member import FeedClient, PeerNames
+from client_wiring import add_client, cluster_with_client
 from raftfast.core.metadata.entries import NodeForget
 from raftfast.errors import SnapshotError
-from raftfast.messages import Message, Module, Propose
-from raftfast.runtime.client_driver import ClientDriver
-from wiring import End, Host, Wiring
-
-
-class ClientHost(Host):
-    """A client that knows the members in its `names`."""
-
-    def start(self) -> None:
-        wiring = self.wiring
-        self.machine = wiring.machine()
-        self.due = None
-        self.workers = {"disk": deque(), "state": deque(), "pieces": deque()}
-        self.wanted = {}
-        self.wakes_at = 0.0
-        self.has_news = False
-        self.given_back = []
-        self.member = FeedClient(
-            self.config, wiring.chance(self), lambda: next(self.ids), self.machine, self.names, now=wiring.now
-        )
-        self.driver = ClientDriver(self.member, self)
-        self.member.proposals.intake.serve(lambda: None, self.driver.request_turn)
-        self.up = True
-
-    def came(self, link: End, message: Message) -> None:
-        self.driver.link_messages(link, [message])
-
-    def turn_is_over(self) -> bool:
-        return False
-
-
-def add_client(world: Wiring, peers: str) -> Host:
-    client = world.hosts["x"] = ClientHost(world, "x", 9)
-    client.names = PeerNames(tuple(f"{name}:17000" for name in sorted(peers)))
-    client.start()
-    return client
-
-
-def cluster_with_client(member: str, later: str = "") -> tuple[Wiring, Host]:
-    """Returns a cluster that `a` leads, and a ready client of `member`. It may change to those in `later`."""
-    world = Wiring("abc")
-    world.form("abc")
-    world.done(world["a"].propose(b"first"))
-    world.run(0.1)
-    client = add_client(world, member + later)
-    for name in later:
-        world.part("x", name)
-    world.until(lambda: not client.member.waits_for)
-    world.heal()
-    return world, client
+from raftfast.messages import Module, Propose
+from raftfast.runtime.ready import waits_for
+from wiring import Wiring
 
 
 def test_first_commands_of_a_client_outlive_an_earlier_one_that_expires() -> None:
@@ -139,7 +91,7 @@ def test_client_does_not_make_members_repeat_a_snapshot_that_fails(fails_at_once
     client = add_client(world, "abc")
     world.run(3.0)
     assert len(attempts) == 3
-    assert client.member.waits_for.count("a value of a wrong type") == 3
+    assert waits_for(client.member).count("a value of a wrong type") == 3
     for name in "abc":
         del world[name].machine.snapshot
     world.until(lambda: client.machine.applied == [b"first"])

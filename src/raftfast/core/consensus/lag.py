@@ -44,6 +44,11 @@ class Lag:
         self.overdue_index = 0
         self.next_sample_at = 0.0
 
+    @property
+    def newest(self) -> tuple[float, int] | None:
+        """The time and the commit index of the last sample, if there is one."""
+        return self._samples[-1] if self._samples else None
+
     def keeps_up(self, last_applied: int, now: float) -> bool:
         """Returns whether a node that has applied `last_applied` is at most T behind."""
         if last_applied < self.overdue_index:

@@ -6,9 +6,10 @@ with it. Everything else is inherited.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NoReturn
 
 from raftfast import messages as m
@@ -19,7 +20,7 @@ from raftfast.core.metadata.lineage import Lineage
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.state import ClusterState
 from raftfast.core.orders import Orders
-from raftfast.core.origin import Identity, Origin, PeerNames
+from raftfast.core.origin import Identity, Origin, PeerNames, place_of
 from raftfast.core.phase import Phase
 from raftfast.core.replication.feed_messages import (
     BEGIN,
@@ -38,6 +39,7 @@ from raftfast.records import Address, HardState
 from raftfast.statemachine import StateMachine
 from raftfast.version import since
 
+from .client_lag import ClientLag
 from .history_check import HistoryCheck
 from .member import Member
 
@@ -52,10 +54,21 @@ _MAX_POLL_PAUSE = 0.25
 _MAX_BACKLOG_BYTES = 8 << 20
 """While more bytes than this wait to be applied, the client acknowledges nothing, and its member stops sending."""
 
+_SLEEP_TIMEOUTS = 2
+"""Node timeouts of standing still after which a client doubts that its member still knows it."""
+
+_AVOID_TIMEOUTS = 4
+"""Node timeouts for which a client does not follow a member whose snapshot was damaged."""
+
 
 @dataclass(slots=True, eq=False)
 class _Upstream:
-    """A link to a member. `received` and `acknowledged` count the bytes of entries and pieces."""
+    """A link to a member.
+
+    - `received`, `acknowledged`: bytes of entries and pieces.
+    - `polled_at`: when the polls left that are not answered yet.
+    - `applied_then`: what the member had applied when the client chose it or woke up. None until it has told that.
+    """
 
     info: LinkInfo
     heard_at: float
@@ -63,6 +76,8 @@ class _Upstream:
     offer: FeedOffer | None = None
     received: int = 0
     acknowledged: int = 0
+    polled_at: deque[float] = field(default_factory=deque)
+    applied_then: int | None = None
 
     @property
     def serves(self) -> bool:
@@ -84,9 +99,10 @@ class FeedClient(Member):
         names: PeerNames,
         *,
         now: float,
+        parent: Member | None = None,
         least_index: int = 0,
     ) -> None:
-        """The first copy of the state will include the entry at `least_index`."""
+        """In a forked child, `parent` is the member or client that the parent process was."""
         identity = Identity(new_id(), new_id(), Address("", 0, 0, "", {}))
         origin = Origin(identity, Standing.MEMBER, ClusterState(), HardState(0, None), 0, 0, None)
         super().__init__(origin, config, rng, new_id, state_machine, None, names, now=now)
@@ -95,7 +111,11 @@ class FeedClient(Member):
         self.gives_up = False
         """Whether the client ends if members refuse it. Otherwise it keeps asking."""
         self.installing = True  # nothing is applied before the first snapshot
-        self._targets = names.targets()
+        self._targets = names.targets() | ({} if parent is None else _places_in(parent.state))
+        self._is_inherited = parent is not None or least_index > 0
+        """Whether this is a forked child whose copy may be older than that of its parent."""
+        self._index_after_fork = math.inf
+        """An index that was confirmed after the fork. No index that the parent had applied is higher."""
         self._home: tuple[str, int] | None = None
         self._home_id = ""
         self._dialled: dict[str, tuple[str, int]] = {}
@@ -110,12 +130,15 @@ class FeedClient(Member):
         self.to_restore: tuple[int, deque[bytes]] | None = None
         """The index and the pieces of a snapshot that has arrived. The driver takes it after each turn."""
         self._pieces: deque[bytes] = deque()
-        self._snapshot = (least_index, 0)
+        self._snapshot = (0, 0)
         """The index and term of the snapshot that began last."""
         self._installs = 0
         """The number of snapshots that have arrived and are not installed yet."""
-        self._current_at = 0
-        """The index that the client must apply to be ready."""
+        self._snapshot_sender = ""
+        self._avoided: dict[str, float] = {}
+        """Until when not to follow a member, by its id."""
+        self._lag = ClientLag(config)
+        self._woke_at = -math.inf
         self._offered_level = since.CLIENTS
         """The level of the next command, as the member has told it. The entry that raises the level may still come."""
         self._is_stopped = False
@@ -134,16 +157,25 @@ class FeedClient(Member):
         return max(super().own_level, since.CLIENTS)
 
     @property
-    def waits_for(self) -> str:
-        """Why the client is not ready, as text for people. Empty if it is ready."""
+    def keeps_up(self) -> bool:
+        return self._keeps_up_at(self.now)
+
+    def _keeps_up_at(self, now: float) -> bool:
+        is_excused = self.pause.kept_up and self.pause.excuses(now)
+        return self._lag.keeps_up(self.raft.commit_index if is_excused else self.raft.last_applied, now)
+
+    def waits_for(self, now: float) -> str:
+        """Returns why the client is not ready, as text for people. Empty if it is ready."""
         source = self._source
         if source is None or not source.serves:
             troubles = [f"{key} ({self._unserved_reasons.get(key, 'no answer')})" for key in sorted(self._wanted())]
             return f"waiting for a member that serves clients: {', '.join(troubles) or 'none is known'}"
         if self.installing:
             return f"loading the state from {source.info.target}"
-        if self.raft.last_applied < self._current_at:
-            return f"catching up: {self.raft.last_applied} of {self._current_at} entries are applied"
+        if self._is_inherited or not self._keeps_up_at(now):
+            if self.raft.last_applied < self._lag.committed:
+                return f"catching up: {self.raft.last_applied} of {self._lag.committed} entries are applied"
+            return f"catching up: waiting for entries from {source.info.target}"
         return ""
 
     # ------------------------------------------------------------------ choosing a member
@@ -189,6 +221,9 @@ class FeedClient(Member):
 
     def _on_offer(self, source: _Upstream, offer: FeedOffer) -> None:
         key = source.info.target or ""
+        polled_at = source.polled_at.popleft() if source.polled_at else -math.inf
+        if self.now < self._avoided.get(offer.node_id, -math.inf):
+            offer = offer._replace(waits_for="its snapshot is damaged")
         if key == HOME and offer.node_id != self._home_id:
             self._close(source, "another node has its port")
             return
@@ -214,6 +249,10 @@ class FeedClient(Member):
             self._offered_level = offer.level
             self.raft.current_term = offer.term
             self.raft.leader_id = offer.leader_id
+            if polled_at >= self._woke_at and source.applied_then is None:
+                source.applied_then = offer.applied
+            if polled_at >= self._woke_at and source.serves:
+                self._lag.add(offer, polled_at, self.now)
 
     def _follow(self, source: _Upstream, offer: FeedOffer) -> None:
         """Changes to another member, and sends all open requests again. Sessions drop the second copies."""
@@ -225,9 +264,8 @@ class FeedClient(Member):
         self.config.change_session_limits(*offer.limits)
         self._refusals.clear()
         self._history.on_follow()
-        if self.raft.last_applied and (self._needs_state or not self._history.can_compare(offer)):
+        if self._needs_state or (self.raft.last_applied and not self._history.can_compare(offer)):
             self._on_snapshot_begin(self.raft.last_applied, 0)  # drops what came of another one, and all after it
-        self._current_at = offer.applied
         self._poll(source)
         self.proposals.send_all_again()
         self.barriers.resend_all()
@@ -273,9 +311,12 @@ class FeedClient(Member):
             case m.AppendEntries():
                 self._on_entries(source, message)
             case m.Module(type=kind) if kind == BEGIN:
+                self._snapshot_sender = source.info.node_id or ""
                 self._on_snapshot_begin(*map(int, message.data.split()))
             case m.Module(type=kind) if kind == PIECE:
                 self._on_piece(source, message.data)
+            case m.ReadIndexOk(number=0):
+                self._index_after_fork = min(self._index_after_fork, message.index)
             case m.ReadIndexOk():
                 self._history.on_read_confirmed(message.number, message.index)
                 self.barriers.on_confirmed(message.number, message.index)
@@ -319,8 +360,22 @@ class FeedClient(Member):
         self.peers.members_changed = True
         self.caught_up_by = "snapshot"
         self.count("snapshots_installed")
-        self.event("snapshot-installed", None)
+        if not self._is_inherited:
+            self.event("snapshot-installed", None)
         self.proposals.settle(sessions, index)
+
+    def on_snapshot_damaged(self, reason: str) -> None:
+        """Ends the install that was ordered, and asks for another snapshot. The state machine is unchanged.
+
+        Only a member of release 0.3 sends a damaged one, and it would send the same again.
+        """
+        self._installs -= 1
+        self.report(f"a snapshot has arrived damaged, so this client asks for another one: {reason}")
+        if not (self._installs or self._needs_state):  # otherwise the next one is on its way
+            self._needs_state = True
+            self._avoided[self._snapshot_sender] = self.now + _AVOID_TIMEOUTS * self.config.node_timeout
+            if self._source is not None:
+                self._close(self._source, "its snapshot is damaged")
 
     # ------------------------------------------------------------------ time
 
@@ -328,7 +383,17 @@ class FeedClient(Member):
         if now - self.now > self.config.node_timeout / 2:  # this process was paused: answers may wait unread
             for source in self._sources.values():
                 source.heard_at = now
+        self.on_stood_still(now - self.now, now)
         super().set_time(now)
+
+    def on_stood_still(self, seconds: float, now: float) -> None:
+        """Notes that the process or its machine was stopped. After a long stop, only answers to new polls count."""
+        if seconds > _SLEEP_TIMEOUTS * self.config.node_timeout:
+            self._woke_at = now
+            self._lag.clear()
+            for source in self._sources.values():
+                source.applied_then = None
+                source.poll_at = now
 
     def on_partial_frames(self, partial_bytes: Mapping[int, int], now: float) -> None:
         for link, source in self._sources.items():
@@ -357,15 +422,22 @@ class FeedClient(Member):
         if not self.installing:
             raft.log.trim_to(raft.last_applied)
             self.barriers.serve(raft.last_applied)
-            if self.peers.members_changed:
+            if self._is_inherited and raft.last_applied >= self._index_after_fork:
+                self._is_inherited = False
+                self.event("snapshot-installed", None)  # from now on the program may read the copy
+            if self.peers.members_changed and not self._is_inherited:
                 self.peers.members_changed = False
+                self._targets = self.names.targets() | _places_in(self.state)
                 raft.reread_voters(raft.last_applied, self.state.voters())
         self.proposals.admit_waiting(now)
         self.barriers.gather(now)
-        if self._source is not None:
+        if self._source is not None and self._has_caught_up(self._source):
             self._send_requests(self._source, now)
+        elif raft.last_applied < raft.commit_index and not (self.installing or self.pause.readers):
+            self.orders.busy = True  # this turn may apply what is missing
         for source in self._sources.values():
-            if now >= source.poll_at:
+            is_window_used = source.received - source.acknowledged >= WINDOW_BYTES // 4
+            if now >= source.poll_at or (is_window_used and self._has_capacity):
                 self._poll(source)
         orders = self.orders
         self.orders = Orders()
@@ -382,18 +454,26 @@ class FeedClient(Member):
             self._installs += 1
         self.installing = self._needs_state or self._installs > 0 or self._is_stopped
 
+    def _has_caught_up(self, source: _Upstream) -> bool:
+        """Returns whether requests may leave.
+
+        The session of a client that was away may be closed. If a command was sent before a snapshot shows that, nobody
+        can tell whether it was applied. A command that has waited moves to a new session.
+        """
+        if source.applied_then is None or self.installing or self._is_inherited:
+            return False
+        return self.raft.last_applied >= source.applied_then
+
     def _send_requests(self, source: _Upstream, now: float) -> None:
         sends = self.orders.sends
         link = source.info.link
-        if self.proposals.has_unsent and self.raft.last_applied:  # a session's id needs a recent index
+        if self.proposals.has_unsent:
             sends += [(link, m.Propose(entry)) for entry in self.proposals.take_unsent(0, now)]
             self.orders.busy |= self.proposals.has_unsent
         if self.barriers.may_ask(now):
             number = self.barriers.begin_request()
             self._history.on_read_asked(number)
             sends.append((link, m.ReadIndex(number)))
-        if source.received - source.acknowledged >= WINDOW_BYTES // 4 and self._has_capacity:
-            self._poll(source)
 
     @property
     def _has_capacity(self) -> bool:
@@ -406,6 +486,9 @@ class FeedClient(Member):
         place = after if source is self._source else None
         poll = FeedPoll(self.program, place, self._needs_state, source.acknowledged, self.own_level)
         self.orders.sends.append((source.info.link, poll.encode()))
+        source.polled_at.append(self.now)
+        if source is self._source and self._is_inherited and self._index_after_fork == math.inf:
+            self.orders.sends.append((source.info.link, m.ReadIndex(0)))  # no read has this number
         pause = self.config.node_timeout / 4 if source.serves else self.config.heartbeat_interval
         source.poll_at = self.now + min(pause, _MAX_POLL_PAUSE)
 
@@ -443,3 +526,10 @@ class FeedClient(Member):
         self.installing = True
         for source in list(self._sources.values()):
             self._close(source, "this process becomes a member")
+
+
+def _places_in(state: ClusterState) -> dict[str, tuple[str, int]]:
+    """Returns where to dial the members of a state: by their names, or else at their addresses."""
+    addresses = [node.address for node in state.nodes.values()]
+    names = [each.name or f"{each.ip}:{each.cport}" for each in addresses if each.name or each.ip]
+    return {name: place_of(name) for name in names}

@@ -26,7 +26,7 @@ BYE = 7
 WINDOW_BYTES = 1 << 20
 """A member sends no more entries or pieces while a client has not acknowledged this many bytes."""
 
-_ADDED_FIELDS = {"level": since.CLIENTS}
+_ADDED_FIELDS = {"level": since.CLIENTS, "committed": 0, "age": 0.0, "node_timeout": 0.0}
 """The fields that release 0.3 does not send, with the values that they have there."""
 
 
@@ -68,6 +68,8 @@ class FeedOffer(NamedTuple):
     - `limits`: its `session_window`, `session_result_bytes` and `max_sessions`.
     - `level`: the level at which the next command will be applied.
     - `stamps`: its lineage as text (PROTOCOL 18). None if the client follows it already.
+    - `committed`: the last commit index that it has learned from its leader, `age` seconds ago.
+    - `node_timeout`: its T.
     """
 
     node_id: str
@@ -79,6 +81,9 @@ class FeedOffer(NamedTuple):
     limits: list[int]
     level: int = since.CLIENTS
     stamps: str | None = None
+    committed: int = 0
+    age: float = 0.0
+    node_timeout: float = 0.0
 
     def encode(self) -> Module:
         return module(OFFER, json.dumps(self._asdict()).encode())
@@ -90,7 +95,7 @@ class FeedOffer(NamedTuple):
         return cls(
             *_fields(
                 data, node_id=str, cluster_id=optional, waits_for=str, term=int, leader_id=optional, applied=int,
-                limits=list, level=int, stamps=optional,
+                limits=list, level=int, stamps=optional, committed=int, age=float | int, node_timeout=float | int,
             )
         )  # fmt: skip
 
