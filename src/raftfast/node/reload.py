@@ -1,7 +1,7 @@
 """Lets a member wait for its folder while gunicorn reloads.
 
 On HUP, gunicorn starts the new worker while the old one finishes its requests. A worker that fails to start ends the
-whole server.
+whole server. gunicorn lets the old worker live for as long as it works, whatever its `graceful_timeout` is.
 """
 
 from __future__ import annotations
@@ -15,9 +15,6 @@ from raftfast.runtime.storage import FolderInUse, refuse_if_in_use
 
 __all__ = ["wait_for_former_worker"]
 
-_MAX_WAIT_SECONDS = 35.0
-"""A little more than gunicorn's default `graceful_timeout`."""
-
 _MIN_AGE_SECONDS = 0.5
 """A worker that is not older than this one by so much was started with it, and is not going to end."""
 
@@ -27,16 +24,16 @@ _log = logging.getLogger("raftfast.node")
 
 
 async def wait_for_former_worker(directory: str) -> None:
-    """Waits for a limited time while an older worker of the same gunicorn has the folder."""
+    """Waits while an older worker of the same gunicorn has the folder."""
     if not os.environ.get("SERVER_SOFTWARE", "").startswith("gunicorn/"):
         return
-    pid = _holder(directory)
-    if not pid or not _is_older_sibling(pid):
-        return
-    _log.warning('waiting for the worker with pid %d to leave %s; with mode="auto" there is no wait', pid, directory)
-    clock = asyncio.get_running_loop().time
-    deadline = clock() + _MAX_WAIT_SECONDS
-    while _holder(directory) == pid and clock() < deadline:
+    awaited = 0
+    while (pid := _holder(directory)) and _is_older_sibling(pid):
+        if pid != awaited:
+            _log.warning(
+                'waiting for the worker with pid %d to leave %s; with mode="auto" there is no wait', pid, directory
+            )
+            awaited = pid
         await asyncio.sleep(_POLL_SECONDS)
 
 
