@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shutil
 from pathlib import Path
 
 import pytest
@@ -82,6 +83,39 @@ async def test_folder_that_is_newer_than_the_client_is_restored(tmp_path: Path) 
         await first.close()
         assert await unanswered == 2
         assert second.state.entries == ["a", "b"]
+
+
+@pytest.mark.parametrize("has_more", [False, True], ids=["before it has caught up", "afterwards"])
+@on_a_loop
+async def test_worker_keeps_its_copy_if_it_starts_over_in_a_lost_folder(tmp_path: Path, has_more: bool) -> None:
+    async with site(tmp_path, settings={"node_timeout": 0.5, "replace_after": 1}, mode="auto") as s:
+        worker = await s.server(0)
+        users = worker.dict("users", int)
+        await users.set("ann", 1)
+        await worker.state.add("a")
+        changes = users.watch()
+        assert (await anext(changes)).value == 1
+        await s.members[0].abort()
+        shutil.rmtree(tmp_path / "server-0")
+        await until(lambda: worker.is_member)
+        if has_more:
+            await until(lambda: worker.ready)
+            await worker.state.add("b")
+        engine = worker._known()
+        await until(lambda: not engine.member.installing)
+        first_id = worker.node_id
+        engine.driver.leave_path()
+        engine.member.lifecycle.give_up("no leader was heard while joining", engine.clock())
+        engine.schedule()
+        entries = ["a", "b"] if has_more else ["a"]
+        assert worker.node_id != first_id
+        assert (users.items(), worker.state.entries) == ([("ann", 1)], entries)
+        await until(lambda: worker.ready)
+        assert await worker.state.add("c") == len(entries) + 1
+        await users.set("ann", 2)
+        assert (await anext(changes)).value == 2
+        assert worker.state.entries == [*entries, "c"]
+        await until(lambda: worker.state_digest() == s.members[1].state_digest())
 
 
 @on_a_loop

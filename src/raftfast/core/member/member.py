@@ -97,7 +97,7 @@ class Member(Context):
         self.outgoing_snapshots = OutgoingSnapshots(self)
         self.snapshot_sender = SnapshotSender(self, self.links, self.outgoing_snapshots)
         self.snapshot_receiver = SnapshotReceiver(self, self.links)
-        drops = (self.peers.reread, self.snapshot_receiver.give_up, self.snapshot_sender.reset, self._drop_state)
+        drops = (self.peers.reread, self.snapshot_receiver.give_up, self.snapshot_sender.reset, self._tell_log_dropped)
         self.lifecycle = Lifecycle(
             self, self.links, self.peers, self.changes, drops, new_id, self.fail_waiting, self._fail_commands
         )
@@ -120,17 +120,14 @@ class Member(Context):
         self.proposals.take_over(client.proposals, now)
         self.barriers.take_over(client.barriers, now)
         self.answers += client.answers
+        self.ahead = Ahead(client.raft.last_applied, client.cluster_id, client.state.level, client.state.lineage)
         if keeps_state:
             self.sessions = client.sessions
-            self.ahead = Ahead(client.raft.last_applied, client.cluster_id, client.state.level)
         else:
             self.proposals.settle(self.sessions, self.raft.last_applied)
         client.closed = True
 
-    def _drop_state(self) -> None:
-        if self.ahead.index and self.state_machine is not None:
-            self.state_machine.restore(())
-        self.ahead = Ahead()
+    def _tell_log_dropped(self) -> None:
         self.on_log_dropped()
 
     # ------------------------------------------------------------------ queries

@@ -12,6 +12,7 @@ from typing import Any
 
 from raftfast.core.consensus import Standing
 from raftfast.core.context import Context
+from raftfast.core.inherited_state import Ahead
 from raftfast.core.metadata.entries import (
     AddVoter,
     DelVoter,
@@ -147,7 +148,8 @@ class Lifecycle:
         context = self._context
         context.cluster_id = None
         context.state = ClusterState()
-        context.sessions = Sessions.of(context.config)
+        if not context.ahead.index:
+            context.sessions = Sessions.of(context.config)
         context.open_slots = OpenSlots()
         context.installed_app = (0, None)
         context.raft.reset(standing, now, context.node_id)
@@ -156,8 +158,16 @@ class Lifecycle:
 
     def _empty_state_machine(self) -> None:
         context = self._context
-        if context.state_machine is not None and context.raft.last_applied:
+        if context.state_machine is not None and (context.raft.last_applied or context.ahead.index):
             context.state_machine.restore(())
+        context.ahead = Ahead()
+
+    def _keep_state_machine(self) -> None:
+        """Lets the copy of a former client outlast its log. Its process serves, so the copy must not go back."""
+        context = self._context
+        applied = context.raft.last_applied
+        if applied > context.ahead.index:
+            context.ahead = Ahead(applied, context.cluster_id, context.state.level, context.state.lineage)
 
     # ------------------------------------------------------------------ joining
 
@@ -168,6 +178,8 @@ class Lifecycle:
         """
         context = self._context
         context.claimed_slots = context.state.slots_of(context.node_id)
+        if context.ahead.index:
+            self._empty_state_machine()
         self._drop_log(Standing.JOINER, now)
         if link is not None:
             context.when_stored(partial(self._links.reply, link, AddMe(), now))
@@ -205,7 +217,10 @@ class Lifecycle:
         """
         context = self._context
         if not context.installing:
-            self._empty_state_machine()
+            if context.ahead.index and context.names.listed:
+                self._keep_state_machine()
+            else:
+                self._empty_state_machine()
             if not context.names.listed:  # its new cluster of one would answer calls that were meant for the other one
                 self._fail_commands(lambda sent: ClusterReset(why).once_sent(sent))
             self._begin_anew(context.claimed_slots or context.state.slots_of(context.node_id), why, now)
