@@ -300,7 +300,7 @@ class Checks:
                 self._check_applied(node, member)
 
     def check_timers_in_pause(self, node: SimulatedNode, errors: list[Exception | None]) -> None:
-        """Checks the errors that a member's timers gave to callers while it paused applying: no call expires then."""
+        """Checks the errors of a member's timers while its pause held a committed entry back: no call expires then."""
         if any(isinstance(error, Expired) for error in errors):
             raise BrokenInvariant(f"a call of node {node.number} expired while the node paused applying")
 

@@ -84,7 +84,8 @@ class _Driver(Driver):
             checks.check_ready(self._node, self.member)
 
     def _tick_member(self, now: float) -> None:
-        is_paused = self.member.pause.readers > 0
+        raft = self.member.raft
+        is_paused = self.member.pause.readers > 0 and raft.commit_index > raft.last_applied
         answered = len(self.member.answers)
         super()._tick_member(now)
         if is_paused:
