@@ -173,13 +173,13 @@ async def test_client_says_whom_it_waits_for(tmp_path: Path) -> None:
     ("options", "text"),
     [
         ({"mode": "worker"}, 'mode must be "member", "client" or "auto"'),
-        ({"mode": "client"}, "a client needs `peers`"),
+        ({"mode": "client", "directory": None}, "a client needs `peers`"),
         ({"mode": "auto", "state_machine": None}, "needs replicated data"),
     ],
 )
 def test_wrong_mode_is_refused(tmp_path: Path, options: dict[str, object], text: str) -> None:
     with pytest.raises(ConfigError, match=text):
-        Node(tmp_path, **options)
+        Node(**{"directory": tmp_path, **options})
 
 
 def test_client_from_the_environment_needs_no_folder(monkeypatch: pytest.MonkeyPatch) -> None:

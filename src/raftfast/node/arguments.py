@@ -204,8 +204,8 @@ def checked_mode(mode: str, directory: object, names: PeerNames) -> str:
     """Returns `mode` if the node has what that mode needs. Raises ConfigError or TypeError otherwise."""
     if checked_text("mode", mode) not in ("member", "client", "auto"):
         raise ConfigError(f'mode must be "member", "client" or "auto", not {mode!r}')
-    if mode == "client" and not names.listed:
-        raise ConfigError("a client needs `peers`: the addresses of the members")
+    if mode == "client" and not names.listed and directory is None:
+        raise ConfigError("a client needs `peers`: the addresses of the members, or the folder of one on this machine")
     if mode != "client" and directory is None:
         raise TypeError('a node needs a directory, unless it has mode="client"')
     return mode

@@ -38,6 +38,7 @@ from .arguments import (
     is_hidden,
 )
 from .context_task import ContextTask
+from .member_note import keep_following, leave_note
 from .reload import wait_for_former_worker
 from .signals import GracefulTerm
 from .subscribers import Subscribers
@@ -226,6 +227,8 @@ class Run:
         if setup.mode == "auto":
             self._takeover = Takeover(engine, client, setup.directory, setup.place.address(setup.names), self._rng)
             self._tasks.append(loop.create_task(self._take_over(engine, self._takeover)))
+        elif not setup.names.listed:
+            self._tasks.append(loop.create_task(keep_following(engine, client, setup.directory)))
         engine.schedule()
         return engine
 
@@ -254,12 +257,16 @@ class Run:
             await self._serve(engine)
             takeover.settled.set()
             await engine.until_ready(None)
-            await takeover.leave_note(self._setup.place.host, self.bus_port)
+            await self._leave_note(engine)
             await self._machine.publish()
         except Exception as error:
             engine.driver.fail(error)
         finally:
             takeover.settled.set()
+
+    async def _leave_note(self, engine: Engine) -> None:
+        setup = self._setup
+        await leave_note(engine, setup.directory, setup.place.host, self.bus_port, self._machine.program)
 
     def _member_config(self, auth: PeerAuth | None) -> Config:
         config = self._setup.config
@@ -285,6 +292,8 @@ class Run:
         try:
             engine = self._begin(await asyncio.wrap_future(opening), disk_worker, auth)
             await self._serve(engine)
+            if not setup.names.listed and self._machine.machine is not None:
+                await self._leave_note(engine)
             if setup.names.listed or engine.member.raft.voters == {engine.member.node_id}:
                 await engine.until_ready(setup.ready_timeout)
                 await self._machine.publish()

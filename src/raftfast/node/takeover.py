@@ -7,14 +7,11 @@ it runs.
 from __future__ import annotations
 
 import asyncio
-import json
 import math
-import os
 import random
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 from raftfast.core.member import FeedClient
 from raftfast.records import Address
@@ -23,26 +20,16 @@ from raftfast.runtime.opening import Loading, give_up, load_folder, restore_memb
 from raftfast.runtime.storage import FolderInUse, Storage, refuse_if_in_use
 from raftfast.typed.router import Router
 
-__all__ = ["Takeover"]
+from .member_note import Note, prefer_member
 
-_NOTE_NAME = "raftfast.member"
+__all__ = ["Takeover"]
 
 _POLL_SECONDS = 0.1
 
 _ABANDONED_TIMEOUTS = 10
 """Node timeouts after which no worker with a newer program is expected any more."""
 
-_LOOPBACK = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}
-"""The addresses that reach a process of this machine that listens on all addresses."""
-
 _T = TypeVar("_T")
-
-
-class _Note(NamedTuple):
-    node_id: str
-    host: str
-    port: int
-    program: str
 
 
 class Takeover:
@@ -55,7 +42,6 @@ class Takeover:
         self._client: FeedClient | None = client
         self._program = client.program
         self._directory = directory
-        self._note_path = os.path.join(directory, _NOTE_NAME)
         self._address = address
         self._rng = rng
         self.settled = asyncio.Event()
@@ -76,27 +62,7 @@ class Takeover:
             await asyncio.sleep(_POLL_SECONDS * (0.5 + self._rng.random()))
         self._client = None
 
-    async def leave_note(self, host: str, port: int) -> None:
-        """Tells the other processes about this member. Without the note, they still find members by `peers`."""
-        note = _Note(self._engine.member.node_id, _LOOPBACK.get(host, host), port, self._program)
-
-        def write() -> None:
-            with suppress(OSError):
-                with open(f"{self._note_path}.new", "w", encoding="utf-8") as file:
-                    json.dump(note, file)
-                os.replace(file.name, self._note_path)
-
-        await asyncio.wrap_future(self._submit(write))
-
-    def _read_note(self) -> _Note | None:
-        try:
-            with open(self._note_path, encoding="utf-8") as file:
-                node_id, host, port, program, *_ = json.load(file)
-            return _Note(str(node_id), str(host), int(port), str(program))
-        except (OSError, TypeError, ValueError):
-            return None
-
-    def _is_outdated(self, note: _Note) -> bool:
+    def _is_outdated(self, note: Note) -> bool:
         """Returns whether a process with another program has had the folder after one with this program."""
         self._has_seen_own_program |= note.program == self._program
         return self._has_seen_own_program and note.program != self._program
@@ -122,12 +88,9 @@ class Takeover:
 
     async def _try(self, client: FeedClient) -> bool:
         """Takes over the folder if it is free. The client goes on while the folder is read."""
-        note = await asyncio.wrap_future(self._submit(self._read_note))
-        if note is not None:
-            client.set_home(note.node_id, (note.host, note.port))
-            self._engine.schedule()
-            if self._is_outdated(note) and not await self._is_abandoned(client):
-                return False
+        note = await prefer_member(self._engine, client, self._directory)
+        if note is not None and self._is_outdated(note) and not await self._is_abandoned(client):
+            return False
         loading = self._submit(lambda: load_folder(self._directory, self._address, self._locked.append))
         try:
             await self._become_member(client, await asyncio.wrap_future(loading))
