@@ -188,3 +188,18 @@ def test_only_the_member_of_a_server_exports_metrics(tmp_path: Path) -> None:
             assert "raftfast_leader 1.0" in await asyncio.to_thread(scrape)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+def test_pool_works_with_each_start_method(
+    peers: list[str], start: Start, method: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (member,) = start(peers[:1], peers[:1])
+    monkeypatch.setenv("RAFTFAST_PEERS", peers[0])
+    script = Path("process_pool.py")
+    main = 'if __name__ == "__main__":\n'
+    script.write_text(
+        script.read_text().replace(main, f"import multiprocessing as m\n{main}    m.set_start_method({method!r})\n")
+    )
+    assert output_of("-W", "ignore::DeprecationWarning", script.name) == "81\n"
+    assert len(member.dict("squares", int).get_many(map(str, range(10)))) == 10
