@@ -22,8 +22,13 @@ class Counter(raftfast.State):
 
 
 async def main(port: str) -> None:
-    folder, listen = f"counter-{port}", f"127.0.0.1:{port}"
-    async with raftfast.Node(folder, peers=PEERS, listen=listen, secret_file="cluster.secret", state=Counter()) as node:
+    async with raftfast.Node(
+        f"counter-{port}",
+        peers=PEERS,
+        listen=f"127.0.0.1:{port}",
+        secret_file="cluster.secret",
+        state=Counter(),
+    ) as node:
         while True:
             print(await node.state.add(1), flush=True)
             await asyncio.sleep(1)
