@@ -113,6 +113,38 @@ def test_forked_child_connects_in_its_own_event_loop(tmp_path: Path) -> None:
     assert output_of(ASYNCIO, tmp_path / "n") == ["True", "2 2", "2 False", "3"]
 
 
+CHILD_FOR_EACH_JOB = """
+import asyncio, multiprocessing, sys, raftfast
+
+class Visits(raftfast.State):
+    count: int = 0
+
+    @raftfast.command
+    def add(self) -> None:
+        self.count += 1
+
+async def job(node):
+    await node.counter("jobs").add()
+    print(node.state.count, node.counter("jobs").value, flush=True)
+
+async def main():
+    config = raftfast.Config(node_timeout=20.0, trim_keep=1000)
+    async with raftfast.Node(sys.argv[1], mode="auto", state=Visits(), config=config) as node:
+        for _ in range(4):
+            await node.state.add()
+            child = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(job(node)))
+            child.start()
+            await asyncio.to_thread(child.join)
+        print(node.status().counters.get("snapshots_for_clients", 0) <= 1)
+
+asyncio.run(main())
+"""
+
+
+def test_forked_children_share_a_snapshot_and_apply_the_entries_after_it(tmp_path: Path) -> None:
+    assert output_of(CHILD_FOR_EACH_JOB, tmp_path / "n") == ["1 1", "2 2", "3 3", "4 4", "True"]
+
+
 ORPHAN = """
 import os, sys, time
 from raftfast import blocking

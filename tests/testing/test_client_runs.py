@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from worlds import FEW_SESSIONS, LATE, SETTINGS
 
+from raftfast.core.member.client_lag import ClientLag
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.replication.proposals import Proposals
 from raftfast.testing import CALM, SimulationFailure
@@ -44,3 +45,22 @@ def test_runs_detect_a_missing_rule(owner: type, method: str, broken: object, mo
     runs = (run(seed, config=FEW_SESSIONS, faults=replace(LATE, crash=0.3)) for seed in range(40))
     with pytest.raises(SimulationFailure):
         list(runs)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["is more than T behind", "is not ready, although"])
+def test_runs_judge_the_readiness_of_clients(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    add = ClientLag.add
+
+    def misdated(lag: ClientLag, offer: Any, polled_at: float, now: float) -> None:
+        """Ignores the time on the link, or takes the offer for older than it is."""
+        add(lag, offer, now if "behind" in fault else polled_at - SETTINGS.node_timeout / 2, now)
+
+    def slow_down(simulation: ClientSimulation) -> None:
+        for client in simulation.clients:
+            simulation.throttle(client, 3000 / SETTINGS.node_timeout)
+
+    monkeypatch.setattr(ClientLag, "add", misdated)
+    monkeypatch.setattr(ClientSimulation, "_disturb", slow_down)
+    with pytest.raises(SimulationFailure, match=fault):
+        list(map(run, range(40)))

@@ -218,10 +218,10 @@ class Run:
         """Begins to run as a client. Calls wait from now on until a member serves it."""
         setup = self._setup
         loop = asyncio.get_running_loop()
-        seen = 0 if self._inherited is None else self._inherited.member.raft.last_applied
+        parent = None if self._inherited is None else self._inherited.member
         config = self._member_config(auth)
         machine = self._machine.machine
-        client = FeedClient(config, self._rng, new_id, machine, setup.names, now=loop.time(), least_index=seen)
+        client = FeedClient(config, self._rng, new_id, machine, setup.names, now=loop.time(), parent=parent)
         client.program = self._machine.program
         engine = self._begin(client, ThreadPoolExecutor(1, "raftfast-disk"), auth)
         if setup.mode == "auto":

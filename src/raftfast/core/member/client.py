@@ -100,7 +100,6 @@ class FeedClient(Member):
         *,
         now: float,
         parent: Member | None = None,
-        least_index: int = 0,
     ) -> None:
         """In a forked child, `parent` is the member or client that the parent process was."""
         identity = Identity(new_id(), new_id(), Address("", 0, 0, "", {}))
@@ -112,7 +111,7 @@ class FeedClient(Member):
         """Whether the client ends if members refuse it. Otherwise it keeps asking."""
         self.installing = True  # nothing is applied before the first snapshot
         self._targets = names.targets() | ({} if parent is None else _places_in(parent.state))
-        self._is_inherited = parent is not None or least_index > 0
+        self._is_inherited = parent is not None
         """Whether this is a forked child whose copy may be older than that of its parent."""
         self._index_after_fork = math.inf
         """An index that was confirmed after the fork. No index that the parent had applied is higher."""
