@@ -104,7 +104,7 @@ def test_only_a_leader_removes_expired_keys_and_tries_again_after_an_error(monke
         return len(steps) > 2
 
     async def main() -> None:
-        sweeping = asyncio.ensure_future(expiry.sweep(lambda: keys[:5], leads, end))
+        sweeping = asyncio.ensure_future(expiry.sweep(lambda: keys[:5], leads, end, lambda key: 1))
         while keys:
             await asyncio.sleep(0)
         sweeping.cancel()

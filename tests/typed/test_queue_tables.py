@@ -163,5 +163,5 @@ def test_leader_writes_few_marks_while_nothing_changes(monkeypatch, level: int, 
     monkeypatch.setattr(asyncio, "sleep", sleep)
     leader = SimpleNamespace(closed=False, raft=SimpleNamespace(is_leader=True, current_term=1))
     with pytest.raises(asyncio.CancelledError):
-        site.tables.ages.keep(SimpleNamespace(member=leader)).send(None)
+        site.tables.ages.keep(SimpleNamespace(member=leader, log=print)).send(None)
     assert len(site.log) - 1 in marks

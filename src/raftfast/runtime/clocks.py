@@ -5,13 +5,13 @@ A leader asks all members for their time, and the others ask their leader. So th
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import re
 import time
 
 from raftfast.messages import Module
 
+from .background import repeat, run_until
 from .engine import Engine
 from .module_messages import Modules
 
@@ -48,15 +48,9 @@ class ClockWatch:
         self._reported: dict[str, float] = {}
         """The last large offset of each member that the log has warned about."""
         modules.handlers[_MODULE] = self._on_message
-        asking = engine.loop.create_task(self._keep_asking())
-        engine.closing.add_done_callback(lambda _: asking.cancel())
+        run_until(engine.closing, repeat("compare the clocks", self._ask, _INTERVAL, engine.log))
 
-    async def _keep_asking(self) -> None:
-        while True:
-            await asyncio.sleep(_INTERVAL)
-            self._ask()
-
-    def _ask(self) -> None:
+    async def _ask(self) -> None:
         member = self._member
         self._reported = {each: offset for each, offset in self._reported.items() if each in member.state.nodes}
         leader_id = member.raft.leader_id

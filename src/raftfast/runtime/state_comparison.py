@@ -5,7 +5,6 @@ The leader takes a digest of its state, and asks the others for theirs at the sa
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import logging
 from collections.abc import Callable, Iterable
@@ -14,6 +13,7 @@ from functools import partial
 from raftfast.messages import Module
 from raftfast.statemachine import LiveSnapshot, StateMachine
 
+from .background import repeat, run_until
 from .engine import Engine
 from .module_messages import Modules
 from .ready import is_ready, leads
@@ -59,21 +59,18 @@ class Comparison:
         self._others: dict[str, bytes] = {}
         """Digests of other members that are not compared yet."""
         modules.handlers[_MODULE] = self._receive
-        asking = engine.loop.create_task(self._keep_asking())
-        engine.closing.add_done_callback(lambda _: asking.cancel())
+        run_until(engine.closing, repeat("compare the states", self._ask_if_due, _PAUSE, engine.log))
 
-    async def _keep_asking(self) -> None:
-        while True:
-            await asyncio.sleep(_PAUSE)
-            raft = self._member.raft
-            is_due = self._engine.clock() >= self._due and leads(self._member) and is_ready(self._member)
-            is_needed = len(self._member.state.nodes) > 1 and not self._member.pause.is_noticed(self._engine.clock())
-            if is_due and is_needed and self._index != raft.last_applied == raft.commit_index:
-                self._index = raft.last_applied
-                self._own = b""
-                self._others = {}
-                if self._start_digest(self._on_own_digest):
-                    self._ask()
+    async def _ask_if_due(self) -> None:
+        raft = self._member.raft
+        is_due = self._engine.clock() >= self._due and leads(self._member) and is_ready(self._member)
+        is_needed = len(self._member.state.nodes) > 1 and not self._member.pause.is_noticed(self._engine.clock())
+        if is_due and is_needed and self._index != raft.last_applied == raft.commit_index:
+            self._index = raft.last_applied
+            self._own = b""
+            self._others = {}
+            if self._start_digest(self._on_own_digest):
+                self._ask()
 
     def _ask(self) -> None:
         """Asks all members. If the digest needs a pause, it asks them in turns, so that the others go on.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING, cast
 
@@ -31,7 +32,6 @@ class Service:
         self.loop = NodeLoop(node)
         self.closing = self.loop.create_future()
         self.lease_clock = self.loop.time
-        self.log = node.log
         self.member = cast(Member, node.member)
         self._next_number = next_number
         tables.belong(self._propose)
@@ -42,6 +42,10 @@ class Service:
     def is_alive(self) -> bool:
         """Whether the node is up and still in the cluster. After a reset it is not: it would form another cluster."""
         return self.loop.is_alive and self.node.log_cluster_id == self.node.simulation.cluster_id
+
+    def log(self, severity: int, text: str) -> None:
+        """Logs a line. An error of background work ends the run, because it is a fault of the code."""
+        self.node.log(logging.CRITICAL if severity >= logging.ERROR else severity, text)
 
     def _running(self) -> Engine:
         if not self.is_alive:

@@ -10,10 +10,9 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 from collections.abc import Callable
-from contextlib import suppress
 
 from raftfast.core.member import Member
-from raftfast.errors import RaftError
+from raftfast.runtime.background import repeat
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import leads
 
@@ -71,12 +70,13 @@ class Ages:
         A new leader then shortens the lifetimes that it has counted only since its own start.
         """
         term = 0
-        while True:
-            await asyncio.sleep(_POLL_SECONDS)
+
+        async def step() -> None:
+            nonlocal term
             member = engine.member
             now = self._now()
             if not (leads(member) and self._tables.is_waiting and self._tables.level() >= 3):
-                continue
+                return
             if term != member.raft.current_term:
                 new_term = member.raft.current_term
                 if await self._mark(now):  # all entries of earlier leaders are applied now
@@ -84,6 +84,8 @@ class Ages:
                     await self._shorten_lifetimes(member, term)
             elif self._is_due(now):
                 await self._mark(now)
+
+        await repeat("record the age of keys", step, _POLL_SECONDS, engine.log)
 
     async def _shorten_lifetimes(self, member: Member, term: int) -> None:
         steps = self._tables.shorten_lifetimes(self.reader())
@@ -115,19 +117,17 @@ class Ages:
         return now - float(table[_NOW].text) >= max(_MIN_PAUSE, min(_MAX_PAUSE, _PAUSE_SHARE * age))
 
     async def _mark(self, now: float) -> bool:
-        """Writes a mark. Returns False if that failed, or if another mark came first."""
+        """Writes a mark. Returns False if another mark came first."""
         text = repr(now)
         changes: dict[str, str | None] = {_NOW: text}
         if self._tables.newest_waiting > self._newest_marked():
             changes[str(self._tables.newest_waiting)] = text
             if len(self._tables.table(_TABLE)) % _THIN_EVERY == _THIN_EVERY - 1:
                 changes.update(dict.fromkeys(map(str, self._needless(now))))
-        with suppress(RaftError):
-            conflict, rev = await self._tables.write(_TABLE, {_NOW: self._tables.rev(_TABLE, _NOW)}, changes, 0.0)
-            if conflict is None:
-                self._rev = rev  # keeps the offset, or the clock would lose the time that each commit takes
-                return True
-        return False
+        conflict, rev = await self._tables.write(_TABLE, {_NOW: self._tables.rev(_TABLE, _NOW)}, changes, 0.0)
+        if conflict is None:
+            self._rev = rev  # keeps the offset, or the clock would lose the time that each commit takes
+        return conflict is None
 
     def _needless(self, now: float) -> list[int]:
         """Returns the marks that can go. Their commands then count from the next mark, which is hardly later."""

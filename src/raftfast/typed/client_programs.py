@@ -7,9 +7,7 @@ left, also across a restart of the member. So a client that changes to another m
 from __future__ import annotations
 
 import hashlib
-from contextlib import suppress
 
-from raftfast.errors import RaftError
 from raftfast.runtime.engine import Engine
 
 from .tables import Tables
@@ -46,7 +44,7 @@ class ClientPrograms:
         return set() if item is None else set(item.text.split())
 
     async def list_own(self) -> None:
-        """Updates this member's entry. Call it regularly while the member is ready."""
+        """Updates this member's entry. Call it regularly while the member is ready. Raises RaftError."""
         member = self._engine.member
         now = self._engine.clock()
         listed = self._listed(member.node_id)
@@ -56,8 +54,7 @@ class ClientPrograms:
         recent = {digest for digest, at in self._seen_at.items() if at > long_ago}
         if recent != listed:
             gone = dict.fromkeys(self._tables.table(_TABLE).keys() - member.state.nodes.keys())
-            with suppress(RaftError):  # the next call tries again
-                await self._tables.write(_TABLE, {}, {**gone, member.node_id: " ".join(sorted(recent)) or None}, 0.0)
+            await self._tables.write(_TABLE, {}, {**gone, member.node_id: " ".join(sorted(recent)) or None}, 0.0)
 
     @property
     def are_delaying(self) -> bool:

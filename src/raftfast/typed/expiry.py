@@ -6,17 +6,16 @@ the count again. A member makes up for that when it becomes the leader: see `age
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
-from itertools import islice
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Iterator, Sized
+from itertools import accumulate, islice
 from typing import TypeVar
 
-from raftfast.errors import RaftError
+from raftfast.runtime.background import repeat
 
 __all__ = ["Lifetimes", "sweep"]
 
-_T = TypeVar("_T")
+_T = TypeVar("_T", bound=Sized)
 
 _PAUSE = 0.1
 """Seconds between two checks while no key has expired."""
@@ -26,6 +25,9 @@ _STEP = 0.1
 
 _BATCH = 500
 """Maximum number of keys that are handled at once. A million may expire together, and must not block the event loop."""
+
+_MAX_BATCH_LENGTH = 1 << 18
+"""Characters of the keys that one command removes. Even as escapes of 12 bytes each, they fit into a command."""
 
 
 class Lifetimes:
@@ -72,18 +74,23 @@ class Lifetimes:
 
 
 async def sweep(
-    over: Callable[[], list[_T]], leads: Callable[[], bool], end: Callable[[list[_T]], Awaitable[object]]
+    over: Callable[[], list[_T]],
+    leads: Callable[[], bool],
+    end: Callable[[list[_T]], Awaitable[object]],
+    length: Callable[[_T], int] = len,
 ) -> None:
     """Removes expired items while this member leads. Runs until it is cancelled.
 
     `over` returns a limited batch of expired items, because `end` removes them with one command, which every member
-    applies in one step.
+    applies in one step. If the items are long, `end` gets only the first ones.
     """
-    while True:
+
+    async def step() -> bool:
         found = over()
-        pause = _PAUSE
-        if found and leads():
-            with suppress(RaftError):  # the next round tries again
-                await end(found)
-                pause = 0.0
-        await asyncio.sleep(pause)
+        if not (found and leads()):
+            return False
+        fitting = bisect_right(list(accumulate(map(length, found))), _MAX_BATCH_LENGTH)
+        await end(found[: max(1, fitting)])
+        return True
+
+    await repeat("remove expired keys", step, _PAUSE)

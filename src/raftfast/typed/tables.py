@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TypeAlias
 
 from raftfast.hot import codec, typed
+from raftfast.runtime.background import run_until
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import leads
 from raftfast.statemachine import Replacement
@@ -248,10 +249,10 @@ class Tables(State):
         """Starts the clock and the deletion of expired keys, until the engine closes."""
         began = engine.loop.time() - self.clock()
         self.clock = lambda: engine.loop.time() - began
-        sweeping = engine.loop.create_task(sweep(self.over, lambda: leads(engine.member), self.end))
+        sweeping = sweep(self.over, lambda: leads(engine.member), self.end, lambda item: len(item[0]) + len(item[1]))
+        run_until(engine.closing, sweeping)
 
         def on_closing(_: object) -> None:
-            sweeping.cancel()
             for watcher in self._all_watchers():
                 watcher.node_ended()
 

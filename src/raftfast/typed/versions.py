@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from raftfast.errors import Dropped, InvariantViolation, RaftError, Rejected
+from raftfast.runtime.background import Failures, repeat, run_until
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import is_ready
 
@@ -52,13 +53,13 @@ class Versions:
         self._specs: dict[bytes, CommandSpec] | None = None
         """The commands as all members can read them. None if a published program has changed since."""
         self._has_tried = False
+        self._failures = Failures("publish the program", engine.log)
         self._recording = asyncio.Lock()
         self._clients = ClientPrograms(tables, engine, digest_of(self._text))
         tables.listen(_TABLE, self._changed, engine.closing)
         tables.listen(PROGRAM, self._changed, engine.closing)
         self._changed()
-        publishing = engine.loop.create_task(self._keep_publishing())
-        engine.closing.add_done_callback(lambda _: publishing.cancel())
+        run_until(engine.closing, self._keep_publishing())
 
     @property
     def is_published(self) -> bool:
@@ -168,17 +169,20 @@ class Versions:
     # ------------------------------------------------------------------ publishing
 
     async def _keep_publishing(self) -> None:
-        while True:
-            is_due = is_ready(self._engine.member) and not self._engine.is_client
-            if is_due:
-                await self._clients.list_own()
-            if is_due and not self._is_done():
-                try:
-                    await self.publish()
-                except InvariantViolation as error:
-                    self._engine.driver.fail(error)
-                    return
-            await asyncio.sleep(_RETRY_SECONDS)
+        await repeat("publish the program", self._publish_if_due, _RETRY_SECONDS, self._engine.log)
+
+    async def _publish_if_due(self) -> None:
+        if not is_ready(self._engine.member) or self._engine.is_client:
+            return
+        try:
+            await self._clients.list_own()
+        except RaftError as error:  # readiness waits for the step below
+            self._failures.note(error)
+        if not self._is_done():
+            try:
+                await self.publish()
+            except InvariantViolation as error:
+                self._engine.driver.fail(error)
 
     async def publish(self) -> None:
         """Publishes this program, and records it as the agreed one if all members have it.
@@ -195,7 +199,8 @@ class Versions:
                 await self._write_own()
             if not (self._is_alone and self._forms.agreed is None) or self._clients.are_connected:
                 await self._record()
-        except RaftError:
+        except RaftError as error:
+            self._failures.note(error)
             self._has_tried = True
 
     def _is_done(self) -> bool:

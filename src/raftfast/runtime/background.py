@@ -1,0 +1,140 @@
+"""Runs the work for which no caller waits. It tries again after errors that pass, and logs all others.
+
+A loop uses `repeat`. A command that must arrive uses `until_done`, or `Errands` if its caller can't wait any longer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
+from traceback import format_exception
+from typing import Any, TypeAlias, TypeVar
+
+from raftfast.errors import (
+    Busy,
+    ClusterReset,
+    Dropped,
+    NodeClosed,
+    NotLinearizable,
+    RaftError,
+    Rejected,
+    StorageError,
+    UnknownOutcome,
+)
+
+__all__ = ["RETRY_PAUSE", "Errands", "Failures", "Log", "repeat", "run_until", "until_done"]
+
+_T = TypeVar("_T")
+
+Log: TypeAlias = Callable[[int, str], object]
+
+RETRY_PAUSE = 0.5
+"""Seconds until a command that failed is tried again."""
+
+_OUTAGES = (Busy, ClusterReset, Dropped, NotLinearizable, UnknownOutcome)
+"""Errors that pass by themselves. The node logs their causes, such as the loss of the leader."""
+
+_REFUSALS = (Rejected, StorageError)
+"""Errors that pass once an operator has acted, for example on a full disk."""
+
+_log = logging.getLogger("raftfast.node")
+
+
+class Failures:
+    """Logs why some work fails: once, until it has succeeded or fails in another way."""
+
+    def __init__(self, what: str, log: Log = _log.log) -> None:
+        """`what` completes the sentence "can't …"."""
+        self._what = what
+        self._log = log
+        self._last: type[Exception] | None = None
+
+    def note(self, error: Exception) -> None:
+        if isinstance(error, (NodeClosed, *_OUTAGES)) or type(error) is self._last:
+            return
+        self._last = type(error)
+        if isinstance(error, _REFUSALS):
+            self._log(logging.WARNING, f"can't {self._what} for now: {error}")
+        else:
+            self._log(logging.ERROR, f"can't {self._what}:\n{''.join(format_exception(error)).rstrip()}")
+
+    def clear(self) -> None:
+        """Notes that the work has succeeded."""
+        self._last = None
+
+    async def pause_after(self, error: RaftError) -> None:
+        """Waits until the work may be tried again. Raises `error` if it does not pass."""
+        if isinstance(error, NodeClosed) or not isinstance(error, (*_OUTAGES, *_REFUSALS)):
+            raise error
+        self.note(error)
+        await asyncio.sleep(RETRY_PAUSE)
+
+
+def run_until(end: asyncio.Future[None], work: Coroutine[Any, Any, None]) -> None:
+    """Runs `work` in a task, which is cancelled when `end` is done."""
+    task = end.get_loop().create_task(work)
+    end.add_done_callback(lambda _: task.cancel())
+
+
+async def repeat(what: str, step: Callable[[], Awaitable[bool | None]], pause: float, log: Log = _log.log) -> None:
+    """Runs `step` after each `pause`, until the task is cancelled. No error of a step ends it.
+
+    A step returns True if more work waits. The next one then follows without the pause.
+    """
+    failures = Failures(what, log)
+    has_more: bool | None = False
+    while True:
+        await asyncio.sleep(0 if has_more else pause)
+        try:
+            has_more = await step()
+            failures.clear()
+        except Exception as error:
+            has_more = False
+            failures.note(error)
+
+
+async def until_done(what: str, call: Callable[[], Awaitable[_T]], log: Log = _log.log) -> _T:
+    """Returns the result of `call`. Calls it again after errors that pass, and raises all others.
+
+    A call that has failed may still take effect, so a second one must do no harm.
+    """
+    failures = Failures(what, log)
+    while True:
+        try:
+            return await call()
+        except RaftError as error:
+            await failures.pause_after(error)
+
+
+class Errands:
+    """The tasks that finish what callers have left behind, such as giving back a job or releasing a lock."""
+
+    def __init__(self) -> None:
+        self.log: Log = _log.log
+        self._tasks: dict[Hashable, asyncio.Task[None]] = {}
+
+    def start(self, what: str, call: Callable[[], Awaitable[object]], key: Hashable = None) -> asyncio.Task[None]:
+        """Runs `until_done` in a task, and returns it. While a task with the same `key` runs, returns that one."""
+        key = object() if key is None else key
+        if key not in self._tasks:
+            self._tasks[key] = asyncio.get_running_loop().create_task(self._run(what, call, key))
+        return self._tasks[key]
+
+    async def _run(self, what: str, call: Callable[[], Awaitable[object]], key: Hashable) -> None:
+        try:
+            await until_done(what, call, self.log)
+        except Exception as error:
+            Failures(what, self.log).note(error)
+        finally:
+            self._tasks.pop(key, None)
+
+    @property
+    def tasks(self) -> list[asyncio.Task[None]]:
+        return list(self._tasks.values())
+
+    def cancel(self) -> None:
+        """Ends all tasks, because the node ends."""
+        for task in self.tasks:
+            task.cancel()
+        self._tasks.clear()
