@@ -12,17 +12,18 @@ import contextlib
 import functools
 import os
 import threading
-import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from datetime import date
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, Unpack, overload
 
 from . import node as _node
 from .config import Config
 from .core.metadata.view import ClusterView
+from .durations import Duration
 from .errors import LeaseLost, NodeClosed, ProposalTimeout, RaftError, TimedOut
 from .node import cluster_calls, session, signals
 from .node.arguments import NodeOptions
@@ -70,6 +71,7 @@ _R = TypeVar("_R")
 _X = TypeVar("_X", covariant=True)
 
 _END: Any = object()
+_NOTHING: Any = object()
 
 
 # ---------------------------------------------------------------------- wrappers
@@ -100,27 +102,54 @@ def _waits(
 def _iterates(
     function: Callable[Concatenate[_X, _P], AsyncIterator[_R]],
 ) -> Callable[Concatenate[_Wrapper[_X], _P], Iterator[_R]]:
-    """Turns an async generator method into an ordinary generator."""
+    """Turns an method that returns an async iterator into one that returns an ordinary iterator."""
 
     @functools.wraps(function)
     def iterate(wrapper: _Wrapper[_X], /, *args: _P.args, **kwargs: _P.kwargs) -> Iterator[_R]:
-        return _each(wrapper._thread, function(wrapper._inner, *args, **kwargs))
+        return _Stream(wrapper._thread, function(wrapper._inner, *args, **kwargs))
 
     return iterate
 
 
-def _each(thread: LoopThread, stream: Any) -> Iterator[Any]:
-    async def following() -> Any:
-        return await anext(stream, _END)
+class _Stream(Iterator[_R]):
+    """An iterator over a stream of the node's thread. After a timeout or an interrupt, it goes on where it was."""
 
-    try:
-        found = thread.run(following(), TimedOut)
-        with contextlib.suppress(NodeClosed):  # the node ended, and the stream with it
-            while found is not _END:
-                yield found
-                found = thread.run(following(), TimedOut)
-    finally:
-        thread.call_soon(lambda: asyncio.ensure_future(stream.aclose()))
+    def __init__(self, thread: LoopThread, stream: Any) -> None:
+        self._found: Any = _NOTHING
+        """The next value. The loop puts it here, so that it stays if the thread has stopped waiting."""
+        self._has_begun = False
+        self._is_closed = False
+        self._thread = thread
+        self._stream = stream
+
+    async def _fetch(self) -> None:
+        if self._found is _NOTHING:
+            self._found = await anext(self._stream, _END)
+
+    def __next__(self) -> _R:
+        if self._is_closed:
+            raise StopIteration
+        if self._found is _NOTHING:
+            try:
+                self._thread.run(self._fetch(), TimedOut)
+            except NodeClosed:
+                if not self._has_begun:
+                    raise
+                self._found = _END  # the node ended, and the stream with it
+        found: _R = self._found
+        if found is _END:
+            raise StopIteration
+        self._has_begun = True
+        self._found = _NOTHING
+        return found
+
+    def close(self) -> None:
+        """Ends the iteration."""
+        self._is_closed = True
+        stream = self._stream
+        self._thread.call_soon(lambda: asyncio.ensure_future(stream.aclose()))
+
+    __del__ = close
 
 
 def _enters(
@@ -164,6 +193,7 @@ class SharedDict(_Wrapper[containers.SharedDict[T]]):
     rev = _reads(containers.SharedDict[T].rev)
     keys = _reads(containers.SharedDict[T].keys)
     items = _reads(containers.SharedDict[T].items)
+    values = _reads(containers.SharedDict[T].values)
     __contains__ = _reads(containers.SharedDict.__contains__)
     __iter__ = _reads(containers.SharedDict.__iter__)
     __len__ = _reads(containers.SharedDict.__len__)
@@ -256,16 +286,26 @@ class SharedQueue(_Wrapper[queues.SharedQueue[T]]):
     """A replicated queue, like `raftfast.SharedQueue`. Returned by `Node.queue`."""
 
     put = _waits(queues.SharedQueue[T].put)
-    get = _waits(queues.SharedQueue[T].get, TimedOut)
     failed = _reads(queues.SharedQueue[T].failed)
     retry = _waits(queues.SharedQueue[T].retry)
     delete = _waits(queues.SharedQueue[T].delete)
     __len__ = _reads(queues.SharedQueue.__len__)
 
-    @contextlib.contextmanager
+    def get(self) -> T:
+        """Removes the next due item and returns it, like `raftfast.SharedQueue.get`. Waits until there is one."""
+        workers = self._inner._workers
+        offer, item = self._thread.run(self._inner._next(None), TimedOut, lambda late: workers.give_back([late[0]]))
+        offer.is_open = False
+        return item
+
     def take(
-        self, ttl: float = 10.0, *, max_attempts: int | None = None, pause: float = PAUSE, max_pause: float = MAX_PAUSE
-    ) -> Iterator[Job[T]]:
+        self,
+        ttl: Duration = 10.0,
+        *,
+        max_attempts: int | None = None,
+        pause: Duration = PAUSE,
+        max_pause: Duration = MAX_PAUSE,
+    ) -> AbstractContextManager[Job[T]]:
         """Takes the next due job for the time of the body. Waits until there is one::
 
             with jobs.take() as job:
@@ -276,18 +316,39 @@ class SharedQueue(_Wrapper[queues.SharedQueue[T]]):
 
         Raises LeaseLost at the end of the body if another worker has got the job meanwhile; see `Job`.
         """
-        claiming = self._inner.claim(ttl, max_attempts=max_attempts, pause=pause, max_pause=max_pause)
-        job = self._thread.run(claiming, TimedOut)
-        try:
-            yield Job(self._thread, job)
-        except BaseException as error:
-            with contextlib.suppress(NodeClosed):  # closing has given the job back
-                self._thread.run(job.finish(error))
-            raise
-        self._thread.run(job.finish())
+        claim = functools.partial(self._inner.claim, ttl, max_attempts=max_attempts, pause=pause, max_pause=max_pause)
+        return _Taking(self._thread, claim)
 
     def __iter__(self) -> Iterator[T]:
         return iter(self._inner)
+
+
+class _Taking(Generic[T]):
+    """The context of `SharedQueue.take`. With a generator, an interrupt could come between the job and its body."""
+
+    def __init__(self, thread: LoopThread, claim: Callable[[], Coroutine[Any, Any, queues.Job[T]]]) -> None:
+        self._thread = thread
+        self._claim = claim
+
+    async def _take(self) -> Job[T]:
+        return Job(self._thread, await self._claim())
+
+    def __enter__(self) -> Job[T]:
+        job = self._thread.run(self._take(), TimedOut, lambda late: late._inner._give_back())
+        self._job = job._inner
+        return job
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            self._thread.run(self._job.finish(error))
+        except NodeClosed:
+            if error is None:  # else closing has given the job back, and the body's error says more
+                raise
+        except BaseException:
+            self._thread.call_soon(functools.partial(self._job._ensure_finish, error))
+            raise
 
 
 class Lease(_Wrapper[locks.Lease]):
@@ -297,7 +358,14 @@ class Lease(_Wrapper[locks.Lease]):
     """
 
     check = _reads(locks.Lease.check)
-    release = _waits(locks.Lease.release)
+
+    def release(self) -> None:
+        """Releases the lock, like `raftfast.Lease.release`. If the wait ends early, the node still does it."""
+        try:
+            self._thread.run(self._inner.release(), ProposalTimeout)
+        except BaseException:
+            self._thread.call_soon(self._inner._abandon)
+            raise
 
     @property
     def token(self) -> int:
@@ -312,10 +380,27 @@ class Lease(_Wrapper[locks.Lease]):
     ) -> None:
         """Releases the lock. Raises LeaseLost if the lease was lost before the body ended."""
         try:
-            if error is None:
-                self.check()
-        finally:
+            is_lost = error is None and not self._inner._is_valid()
             self._thread.run(self._inner.release())
+        except BaseException:
+            self._thread.call_soon(self._inner._abandon)
+            raise
+        if is_lost:
+            raise self._inner._lost()
+
+
+def _lease_from(thread: LoopThread, acquire: Callable[[], Coroutine[Any, Any, Any]], late: type[TimedOut]) -> Any:
+    """Returns the lease that `acquire` gives in the node's thread, or None. Releases one that comes too late."""
+
+    async def acquired() -> Lease | None:
+        lease = await acquire()
+        return None if lease is None else Lease(thread, lease)
+
+    def undo(lease: Lease | None) -> None:
+        if lease is not None:
+            lease._inner._abandon()
+
+    return thread.run(acquired(), late, undo)
 
 
 class Lock(_Wrapper[locks.Lock]):
@@ -330,12 +415,13 @@ class Lock(_Wrapper[locks.Lock]):
 
     def acquire(self) -> Lease:
         """Waits for the lock and returns its lease. The caller must release it, best by `with`."""
-        return Lease(self._thread, _waits(locks.Lock.acquire, TimedOut)(self))
+        lease: Lease = _lease_from(self._thread, self._inner.acquire, TimedOut)
+        return lease
 
     def try_acquire(self) -> Lease | None:
         """Returns the lock's lease, or None if somebody else holds the lock."""
-        lease = _waits(locks.Lock.try_acquire)(self)
-        return None if lease is None else Lease(self._thread, lease)
+        lease: Lease | None = _lease_from(self._thread, self._inner.try_acquire, ProposalTimeout)
+        return lease
 
     def __enter__(self) -> Lease:
         lease = self._held.lease = self.acquire()
@@ -344,7 +430,12 @@ class Lock(_Wrapper[locks.Lock]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._held.lease.__exit__(kind, error, trace)
+        lease = self._held.lease
+        try:
+            lease.__exit__(kind, error, trace)
+        except BaseException:
+            self._thread.call_soon(lease._inner._abandon)  # an interrupt may have come before the release
+            raise
 
 
 class Session(_Wrapper[session.Session]):
@@ -514,7 +605,7 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
         """
         return SharedQueue(self._thread, self._inner.queue(name, kind))
 
-    def lock(self, name: str, ttl: float = 10.0) -> Lock:
+    def lock(self, name: str, ttl: Duration = 10.0) -> Lock:
         """Returns the lock `name`, which one thread in the cluster can hold at a time::
 
             with node.lock("report") as lease:
@@ -525,7 +616,7 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
         return Lock(self._thread, self._inner.lock(name, ttl))
 
     def singleton(
-        self, name: str, work: Callable[[Lease], None], ttl: float = 10.0, *, once: str | None = None
+        self, name: str, work: Callable[[Lease], None], ttl: Duration = 10.0, *, once: str | date | None = None
     ) -> None:
         """Runs `work` on one member at a time. Call it on every member that may do the work.
 
@@ -539,14 +630,10 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
         record = locks.Once(lock._inner, once)
         has_returned = False
         while not record.is_done:
-            try:
-                lease = lock.acquire()
-            except NodeClosed:
-                raise
-            except RaftError:
-                time.sleep(locks.WITHOUT_LEADER)
-                continue
-            with contextlib.suppress(LeaseLost), lease:
+            with (
+                contextlib.suppress(LeaseLost),
+                _lease_from(self._thread, lock._inner._acquire_patiently, TimedOut) as lease,
+            ):
                 if not (has_returned or record.is_done):
                     work(lease)
                     has_returned = True
@@ -569,7 +656,7 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
 
     def session(self) -> Session:
         """Returns a session, in which each command is applied exactly once: `with node.session() as session`."""
-        return Session(self._thread, self.call(self._inner.session))
+        return Session(self._thread, self._read(self._inner.session))
 
     def call(self, function: Callable[[], _R]) -> _R:
         """Calls a function in the node's thread and returns its result. No command is applied meanwhile.
@@ -577,6 +664,9 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
         Use it to read several values that must be consistent: `node.call(lambda: (node.state.a, node.state.b))`. The
         function must be fast, because it blocks the node.
         """
+        return self._thread.call(function, ProposalTimeout)  # the function may have begun
+
+    def _read(self, function: Callable[[], _R]) -> _R:
         return self._thread.call(function, TimedOut)
 
     # ------------------------------------------------------------------ Pub/Sub
@@ -595,7 +685,7 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
 
         A slow subscriber misses the oldest messages.
         """
-        return _each(self._thread, self.call(lambda: self._inner.subscribe(channel, *channels)))
+        return _Stream(self._thread, self._read(lambda: self._inner.subscribe(channel, *channels)))
 
     # ------------------------------------------------------------------ the cluster
 
@@ -615,7 +705,7 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
     add_voter = _waits(_node.Node[Any].add_voter)
     del_voter = _waits(_node.Node[Any].del_voter)
     announce = _waits(_node.Node[Any].announce)
-    save_backup = _waits(_node.Node[Any].save_backup, TimedOut)
+    save_backup = _waits(_node.Node[Any].save_backup)
     reset = _waits(_node.Node[Any].reset)
     transfer_leadership = _waits(_node.Node[Any].transfer_leadership)
 
@@ -634,13 +724,13 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
     @property
     def node_id(self) -> str:
         """This node's id: 40 hex digits."""
-        return self.call(lambda: self._inner.node_id)
+        return self._read(lambda: self._inner.node_id)
 
     @property
     def ready(self) -> bool:
         """Whether this node can serve: it is an up-to-date member, follows a leader, and votes if it may."""
         try:
-            return self.call(lambda: self._inner.ready)
+            return self._read(lambda: self._inner.ready)
         except NodeClosed:
             return False
 
@@ -652,7 +742,7 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
     @property
     def is_member(self) -> bool:
         """Whether this process runs a member now. False on a client."""
-        return self.call(lambda: self._inner.is_member)
+        return self._read(lambda: self._inner.is_member)
 
     @property
     def is_leader(self) -> bool:
@@ -660,22 +750,22 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
 
         Not a lock: two nodes may both see True for a moment. Use `lock` or `singleton`.
         """
-        return self.call(lambda: self._inner.is_leader)
+        return self._read(lambda: self._inner.is_leader)
 
     @property
     def leader(self) -> str | None:
         """The name of the leader, as in `members`. None if this node knows of no leader."""
-        return self.call(lambda: self._inner.leader)
+        return self._read(lambda: self._inner.leader)
 
     @property
     def members(self) -> tuple[str, ...]:
         """The names of the members: their entries in `peers`, or else their bus addresses."""
-        return self.call(lambda: self._inner.members)
+        return self._read(lambda: self._inner.members)
 
     @property
     def cluster(self) -> ClusterView:
         """The current nodes, slots and shards, as a read-only copy."""
-        return self.call(lambda: self._inner.cluster)
+        return self._read(lambda: self._inner.cluster)
 
     @property
     def failure(self) -> BaseException | None:
@@ -684,14 +774,14 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
 
     def status(self) -> Status:
         """Returns the node's current status."""
-        return self.call(self._inner.status)
+        return self._read(self._inner.status)
 
     def state_digest(self) -> str:
         """Returns a digest of cluster metadata and state machine.
 
         It is equal on members that have applied the same entries.
         """
-        return self.call(self._inner.state_digest)
+        return self._read(self._inner.state_digest)
 
     events = _iterates(_node.Node[Any].events)
 

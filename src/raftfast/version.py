@@ -24,3 +24,5 @@ class since:
     """Members tell each other of clients that don't know the next level (PROTOCOL 13)."""
     STAMPS: Final = 4
     """The first entry of each leader has a random stamp, which tells histories apart (PROTOCOL 18)."""
+    TICKETS: Final = 4
+    """A queue remembers what it gave to each fetch, so that a process can undo one (`typed/queue_fetches.py`)."""

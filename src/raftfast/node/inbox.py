@@ -3,6 +3,9 @@
 `asyncio.run_coroutine_threadsafe` wakes the loop for each call, and waits on a condition that is written in Python.
 That costs several times as much as a command. Here one wake-up starts all calls that have come, and a caller can wait
 on a plain lock.
+
+A call ends once: either the loop answers it, or a thread cancels it. A result that the thread does not get goes to the
+call's `undo`, so that an item, a job or a lock returns to the cluster.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import copy_context
+from functools import partial
 from typing import Any
 
 __all__ = ["Inbox", "ThreadCall"]
@@ -24,23 +28,34 @@ _MAX_RESUME_WAIT = 0.001
 class ThreadCall:
     """A coroutine of another thread. It runs as a task, in a copy of that thread's context."""
 
-    __slots__ = ("context", "is_awaited", "is_cancelled", "on_end", "task", "work")
+    __slots__ = ("context", "is_answered", "is_awaited", "is_cancelled", "on_end", "task", "undo", "work")
 
-    def __init__(self, work: Coroutine[Any, Any, Any], on_end: Callable[[], object], *, is_awaited: bool) -> None:
+    def __init__(
+        self,
+        work: Coroutine[Any, Any, Any],
+        on_end: Callable[[], object],
+        *,
+        is_awaited: bool,
+        undo: Callable[[Any], object] | None = None,
+    ) -> None:
         """`on_end` is called once: when the task has ended, or when the call is cancelled.
 
-        `is_awaited` says that a thread waits for that, and then calls `Inbox.on_resumed`.
+        `is_awaited` says that a thread waits for that, and then calls `Inbox.on_resumed`. The loop calls `undo` with a
+        result that no thread gets.
         """
         self.work = work
         self.on_end = on_end
         self.is_awaited = is_awaited
+        self.undo = undo
         self.context = copy_context()
         self.task: asyncio.Task[Any] | None = None
         self.is_cancelled = False
+        self.is_answered = False
+        """Whether the task has returned or raised before a thread ended the call."""
 
     def result(self) -> Any:
-        """Returns the result of a call that has ended. Raises its error, or CancelledError."""
-        if self.task is None or not self.task.done():
+        """Returns the result of a call that has ended. Raises its error, or CancelledError if it was not answered."""
+        if self.task is None or not self.is_answered:
             raise asyncio.CancelledError
         return self.task.result()
 
@@ -95,25 +110,43 @@ class Inbox:
         for _ in range(len(self._waiting)):
             call = self._waiting.popleft()
             task = call.task = self._loop.create_task(call.work, context=call.context)
-            task.add_done_callback(lambda _, call=call: self._end(call), context=call.context)  # type: ignore[misc]
+            task.add_done_callback(partial(self._on_done, call), context=call.context)
             if call.is_cancelled:
                 task.cancel()
 
-    def _end(self, call: ThreadCall) -> None:
+    def _on_done(self, call: ThreadCall, task: asyncio.Task[Any]) -> None:
         if self._open.pop(call, False):
+            call.is_answered = not task.cancelled()
             if call.is_awaited and not call.is_cancelled:
                 self._resuming.add(call)
             call.on_end()
-        elif call.task is not None and call.task.done() and not call.task.cancelled():
-            call.task.exception()  # nobody waits for it any more, so asyncio must not warn
+        else:
+            self._undo(call)
+
+    def _undo(self, call: ThreadCall) -> None:
+        task = call.task
+        # Asking for the exception also keeps asyncio from warning about it.
+        if task is not None and task.done() and not task.cancelled() and task.exception() is None and call.undo:
+            undo = call.undo
+            call.undo = None
+            undo(task.result())
 
     def cancel(self, call: ThreadCall) -> None:
         """Ends a call at once, and cancels its task. Has no effect if it has ended. Any thread may do this."""
         if call in self._open:
             call.is_cancelled = True
-            with contextlib.suppress(RuntimeError):  # the loop has closed meanwhile
-                self._loop.call_soon_threadsafe(lambda: call.task and call.task.cancel())
-            self._end(call)
+            self._call_soon(lambda: call.task and call.task.cancel())
+            if self._open.pop(call, False):
+                call.on_end()
+
+    def abandon(self, call: ThreadCall) -> None:
+        """Cancels a call whose thread leaves without the result, and undoes the result if it has come already."""
+        self.cancel(call)
+        self._call_soon(partial(self._undo, call))
+
+    def _call_soon(self, function: Callable[[], object]) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop has closed meanwhile
+            self._loop.call_soon_threadsafe(function)
 
     def cancel_all(self) -> None:
         """Cancels all calls. Any thread may do this."""

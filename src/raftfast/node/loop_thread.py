@@ -12,6 +12,7 @@ from concurrent.futures import Future, InvalidStateError
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
+from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import NodeClosed, TimedOut
 
 from . import forked, signals
@@ -25,16 +26,16 @@ _deadline = ContextVar("_deadline", default=math.inf)
 
 
 @contextlib.contextmanager
-def timeout(seconds: float) -> Iterator[None]:
+def timeout(seconds: Duration) -> Iterator[None]:
     """Limits the total time of all blocking calls in the body, like `asyncio.timeout`::
 
         with blocking.timeout(10):
             ages.set("ann", 7)
 
     A late call raises ProposalTimeout if its change may still take effect, and TimedOut if it only reads or waits. Both
-    are TimeoutErrors.
+    are TimeoutErrors. An item, a job or a lock that arrives too late goes back, and an iterator can be used again.
     """
-    token = _deadline.set(min(_deadline.get(), time.monotonic() + seconds))
+    token = _deadline.set(min(_deadline.get(), time.monotonic() + checked_seconds("seconds", seconds, is_timeout=True)))
     try:
         yield
     finally:
@@ -203,20 +204,31 @@ class LoopThread:
             with contextlib.suppress(RuntimeError):  # the loop has closed meanwhile
                 loop.call_soon_threadsafe(function)
 
-    def run(self, work: Coroutine[Any, Any, _R], late: type[TimedOut] | None = None) -> _R:
+    def run(
+        self,
+        work: Coroutine[Any, Any, _R],
+        late: type[TimedOut] | None = None,
+        undo: Callable[[_R], object] | None = None,
+    ) -> _R:
         """Runs a coroutine in the loop and returns its result. Interrupting the wait cancels the coroutine.
 
         Raises `late` when the time of an enclosing `timeout` is over. With None, ignores the timeout.
+
+        If the coroutine returns a result and this call raises, the loop calls `undo` with the result. Python handles
+        signals when it calls a function. A caller with `undo` must therefore call none before it returns the result.
         """
         running = threading.Lock()
         running.acquire()
-        call = ThreadCall(work, running.release, is_awaited=True)
-        inbox = self._put(call)
+        call = ThreadCall(work, running.release, is_awaited=True, undo=undo)
         try:
+            inbox = self._put(call)
             if late is None or _deadline.get() == math.inf:
                 running.acquire()
             elif not running.acquire(timeout=min(max(_deadline.get() - time.monotonic(), 0), threading.TIMEOUT_MAX)):
-                raise late("not done in time")
+                inbox.cancel(call)
+                running.acquire()  # at once: either that has ended the call, or the loop is just answering it
+                if not call.is_answered:
+                    raise late("not done in time")
             inbox.on_resumed(call)
             result: _R = call.result()
         except asyncio.CancelledError:
@@ -224,7 +236,8 @@ class LoopThread:
             error.may_take_effect = True  # unknown here, so assume that it may
             raise error from None
         except BaseException:
-            inbox.cancel(call)  # has no effect if the coroutine itself raised
+            if self._inbox is not None:
+                (self._inbox.cancel if undo is None else self._inbox.abandon)(call)
             raise
         return result
 

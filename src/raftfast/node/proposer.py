@@ -9,10 +9,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from raftfast.errors import Busy, StorageError
+from raftfast.errors import Busy, RaftError, StorageError
 from raftfast.runtime.engine import Engine
 
-from .session import gave_up
+from .session import error_of_many, gave_up
 
 __all__ = ["Proposer"]
 
@@ -62,7 +62,10 @@ class Proposer:
                     future.cancel()
                 elif not future.cancelled():
                     future.exception()
-        return [answer for future in futures for answer in _answers(future.result())]
+        try:
+            return [answer for future in futures for answer in _answers(future.result())]
+        except RaftError as error:
+            raise error_of_many(error, [future.exception() for future in futures]) from error.__cause__
 
     def enqueue(self, commands: list[bytes], *, as_list: bool) -> list[asyncio.Future[Any]]:
         """Proposes commands, which wait while too much is pending.

@@ -6,6 +6,7 @@ The replicated session table detects repeated commands. This module numbers them
 from __future__ import annotations
 
 import asyncio
+import copy
 import functools
 import os
 from collections.abc import Callable, Iterable
@@ -17,7 +18,7 @@ from raftfast.errors import Busy, Dropped, Expired, ProposalTimeout, RaftError, 
 from raftfast.hot import batch
 from raftfast.runtime.engine import Engine
 
-__all__ = ["Session", "gave_up"]
+__all__ = ["Session", "error_of_many", "gave_up"]
 
 
 def gave_up(timeout: float | None, sent: bool) -> TimedOut:
@@ -28,6 +29,16 @@ def gave_up(timeout: float | None, sent: bool) -> TimedOut:
     if sent:
         return ProposalTimeout(f"not decided within {timeout} seconds; it may still take effect")
     return TimedOut(f"no room within {timeout} seconds; nothing was sent")
+
+
+def error_of_many(error: RaftError, errors: list[BaseException | None]) -> RaftError:
+    """Returns the error of a call with several commands, which may take effect if one of them may.
+
+    `errors` has the error of each command, or None if it was applied.
+    """
+    if error.may_take_effect or not any(getattr(each, "may_take_effect", True) for each in errors):
+        return error
+    return copy.copy(error).once_sent(True)  # a copy, because other callers may have got the same object
 
 
 class Session:
@@ -107,7 +118,10 @@ class Session:
         finally:
             for call in calls:
                 call.cancel()
-        return [call.result() for call in calls]
+        try:
+            return [call.result() for call in calls]
+        except RaftError as error:
+            raise error_of_many(error, [call.exception() for call in calls]) from error.__cause__
 
     async def _take_sequence(self, wait: bool) -> int:
         while not self._client.has_window(self._window):

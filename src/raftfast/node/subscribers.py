@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from typing import Self
+from weakref import WeakSet
 
 from raftfast.core.member import Event
 
@@ -16,7 +17,8 @@ class Subscribers:
     """The current listeners. `len()` returns their number."""
 
     def __init__(self) -> None:
-        self._queues: set[asyncio.Queue[Event | None]] = set()
+        self._queues = WeakSet[asyncio.Queue[Event | None]]()
+        """Weak, because a listener that is dropped without `aclose` must leave too."""
         self._ended = False
 
     def __len__(self) -> int:
@@ -34,17 +36,38 @@ class Subscribers:
         self._ended = True
         self.tell(None)
 
-    async def listen(self) -> AsyncIterator[Event]:
-        """Yields events from the first iteration step until the end.
+    def listen(self) -> Events:
+        return Events(self)
 
-        A listener that falls behind misses the oldest events.
-        """
-        if self._ended:
-            return
-        queue: asyncio.Queue[Event | None] = asyncio.Queue(_EVENTS_KEPT)
-        self._queues.add(queue)
-        try:
-            while (event := await queue.get()) is not None:
-                yield event
-        finally:
-            self._queues.discard(queue)
+
+class Events:
+    """An async iterator over the events from its first step until the end. It survives a cancelled wait.
+
+    A listener that falls behind misses the oldest events.
+    """
+
+    def __init__(self, subscribers: Subscribers) -> None:
+        self._subscribers = subscribers
+        self._queue: asyncio.Queue[Event | None] | None = None
+        self._is_over = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event:
+        if self._is_over or (self._queue is None and self._subscribers._ended):
+            raise StopAsyncIteration
+        if self._queue is None:
+            self._queue = asyncio.Queue(_EVENTS_KEPT)
+            self._subscribers._queues.add(self._queue)
+        event = await self._queue.get()
+        if event is None:
+            await self.aclose()
+            raise StopAsyncIteration
+        return event
+
+    async def aclose(self) -> None:
+        """Stops listening."""
+        self._is_over = True
+        if self._queue is not None:
+            self._subscribers._queues.discard(self._queue)

@@ -41,7 +41,7 @@ class _Queue:
         held = tables.table(f"held:{name}")
         for key, item in tables.table(f"taken:{name}").items():
             if key in held:
-                self.taken[key] = item.rev, _pause(held[key].text) if held[key].text else None
+                self.taken[key] = item.rev, _pause(held[key].text.partition(" ")[0]) if held[key].text else None
             else:
                 self.abandoned.append(key)
         self.due = [key for key, _ in in_order(tables.table(f"queue:{name}"))]
@@ -97,6 +97,17 @@ class Model:
         """The number of each attempt that level 3 began, by key and token."""
         self.verbs = Counter[str]()
         """How often each command was applied."""
+        self._tickets: dict[tuple[str, int], str] = {}
+        """The ticket of each lease, by key and token."""
+        self._lapsed: dict[str, list[str]] = {}
+        """For each job, the tickets under which a lease has ended."""
+        self._has_expired: set[str] = set()
+        """The jobs whose last attempt has ended with its lease."""
+        self._spared: set[tuple[str, int]] = set()
+        """The leases that have begun with one attempt too many."""
+        self._receipts: dict[str, dict[str, int]] = {}
+        """The keys that `get` has removed, with their attempts, by ticket."""
+        self._fence = 0
         self._now = now
         self._max_rate = max_rate
         self._index = 0
@@ -120,8 +131,8 @@ class Model:
         elif isinstance(args[0], str) and (name := args[0].removeprefix("queue:")) in self.queues:
             wanted = self._run(verb, index, name, tables, args[1:])
             got = json.loads(answer or "null")
-            if verb == "pop_jobs":
-                got = [key for key, _ in got]
+            if verb in ("pop_jobs", "hand_out_jobs"):
+                got = [key for key, *_ in got]
             if got != wanted:
                 raise BrokenInvariant(f"{verb} {args} gives {got}, but the model gives {wanted}")
         for name, queue in self.queues.items():
@@ -146,20 +157,52 @@ class Model:
             self.queues[name].move(key, 0)
         elif kind == "held":
             queue = self.queues[name]
-            pause = queue.taken[key][1]
+            token, pause = queue.taken[key]
             if pause is None:
                 del queue.taken[key]
                 abandoned = {*queue.abandoned, key}
                 queue.abandoned = [each for each in tables.table(f"taken:{name}") if each in abandoned]
             else:
-                queue.attempts[key] += 1
-                queue.move(key, pause)
+                self._fail(queue, key, pause)
+                self._has_expired.add(key)
+                if ticket := self._tickets.get((key, token)):
+                    self._lapsed.setdefault(key, []).append(ticket)
+
+    def _fail(self, queue: _Queue, key: str, pause: float | str) -> None:
+        is_spared = pause == "last" and key in queue.taken and (key, queue.taken[key][0]) in self._spared
+        self._has_expired.discard(key)
+        queue.attempts[key] += 1
+        queue.move(key, 0 if is_spared else pause)
+
+    def _forget_attempts(self, queue: _Queue, key: str) -> int:
+        self._lapsed.pop(key, None)
+        return queue.attempts.pop(key, 0)
+
+    def _undo(self, queue: _Queue, ticket: str, keys: list[str], pause: float) -> None:
+        """Returns the jobs that a fetch has got, if they are among `keys`."""
+        for key in keys[:: 1 if pause else -1]:
+            if key in self._receipts.get(ticket, ()):
+                queue.move(key, pause or "first")
+                queue.attempts += Counter({key: self._receipts[ticket].pop(key)})
+            elif key in queue.taken and self._tickets.get((key, queue.taken[key][0])) == ticket:
+                queue.move(key, pause or "first")
+            elif ticket in self._lapsed.get(key, ()):
+                self._lapsed[key].remove(ticket)
+                queue.attempts -= Counter([key])
+                if key in queue.taken:
+                    self._spared.add((key, queue.taken[key][0]))
+                    self.attempt_of.pop((key, queue.taken[key][0]), None)  # its worker may see either number
+                elif key in queue.failed or (key in queue.later and key in self._has_expired):
+                    queue.move(key, "first")
 
     def _write(self, writes: list[Any], tables: Tables) -> None:
         """Takes over the result of plain writes to a queue: those of level 2, and renewals."""
-        for table, *_ in writes:
-            name = table.partition(":")[2]
-            if name in self.queues:
+        for table, _, changes, _ in writes:
+            kind, _, name = table.partition(":")
+            if kind == "receipts":
+                for ticket in changes:
+                    self._receipts.pop(ticket, None)
+            elif name in self.queues:
                 self.queues[name] = _Queue.of(tables, name)
 
     def _run(self, verb: str, index: int, name: str, tables: Tables, args: list[Any]) -> Any:
@@ -176,8 +219,26 @@ class Model:
             case "pop_jobs", [count]:
                 keys = queue.pop(count)
                 for key in keys:
-                    del queue.attempts[key]
+                    self._forget_attempts(queue, key)
                 return keys
+            case "hand_out_jobs", [ticket, fence, count, received]:
+                for each in received:
+                    self._receipts.pop(each, None)
+                keys = queue.pop(count if fence >= self._fence else 0)
+                self._receipts[ticket] = {key: self._forget_attempts(queue, key) for key in keys}
+                return keys
+            case "lease_jobs", [ticket, fence, count, *policy]:
+                taken = self._run("take_jobs", index, name, tables, [count if fence >= self._fence else 0, *policy])
+                self._tickets.update({(key, index): ticket for key in taken[1]})
+                return taken
+            case "undo_fetch", [ticket, keys, pause]:
+                if keys is None:
+                    self._fence = index
+                if ticket in self._receipts:
+                    keys = [key for key in self._receipts[ticket] if keys is None or key in keys]
+                elif keys is None:
+                    keys = [*self._lapsed, *queue.taken]
+                self._undo(queue, ticket, keys, pause)
             case "take_jobs", [count, _, max_attempts, pause, max_pause]:
                 keys = queue.pop(count)
                 for key in keys:
@@ -189,13 +250,12 @@ class Model:
                 if key in queue.taken and queue.taken[key][0] != token:
                     return False
                 queue.remove(key)
-                del queue.attempts[key]
+                self._forget_attempts(queue, key)
                 return True
             case "fail_job", [key, token, pause, error] if queue.has(key, token, tables, name):
                 if error.startswith("ZeroDivisionError") and queue.taken.get(key, (0, None))[1] is not None:
                     pause = queue.taken[key][1]  # the job itself has raised
-                queue.attempts[key] += 1
-                queue.move(key, _pause(str(pause)))
+                self._fail(queue, key, _pause(str(pause)))
             case "return_jobs", [keys, token, pause]:
                 for key in keys[:: 1 if pause else -1]:
                     if queue.has(key, token, tables, name):
@@ -204,7 +264,7 @@ class Model:
                 if key not in queue.failed:
                     return False
                 queue.remove(key)
-                del queue.attempts[key]
+                self._forget_attempts(queue, key)
                 if verb == "retry_job":
                     queue.due.append(key)
                 return True

@@ -12,14 +12,20 @@ import os
 import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from datetime import date
+from functools import partial
+from itertools import islice
 from types import TracebackType
 from typing import Self
 from weakref import ref
 
+from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import LeaseLost, NodeClosed, RaftError
+from raftfast.runtime.background import Failures, until_done
 from raftfast.runtime.engine import Engine
 
-from .containers import TableAccess, checked_ttl
+from .containers import TableAccess
+from .queue_tables import JobTables
 
 __all__ = ["Held", "Lease", "Lock", "Once", "singleton"]
 
@@ -35,8 +41,10 @@ _RENEWALS = 3
 _CHECKS = 30
 """Checks per time to live whether a renewal is committed, while it is not answered."""
 
-WITHOUT_LEADER = 0.5
-"""Seconds until a command is tried again that failed, for example because there is no leader."""
+_MAX_REMOVED = 500
+"""Number of entries that one command removes from the queue of a lock."""
+
+_MAX_LABEL_LENGTH = 1 << 16
 
 _MAX_LABELS = 1000
 """Number of finished works that the cluster remembers for each `singleton`."""
@@ -61,6 +69,7 @@ class Held:
         """When the safe part of the time to live ends, by the engine's `lease_clock`. 0 if this is not held."""
         self._renewing: asyncio.Handle | asyncio.Task[None] | None = None
         self._body: asyncio.Timeout | None = None
+        self._failures: Failures | None = None
 
     def check(self) -> None:
         """Raises LeaseLost if another task may hold this by now. May be called from any thread."""
@@ -173,7 +182,9 @@ async def _renew(held: Held, engine: Engine) -> None:
     try:
         if not await held._renew_by(held._renew_despite_pause):
             return  # it expired: the body was cancelled, and `check` raises
-    except RaftError:
+    except Exception as error:
+        held._failures = held._failures or Failures("renew a lock or a job", engine.log)
+        held._failures.note(error)
         pause /= 10
     held._renew_later(engine, pause)
 
@@ -196,15 +207,31 @@ class Lease(Held):
     async def release(self) -> None:
         """Releases the lock, so that the next task in the queue gets it at once.
 
-        If the cluster can't be reached, the lock becomes free when its time to live is over.
+        If the cluster can't be reached, the node goes on trying. The lock is free after its time to live at the latest.
         """
         if self._is_inherited:
             return
         self._until = 0.0
         self._stop_renewing()
-        with suppress(RaftError, TimeoutError):
+        try:
             async with asyncio.timeout(self._ttl):
                 await self._access.tables.write(self._name, {}, {self._key: None}, 0.0)
+        except (RaftError, TimeoutError):
+            self._abandon()
+        except asyncio.CancelledError:
+            self._abandon()
+            raise
+
+    def _abandon(self) -> None:
+        """Releases the lock, or leaves its queue, without waiting for the cluster."""
+        if self._is_inherited or not self._key:
+            return
+        self._until = 0.0
+        self._stop_renewing()
+        tables = self._access.tables
+        tables.left_entries.setdefault(self._name, {})[self._key] = None
+        # One task for all, because callers may give up many times during an outage.
+        tables.errands.start("release a lock", partial(_remove_left_entries, tables), key=_remove_left_entries)
 
     async def _propose_renewal(self) -> bool:
         return await self._access.tables.renew(self._name, self._key)
@@ -232,13 +259,15 @@ class Lease(Held):
         """
         waiting = self._access.tables.waiting_leases
         waiting[self] = None
-        is_first = False
         try:
             is_first = await self._until_first(wait)
+        except (Exception, asyncio.CancelledError):
+            self._abandon()
+            raise
         finally:
             del waiting[self]
-            if not is_first:
-                await self.release()
+        if not is_first:
+            await self.release()
         return is_first
 
     async def _until_first(self, wait: bool) -> bool:
@@ -271,8 +300,25 @@ class Lease(Held):
         self._stop_renewing()
         self._key = secrets.token_hex(8)
         sent = self._access.running().lease_clock()
-        _, self.token = await self._access.tables.write(self._name, {}, {self._key: ""}, self._ttl)
+        tables = self._access.tables
+        changes: dict[str, str | None] = {self._key: ""}
+        if left := tables.left_entries.get(self._name):  # else `try_acquire` may fail because of a wait that has ended
+            changes |= dict.fromkeys(islice(reversed(left), 8))
+        _, self.token = await tables.write(self._name, {}, changes, self._ttl)
         self._keep(sent)
+
+
+async def _remove_left_entries(tables: JobTables) -> None:
+    left = tables.left_entries
+    while left:
+        name = next(iter(left))
+        keys = list(islice(left[name], _MAX_REMOVED))
+        await tables.write(name, {}, dict.fromkeys(keys), 0.0)
+        rest = left.pop(name)
+        for key in keys:
+            del rest[key]
+        if rest:
+            left[name] = rest  # behind the other locks
 
 
 class Lock:
@@ -281,11 +327,11 @@ class Lock:
     A task that waits for a lock that it already holds waits forever.
     """
 
-    def __init__(self, access: TableAccess, name: str, ttl: float) -> None:
+    def __init__(self, access: TableAccess, name: str, ttl: Duration) -> None:
         """Raises ValueError if `ttl` is not positive and finite."""
         self._access = access
         self._name = name
-        self._ttl = checked_ttl(ttl)
+        self._ttl = checked_seconds("ttl", ttl)
         self._held: dict[asyncio.Task[object] | None, Lease] = {}
 
     async def acquire(self) -> Lease:
@@ -296,6 +342,11 @@ class Lock:
         lease = Lease(self._access, self._name, self._ttl)
         await lease._take_lock(wait=True)
         return lease
+
+    async def _acquire_patiently(self) -> Lease:
+        """Does `acquire`, and goes on waiting through outages."""
+        what = f"wait for the lock {self._name.partition(':')[2]!r}"
+        return await until_done(what, self.acquire, self._access.tables.errands.log)
 
     async def try_acquire(self) -> Lease | None:
         """Returns the lock's lease, or None if another task holds the lock."""
@@ -319,7 +370,14 @@ class Lock:
 class Once:
     """The shared record that work with a `label` was done, so that no member repeats it. Empty without a label."""
 
-    def __init__(self, lock: Lock, label: str | None) -> None:
+    def __init__(self, lock: Lock, label: str | date | None) -> None:
+        """Raises TypeError or ValueError for a label that can't be stored."""
+        if isinstance(label, date):
+            label = label.isoformat()
+        if not isinstance(label, str | None):
+            raise TypeError(f"once must be a str or a date, not {type(label).__name__}")
+        if label is not None and len(label) > _MAX_LABEL_LENGTH:
+            raise ValueError(f"once must have at most {_MAX_LABEL_LENGTH} characters, not {len(label)}")
         self._tables = lock._access.tables
         self._name = f"done:{lock._name.partition(':')[2]}"
         self._label = label
@@ -331,18 +389,15 @@ class Once:
 
     async def record(self) -> None:
         """Records that the work is done. Tries again until the cluster has stored it."""
-        while self._label is not None:
-            forgotten = list(self._tables.table(self._name))[: 1 - _MAX_LABELS]
-            try:
-                await self._tables.write(self._name, {}, {**dict.fromkeys(forgotten), self._label: ""}, 0.0)
-                return
-            except NodeClosed:
-                raise
-            except RaftError:
-                await asyncio.sleep(WITHOUT_LEADER)
+        if self._label is not None:
+            await until_done("record that work is done", partial(self._write, self._label), self._tables.errands.log)
+
+    async def _write(self, label: str) -> None:
+        forgotten = list(self._tables.table(self._name))[: 1 - _MAX_LABELS]
+        await self._tables.write(self._name, {}, {**dict.fromkeys(forgotten), label: ""}, 0.0)
 
 
-async def singleton(lock: Lock, work: Callable[[Lease], Awaitable[None]], label: str | None = None) -> None:
+async def singleton(lock: Lock, work: Callable[[Lease], Awaitable[None]], label: str | date | None = None) -> None:
     """Runs `work` while holding the lock, and again after the lock was lost and regained.
 
     Returns when `work` returns, or once any member has done it under the same label.
@@ -350,13 +405,7 @@ async def singleton(lock: Lock, work: Callable[[Lease], Awaitable[None]], label:
     once = Once(lock, label)
     has_returned = False
     while not once.is_done:
-        try:
-            lease = await lock.acquire()
-        except NodeClosed:
-            raise
-        except RaftError:  # for example: no leader, or the disk is full
-            await asyncio.sleep(WITHOUT_LEADER)
-            continue
+        lease = await lock._acquire_patiently()
         with suppress(LeaseLost):
             async with lease:
                 if not (has_returned or once.is_done):

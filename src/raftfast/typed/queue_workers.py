@@ -5,21 +5,22 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Coroutine
 from contextlib import ExitStack, suppress
 from itertools import islice, takewhile
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Protocol, TypeAlias
 from weakref import WeakValueDictionary
 
-from raftfast.errors import RaftError
+from raftfast.errors import NodeClosed, RaftError
+from raftfast.runtime.background import Failures
 
 from .containers import TableAccess
 from .queue_compat import ReleasedJobs
+from .queue_fetches import Fetch, Offer
 from .queue_retries import RetryPolicy
-from .queue_tables import JobTables, names_of
+from .queue_tables import JobTables, names_of, receipts_of
 from .watchers import Watcher
 
-__all__ = ["Offer", "Workers", "hand_back"]
+__all__ = ["Workers", "hand_back"]
 
 _MAX_BATCH = 256
 """Maximum number of jobs that one command fetches."""
@@ -27,19 +28,12 @@ _MAX_BATCH = 256
 _UNREADABLE_PAUSE = 5.0
 """Seconds until a job that a worker could not read is due again."""
 
-
-class Offer(NamedTuple):
-    """A job that was fetched for a worker. Its token is 0 if it has no lease, because it was removed for good."""
-
-    key: str
-    text: str
-    token: int
-    sent: float
-    """When the command was sent, by the engine's `lease_clock`."""
+_RECEIPT_PAUSE = 1.0
+"""Seconds after which receipts are removed by a command of their own, if no further fetch has done it."""
 
 
 class _Holder(Protocol):
-    def _hand_back(self) -> Coroutine[Any, Any, None]: ...
+    def _hand_back(self) -> None: ...
 
 
 _Waiter: TypeAlias = asyncio.Future[Offer]
@@ -55,7 +49,17 @@ class Workers(Watcher):
         self.jobs = WeakValueDictionary[tuple[str, int], _Holder]()
         """The jobs that workers hold, by key and token."""
         self._tables = access.tables
+        self.failures = Failures(f"work on the queue {queue!r}", access.tables.errands.log)
         self._waiting = OrderedDict[_Waiter, RetryPolicy | None]()
+        self._fetching: dict[Fetch, list[_Waiter]] = {}
+        """The commands under way, with the workers for which they ask."""
+        self._has_vacancies = False
+        """Whether one of those workers may have given up."""
+        self._undoing = 0
+        """Number of fetches whose outcome is unknown. No other starts until they are undone, which keeps the order."""
+        self._delivering: dict[str, list[Offer]] = {}
+        """The items of `get` whose receipts the cluster still has, by ticket."""
+        self._receipt_timer: asyncio.TimerHandle | None = None
         self._asked = 0
         """Number of jobs that the commands under way ask for."""
         self._unreadable = set[str]()
@@ -69,9 +73,9 @@ class Workers(Watcher):
         return None if self._tables.level() >= 3 else ReleasedJobs(self._tables, self.names)
 
     async def next(self, policy: RetryPolicy | None) -> Offer:
-        """Waits for a due job. Gives it a lease, or removes it for good if `policy` is None.
+        """Waits for a due job. Gives it a lease, or removes it if `policy` is None.
 
-        Raises RaftError if the command fails.
+        The caller must use the offer or give it back. Raises RaftError if the command fails.
         """
         self._loop = self.access.running().loop
         waiter: _Waiter = self._loop.create_future()
@@ -81,15 +85,16 @@ class Workers(Watcher):
             return await waiter
         except asyncio.CancelledError:
             self._waiting.pop(waiter, None)
+            self._has_vacancies = True
             if waiter.done() and not waiter.cancelled() and waiter.exception() is None:
                 self.give_back([waiter.result()])
             self._schedule()
             raise
 
     def give_back(self, offers: list[Offer]) -> None:
-        """Returns jobs that no worker has begun to the front of the queue."""
+        """Returns jobs of one fetch that no worker has begun to the front of the queue."""
         if offers:
-            self._start(self._give_back(offers))
+            offers[0].fetch.give_back(offers)
 
     def skip(self, offer: Offer, error: Exception) -> None:
         """Returns a job that this program can't read. It stays in the queue for a program that can."""
@@ -97,11 +102,11 @@ class Workers(Watcher):
             self._unreadable.clear()  # most of them are gone
         is_first = not self._unreadable
         self._unreadable.add(offer.key)
-        self._start(self._postpone(offer))
+        offer.fetch.give_back([offer], _UNREADABLE_PAUSE)
         if is_first:
             kind = type(error).__name__  # not its text, which may quote the item
             text = f"this program can't read job {offer.key} of the queue {self.queue!r} ({kind}): the job is kept"
-            self.access.running().log(logging.WARNING, text)
+            self._tables.errands.log(logging.WARNING, text)
 
     # ------------------------------------------------------------------ when to fetch
 
@@ -124,13 +129,16 @@ class Workers(Watcher):
         """Fetches as many jobs as are due and wanted. Watches the queue if workers remain."""
         self._is_scheduled = False
         try:
-            self.access.running()
+            engine = self.access.running()
         except RaftError as error:
             _fail(list(self._waiting), error)
             self._waiting.clear()
-        count = self._count_wanted()
-        while count > 0:
-            count -= self._fetch_batch(min(count, _MAX_BATCH))
+        else:
+            if self._has_vacancies and self._waiting:
+                self._fill_vacancies()
+            count = self._count_wanted()
+            while count > 0:
+                count -= self._fetch_batch(min(count, _MAX_BATCH), engine.lease_clock())
         if self._waiting and self._watching is None:
             self._watching = ExitStack()
             for name in (self.names.queue, self.names.held):
@@ -139,9 +147,19 @@ class Workers(Watcher):
             self._watching.close()
             self._watching = None
 
+    def _fill_vacancies(self) -> None:
+        """Lets workers wait for the jobs of those that have given up. Else each short wait would add a command."""
+        for fetch, waiters in self._fetching.items():
+            for at, gone in enumerate(waiters):
+                if gone.done():
+                    if not self._waiting or next(iter(self._waiting.values())) != fetch.policy:
+                        break
+                    waiters[at] = self._waiting.popitem(last=False)[0]
+        self._has_vacancies = any(waiter.done() for waiters in self._fetching.values() for waiter in waiters)
+
     def _count_wanted(self) -> int:
         """Returns for how many waiting workers there is a job."""
-        if not self._waiting or self._tables.is_closing:
+        if not self._waiting or self._undoing or self._tables.is_closing:
             return 0
         if self._unreadable:
             due = len(self._readable(self._asked + len(self._waiting)))
@@ -153,77 +171,109 @@ class Workers(Watcher):
         """Returns the table and key of the first due jobs that are not known to be unreadable."""
         return list(islice((job for job in self._tables.due(self.names) if job[1] not in self._unreadable), count))
 
-    def _fetch_batch(self, count: int) -> int:
+    def _fetch_batch(self, count: int, now: float) -> int:
         """Fetches jobs for up to `count` of the first workers, if they ask alike. Returns their number."""
         policy = next(iter(self._waiting.values()))
         alike = takewhile(lambda each: each[1] == policy, islice(self._waiting.items(), count))
         waiters = [waiter for waiter, _ in alike]
         for waiter in waiters:
             del self._waiting[waiter]
-        self._start(self._serve(waiters, policy, self._asked))
+        fetch = Fetch(self._tables, self.queue, policy, now)
+        self._fetching[fetch] = waiters
+        task = self._loop.create_task(self._serve(fetch, waiters, self._asked))
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
         self._asked += len(waiters)
         return len(waiters)
 
     # ------------------------------------------------------------------ commands
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        task = self._loop.create_task(work)
-        self._tasks[task] = None
-        task.add_done_callback(self._tasks.pop)
-
-    async def _serve(self, waiters: list[_Waiter], policy: RetryPolicy | None, ahead: int) -> None:
+    async def _serve(self, fetch: Fetch, waiters: list[_Waiter], ahead: int) -> None:
         """Gives each waiter a job, or puts it back at the front of the line. Other commands ask for `ahead` jobs."""
+        received = self._take_received() if fetch.policy is None and self._delivering else []
         try:
-            offers = await self._fetch(len(waiters), policy, ahead)
+            if (released := self.released) is not None:
+                jobs = self._readable(ahead + len(waiters))[ahead:]
+                offers = [Offer(fetch, *job) for job in await released.claim(jobs, fetch.policy and fetch.policy.ttl)]
+            else:
+                offers = await fetch.run(len(waiters), received)
         except Exception as error:
+            self._on_fetch_failed(fetch, received, error)
             _fail(waiters, error)
             return
         finally:
             self._asked -= len(waiters)
+            del self._fetching[fetch]
             self._schedule()
+        if offers and fetch.ticket and fetch.policy is None:
+            self._delivering[fetch.ticket] = offers
+            self._remove_receipts_later()
         waiters = [waiter for waiter in waiters if not waiter.done()]
         served = 0 if self._tables.is_closing else min(len(waiters), len(offers))
         for waiter, offer in zip(waiters[:served], offers, strict=False):
             waiter.set_result(offer)
         for waiter in reversed(waiters[served:]):
-            self._waiting[waiter] = policy
+            self._waiting[waiter] = fetch.policy
             self._waiting.move_to_end(waiter, last=False)
-        await self._give_back(offers[served:])
+        if served < len(offers):
+            self.give_back(offers[served:])
 
-    async def _fetch(self, count: int, policy: RetryPolicy | None, ahead: int) -> list[Offer]:
-        sent = self.access.running().lease_clock()
-        if (released := self.released) is not None:
-            claimed = await released.claim(self._readable(ahead + count)[ahead:], policy and policy.ttl)
-            return [Offer(*job, sent) for job in claimed]
-        if policy is None:
-            return [Offer(key, text, 0, sent) for key, text in await self._tables.pop_jobs(self.queue, count)]
-        token, keys = await self._tables.take_jobs(self.queue, count, *policy)
-        taken = self._tables.table(self.names.taken)
-        return [Offer(key, taken[key].text, token, sent) for key in keys if key in taken and taken[key].rev == token]
+    def _on_fetch_failed(self, fetch: Fetch, received: list[str], error: Exception) -> None:
+        if received:
+            self._delivering.update({ticket: [] for ticket in received})
+            self._remove_receipts_later()
+        if fetch.ticket and getattr(error, "may_take_effect", True):
+            self._undoing += 1
+            undoing = self._tables.errands.start(f"give back jobs of the queue {self.queue!r}", fetch.undo)
+            undoing.add_done_callback(self._on_undone)
 
-    async def _give_back(self, offers: list[Offer]) -> None:
-        """Returns jobs that one command has fetched. If that fails, those with a lease come back when it ends."""
-        if not offers:
-            return
-        calls: list[Coroutine[Any, Any, object]]
-        if not offers[0].token:
-            calls = [self._tables.give_back(self.names.queue, offer.key, offer.text) for offer in reversed(offers)]
-        elif (released := self.released) is not None:
-            calls = [released.put_back(*offer[:3], to_front=True) for offer in offers]
-        else:
-            calls = [self._tables.return_jobs(self.queue, [offer.key for offer in offers], offers[0].token, 0.0)]
-        await asyncio.gather(*calls, return_exceptions=True)
+    def _on_undone(self, _: object) -> None:
+        self._undoing -= 1
+        self._schedule()
 
-    async def _postpone(self, offer: Offer) -> None:
-        released = self.released
-        with suppress(RaftError):
-            if not offer.token:
-                table, pause = (self.names.queue, 0.0) if released else (self.names.later, _UNREADABLE_PAUSE)
-                await self._tables.write(table, {}, {offer.key: offer.text}, pause)
-            elif released is not None:
-                await released.put_back(*offer[:3], to_front=False)
-            else:
-                await self._tables.return_jobs(self.queue, [offer.key], offer.token, _UNREADABLE_PAUSE)
+    # ------------------------------------------------------------------ receipts
+
+    def _received(self) -> list[str]:
+        """Returns the tickets whose items have all reached a caller or gone back."""
+        tickets = []
+        for ticket, offers in self._delivering.items():
+            while offers and not offers[-1].is_open:
+                del offers[-1]
+            if not offers:
+                tickets.append(ticket)
+        return tickets
+
+    def _take_received(self) -> list[str]:
+        tickets = self._received()
+        for ticket in tickets:
+            del self._delivering[ticket]
+        return tickets
+
+    def _remove_receipts_later(self) -> None:
+        if self._receipt_timer is None:
+            self._receipt_timer = self._loop.call_later(_RECEIPT_PAUSE, self._remove_receipts)
+
+    def _remove_receipts(self) -> None:
+        if self._receipt_timer is not None:
+            self._receipt_timer.cancel()
+            self._receipt_timer = None
+        with suppress(NodeClosed):
+            self.access.running()
+            if self._received():
+                self._tables.errands.start(f"remove receipts of the queue {self.queue!r}", self._send_received, self)
+            if self._delivering:
+                self._remove_receipts_later()
+
+    async def _send_received(self) -> None:
+        tickets = self._received()
+        await self._tables.write(receipts_of(self.queue), {}, dict.fromkeys(tickets), 0.0)
+        for ticket in tickets:
+            self._delivering.pop(ticket, None)
+
+    @property
+    def _may_hold_items(self) -> bool:
+        """Whether the cluster may have given this process a job that has neither reached a worker nor gone back."""
+        return bool(self._fetching or self._undoing) or len(self._received()) < len(self._delivering)
 
 
 def _fail(waiters: list[_Waiter], error: Exception) -> None:
@@ -238,10 +288,21 @@ async def hand_back(tables: JobTables, timeout: float) -> None:
     Waits for the cluster for up to `timeout` seconds. Locks that are held stay so: a thread may still rely on them.
     """
     tables.is_closing = True
-    tasks = [asyncio.create_task(lease.release()) for lease in tables.waiting_leases]
-    for workers in list(tables.workers.values()):
+    for lease in tables.waiting_leases:
+        lease._abandon()
+    all_workers: list[Workers] = list(tables.workers.values())
+    for workers in all_workers:
         for job in list(workers.jobs.values()):
-            workers._start(job._hand_back())
-        tasks += workers._tasks
-    if tasks:
-        await asyncio.wait(tasks, timeout=timeout)
+            job._hand_back()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout):
+            while any(workers._may_hold_items for workers in all_workers):
+                await asyncio.sleep(0.001)
+            for workers in all_workers:
+                workers._remove_receipts()
+            while tasks := tables.errands.tasks:
+                await asyncio.wait(tasks)
+    for workers in all_workers:
+        if workers._may_hold_items:
+            why = "items that `get` has asked for may be lost, and jobs may lose an attempt"
+            tables.errands.log(logging.WARNING, f"the node closes without an answer on queue {workers.queue!r}: {why}")

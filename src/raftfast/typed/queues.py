@@ -1,27 +1,30 @@
 """The ready-made queue, whose jobs come back if their worker fails.
 
-`queue_tables` has the replicated part, and `queue_workers` fetches jobs for the tasks that wait.
+`queue_tables` has the replicated part. `queue_workers` serves the tasks that wait, by way of `queue_fetches`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain
 from traceback import format_exception_only
 from types import TracebackType
 from typing import Generic, TypeVar
 
+from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import LeaseLost, NodeClosed, RaftError, Rejected
 
-from .containers import TableAccess, Typed, checked_ttl
+from .containers import TableAccess, Typed
 from .fifo import in_order
-from .locks import WITHOUT_LEADER, Held
+from .locks import Held
+from .queue_fetches import Offer
 from .queue_retries import FIRST, LAST, MAX_PAUSE, PAUSE, RetryPolicy
-from .queue_workers import Offer, Workers
+from .queue_tables import lease_text
+from .queue_workers import Workers
 from .tables import Write
 
 __all__ = ["FailedJob", "Job", "SharedQueue"]
@@ -68,13 +71,14 @@ class SharedQueue(Typed[T]):
         self._workers: Workers = known.get(self._queue) or known.setdefault(self._queue, Workers(access, self._queue))
         self._names = self._workers.names
 
-    async def put(self, item: T, *, delay: float = 0.0) -> None:
+    async def put(self, item: T, *, delay: Duration = 0.0) -> None:
         """Appends an item to the queue, or does so after `delay` seconds, never earlier.
 
         With a delay, raises Rejected while a member runs a raftfast older than 0.3.
         """
         text = self._write(item)
-        if not _checked_seconds("delay", delay):
+        delay = checked_seconds("delay", delay, allow_zero=True)
+        if not delay:
             await self._tables.push(self._name, text)
         elif self._access.running().member.next_level >= 3:
             await self._tables.push_later(self._queue, text, delay)
@@ -83,7 +87,12 @@ class SharedQueue(Typed[T]):
 
     @asynccontextmanager
     async def take(
-        self, ttl: float = 10.0, *, max_attempts: int | None = None, pause: float = PAUSE, max_pause: float = MAX_PAUSE
+        self,
+        ttl: Duration = 10.0,
+        *,
+        max_attempts: int | None = None,
+        pause: Duration = PAUSE,
+        max_pause: Duration = MAX_PAUSE,
     ) -> AsyncIterator[Job[T]]:
         """Takes the next due job for the time of the body. Waits until there is one::
 
@@ -101,34 +110,39 @@ class SharedQueue(Typed[T]):
             yield job
 
     async def claim(
-        self, ttl: float, *, max_attempts: int | None = None, pause: float = PAUSE, max_pause: float = MAX_PAUSE
+        self,
+        ttl: Duration,
+        *,
+        max_attempts: int | None = None,
+        pause: Duration = PAUSE,
+        max_pause: Duration = MAX_PAUSE,
     ) -> Job[T]:
         """Waits for a job and takes it. The caller must call the job's `finish`, or use it with `async with`."""
         if max_attempts is not None and not (type(max_attempts) is int and max_attempts > 0):
             raise ValueError(f"max_attempts must be a positive integer or None, not {max_attempts!r}")
-        max_pause = max(_checked_seconds("pause", pause), _checked_seconds("max_pause", max_pause))
-        policy = RetryPolicy(checked_ttl(ttl), max_attempts or 0, pause, max_pause)
+        pause = checked_seconds("pause", pause, allow_zero=True)
+        max_pause = max(pause, checked_seconds("max_pause", max_pause, allow_zero=True))
+        policy = RetryPolicy(checked_seconds("ttl", ttl), max_attempts or 0, pause, max_pause)
         while True:
             try:
                 offer, item = await self._next(policy)
-            except NodeClosed:
-                raise
-            except RaftError:  # for example: no leader. If a job was taken, it comes back when its lease ends.
-                await asyncio.sleep(WITHOUT_LEADER)
+            except RaftError as error:
+                await self._workers.failures.pause_after(error)
                 continue
             job = Job(self._workers, offer, item, policy)
             if job._is_valid() and not self._tables.is_closing:
                 return job
-            job._end_lease()  # the answer came too late: another worker may have the job
-            self._workers.give_back([offer])
+            job._give_back()  # the answer came too late: another worker may have the job
 
     async def get(self) -> T:
         """Removes the next due item and returns it. Waits until there is one.
 
         The item is lost if this process dies before it finishes the work: `take` prevents that. If the wait is
-        cancelled, the item stays in the queue, or is put back at its front.
+        cancelled or fails, the item stays in the queue, or returns to its front once the cluster can be reached.
         """
-        return (await self._next(None))[1]
+        offer, item = await self._next(None)
+        offer.is_open = False
+        return item
 
     async def _next(self, policy: RetryPolicy | None) -> tuple[Offer, T]:
         """Waits for a job that this program can read."""
@@ -138,6 +152,9 @@ class SharedQueue(Typed[T]):
                 return offer, self._read(offer.text)
             except Exception as error:  # a class of the user may raise anything
                 self._workers.skip(offer, error)
+            except BaseException:
+                self._workers.give_back([offer])
+                raise
 
     # ------------------------------------------------------------------ failed jobs
 
@@ -185,12 +202,6 @@ class SharedQueue(Typed[T]):
         return max(0, tables.between_commands(lambda: tables.count_due(names) + len(tables.table(names.later))))
 
 
-def _checked_seconds(name: str, seconds: float) -> float:
-    if not (isinstance(seconds, (int, float)) and 0 <= seconds < math.inf):
-        raise ValueError(f"{name} must be 0 or a positive number of seconds, not {seconds!r}")
-    return float(seconds)
-
-
 class Job(Held, Generic[T]):
     """An item that this worker has taken from a queue. Returned by `SharedQueue.take`.
 
@@ -212,8 +223,9 @@ class Job(Held, Generic[T]):
         self._workers = workers
         self._offer = offer
         self._policy = policy
-        self._keep(offer.sent)
-        workers.jobs[offer.key, offer.token] = self
+        self._is_finishing = False
+        self._keep(offer.fetch.sent)
+        workers.jobs[offer.key, self.token] = self
 
     def _lost(self) -> LeaseLost:
         why = "is given back, as the node closes" if self._access.tables.is_closing else "could not be renewed in time"
@@ -226,7 +238,7 @@ class Job(Held, Generic[T]):
         """Restarts the lease, and sets the pause that follows its end. Returns False if the job was lost."""
         names = self._workers.names
         key = self._offer.key
-        text = "" if self._workers.released else pause
+        text = "" if self._workers.released else lease_text(pause, self._offer.fetch.ticket)
         writes: list[Write] = [(names.taken, {key: self.token}, {}, 0.0), (names.held, {}, {key: text}, ttl)]
         return (await self._access.tables.write_all(writes))[0] is None
 
@@ -236,6 +248,11 @@ class Job(Held, Generic[T]):
         self._stop_renewing()
         self._workers.jobs.pop((self._offer.key, self.token), None)
 
+    def _give_back(self) -> None:
+        """Returns the job, which no worker has begun."""
+        self._end_lease()
+        self._workers.give_back([self._offer])
+
     @property
     def _pause_if_stopped(self) -> str:
         """The pause if the worker is stopped: none. Only the first attempt keeps its place, since a job may hang."""
@@ -243,64 +260,88 @@ class Job(Held, Generic[T]):
             return LAST
         return FIRST if self.attempt == 1 else "0"
 
-    async def _hand_back(self) -> None:
+    def _hand_back(self) -> None:
         """Cancels the body and lets the lease end soon, because the node closes."""
         self._end_lease()
-        with suppress(RaftError):
+        with suppress(NodeClosed):
             self._hold_until(0.0, self._access.running())
-            await self._write_lease(self._pause_if_stopped, min(self._ttl, _CLOSING_TTL))
+        shorten = partial(self._write_lease, self._pause_if_stopped, min(self._ttl, _CLOSING_TTL))
+        self._access.tables.errands.start("give back a job", shorten)
 
     async def finish(self, error: BaseException | None = None) -> None:
         """Removes the job for good, or ends the attempt if the work raised `error`.
 
-        Raises LeaseLost if another worker may have the job.
+        Raises LeaseLost if another worker may have the job. If the wait is cancelled, the node still does it.
         """
         if self._is_inherited:
             return
+        self._is_finishing = True
         if error is not None:
             await self._fail(error)
             return
         try:
             await self._confirm()
-        except BaseException as failure:
+        except asyncio.CancelledError:
+            self._finish_later(None)
+            raise
+        except Exception as failure:
             await self._fail(failure)
             raise
         self._stop_renewing()
         self._workers.jobs.pop((self._offer.key, self.token), None)
 
+    def _finish_later(self, error: BaseException | None) -> None:
+        """Does what `finish` does, without waiting for the cluster."""
+        self._end_lease()
+        send = self._send_confirmation if error is None else self._failure_report(error)
+        self._access.tables.errands.start("finish a job", send)
+
+    def _ensure_finish(self, error: BaseException | None) -> None:
+        """Finishes the job if a thread was interrupted before its call of `finish` began."""
+        if not (self._is_finishing or self._is_inherited):
+            self._finish_later(error)
+
     async def _confirm(self) -> None:
         """Removes the job. Tries again while no other worker can have it."""
-        workers = self._workers
         while True:
             try:
-                if (released := workers.released) is not None:
-                    is_done = await released.confirm(self._offer.key, self.token)
-                else:
-                    is_done = await self._access.tables.confirm_job(workers.queue, self._offer.key, self.token)
-            except NodeClosed:
-                raise
-            except RaftError:
-                self.check()
-                await asyncio.sleep(WITHOUT_LEADER)
-                continue
-            if not is_done:
-                raise self._lost()
-            return
+                is_done = await self._send_confirmation()
+                break
+            except RaftError as error:
+                if not isinstance(error, NodeClosed):
+                    self.check()
+                await self._workers.failures.pause_after(error)
+        if not is_done:
+            raise self._lost()
+
+    def _send_confirmation(self) -> Awaitable[bool]:
+        if (released := self._workers.released) is not None:
+            return released.confirm(self._offer.key, self.token)
+        return self._access.tables.confirm_job(self._workers.queue, self._offer.key, self.token)
 
     async def _fail(self, error: BaseException) -> None:
-        """Ends the attempt. If the cluster can't be reached, the end of the lease does that."""
+        """Ends the attempt. If the cluster can't be reached, the node goes on trying."""
         self._end_lease()
-        workers = self._workers
-        is_stopped = not isinstance(error, Exception) or self._access.tables.is_closing
-        pause = self._pause_if_stopped if is_stopped else self._policy.pause_after(self.attempt)
-        with suppress(RaftError, TimeoutError):
+        try:
             async with asyncio.timeout(self._ttl):
-                if (released := workers.released) is not None:
-                    to_front = is_stopped or isinstance(error, LeaseLost)
-                    await released.put_back(*self._offer[:3], to_front=to_front)
-                else:
-                    text = "".join(format_exception_only(error)).strip()[:_MAX_ERROR_LENGTH]
-                    await self._access.tables.fail_job(workers.queue, self._offer.key, self.token, pause, text)
+                await self._failure_report(error)()
+        except (RaftError, TimeoutError):
+            self._finish_later(error)
+        except asyncio.CancelledError:
+            self._finish_later(error)
+            raise
+
+    def _failure_report(self, error: BaseException) -> Callable[[], Awaitable[None]]:
+        """Returns the call that ends the attempt. Repeating it has no effect."""
+        workers = self._workers
+        offer = self._offer
+        is_stopped = not isinstance(error, Exception) or self._access.tables.is_closing
+        if (released := workers.released) is not None:
+            to_front = is_stopped or isinstance(error, LeaseLost)
+            return partial(released.put_back, offer.key, offer.text, self.token, to_front=to_front)
+        pause = self._pause_if_stopped if is_stopped else self._policy.pause_after(self.attempt)
+        text = "".join(format_exception_only(error)).strip()[:_MAX_ERROR_LENGTH]
+        return partial(self._access.tables.fail_job, workers.queue, offer.key, self.token, pause, text)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
+from datetime import date
 from functools import partial
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
 from raftfast.config import Config
+from raftfast.durations import Duration
 from raftfast.errors import ConfigError
 from raftfast.runtime.engine import Engine
 from raftfast.statemachine import StateMachine
@@ -117,7 +119,7 @@ class Shared(Generic[S]):
         """
         return SharedQueue(self._machine.access(), f"queue:{name}", kind)
 
-    def lock(self, name: str, ttl: float = 10.0) -> Lock:
+    def lock(self, name: str, ttl: Duration = 10.0) -> Lock:
         """Returns the lock `name`, which one task in the cluster can hold at a time::
 
             async with node.lock("report", ttl=10) as lease:
@@ -128,7 +130,12 @@ class Shared(Generic[S]):
         return Lock(self._machine.access(), f"lock:{name}", ttl)
 
     async def singleton(
-        self, name: str, work: Callable[[Lease], Awaitable[None]], ttl: float = 10.0, *, once: str | None = None
+        self,
+        name: str,
+        work: Callable[[Lease], Awaitable[None]],
+        ttl: Duration = 10.0,
+        *,
+        once: str | date | None = None,
     ) -> None:
         """Runs `work` on one member at a time. Call it on every member that may do the work.
 
