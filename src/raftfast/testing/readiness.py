@@ -65,6 +65,10 @@ class ReadinessCheck:
         self._following: dict[tuple[int, int, str, int], _Following] = {}
         self._heard: dict[tuple[str, int], deque[_Contact]] = {}
 
+    def forget_rounds(self) -> None:
+        """Notes that the cluster is restored. Its leaders may use the same terms and rounds again."""
+        self._committed.clear()
+
     def heard(self, node_id: str, term: int) -> Sequence[_Contact]:
         """Returns the last contacts of a member in a term, in virtual time. A leader is in contact with itself."""
         return self._heard.get((node_id, term), ())

@@ -22,7 +22,6 @@ from raftfast.runtime.storage import BackupHead
 
 from .invariants import BrokenInvariant, ClusterTruth
 from .oracles import ShardOracle
-from .readiness import ReadinessCheck
 from .simulated_disk import SimulatedDisk
 
 if TYPE_CHECKING:
@@ -203,7 +202,7 @@ class Restores:
         simulation.workload.start_over()
         truth = checks.truths.pop(simulation.cluster_id or "")
         self._highest = max([self._highest, *truth.command_indexes[-1:]])
-        checks.readiness = ReadinessCheck()
+        checks.readiness.forget_rounds()
         for client in simulation.clients:
             if client.is_up:
                 checks.former_truths.setdefault(client.number, truth)

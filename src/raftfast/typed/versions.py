@@ -92,6 +92,7 @@ class Versions:
                 await self._record()
             elif self._engine.clock() < give_up_at:
                 await asyncio.sleep(_RETRY_SECONDS / 10)
+                self._engine.member.refuse_if_closed()
             else:
                 raise Rejected("the members have agreed on no program: start them with the same state= as this client")
         try:

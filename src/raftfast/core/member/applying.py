@@ -78,12 +78,12 @@ class Applier:
         apply = None if context.state_machine is None else context.state_machine.apply
         first = raft.last_applied + 1
         ahead = context.ahead.index
-        if first <= ahead and context.cluster_id != context.ahead.cluster_id:
-            raise InvariantViolation("the folder belongs to another cluster than the state of this process")
         boundary = raft.log.boundary_index
-        more_may_follow = False
+        more_may_follow = first <= ahead
         last = raft.last_applied
         end = min(raft.commit_index, last + _MAX_ENTRIES_PER_RUN, self._callback_index) + 1
+        if first <= ahead:  # no command may reach the inherited state before its history is checked
+            end = min(end, ahead + 1)
         for line in raft.log.lines(first, max(first, end)):  # an installed snapshot may be newer than `_callback_index`
             if last >= first and (self.deferred or is_over(now)):
                 break
@@ -122,6 +122,8 @@ class Applier:
                 more_may_follow = True  # commands may have moved to a new session, and later ones must wait behind them
             elif client_id is not None:
                 proposals.pending.succeed(key, outcome, now)
+        if first <= ahead:
+            context.ahead.check(context.cluster_id, context.state.lineage, last)
         raft.on_applied(last)
         if last >= self._callback_index:
             self._call_if_due()

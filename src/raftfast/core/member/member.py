@@ -569,6 +569,7 @@ class Member(Context):
 
     def installed_state(self, state: ClusterState, sessions: Sessions) -> None:
         """Replaces the applied state, and closes the links of nodes that are not in the new one."""
+        self.ahead.check(self.cluster_id, state.lineage, self.raft.last_applied)
         gone = sorted(self.state.nodes.keys() - state.nodes.keys())  # sorted, so that all processes use the same order
         self.state = state
         self.sessions = sessions
@@ -660,7 +661,7 @@ class Member(Context):
         if raft.leader_id is not None and self.phase.is_inside:
             proposals.on_leader(raft.current_term, raft.leader_id)
         proposals.admit_waiting(now)
-        if not proposals.has_unsent:
+        if not proposals.has_unsent or raft.last_applied < self.ahead.index:  # they may be meant for another history
             return
         if self.leader.appends_now:
             self.leader.append_commands(proposals.take_unsent(raft.current_term, now), now)

@@ -32,7 +32,12 @@ def steady_path(member: Member) -> LeaderPath | FollowerPath | None:
     links = member.links
     if not raft.is_steady or raft.last_applied != raft.commit_index or proposals.low_disk_reason:
         return None
-    if proposals.has_backlog or proposals.keeps_calls_apart or not member.barriers.is_idle:
+    if (
+        raft.last_applied < member.ahead.index
+        or proposals.has_backlog
+        or proposals.keeps_calls_apart
+        or not member.barriers.is_idle
+    ):
         return None
     if member.snapshot_receiver.is_busy or member.store_waiters or member.meetings.kept:
         return None

@@ -1,0 +1,176 @@
+"""Clients and take-overs across a restore, step by step. Each story also shows that the simulator finds the fault."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+from worlds import SETTINGS
+
+from raftfast.core.metadata import lineage
+from raftfast.core.metadata.lineage import Lineage
+from raftfast.testing import CALM, SimulationFailure, restores
+from raftfast.testing.client_runs import ClientSimulation, SimulatedClient
+from raftfast.testing.process import SimulatedNode
+
+T = SETTINGS.node_timeout
+
+
+class Story(ClientSimulation):
+    """Three nodes and one client, without random faults."""
+
+    takes_over: SimulatedNode | None = None
+
+    def __init__(self) -> None:
+        super().__init__(1, 3, clients=1, config=replace(SETTINGS, trim_keep=64), faults=CALM, by_name=True)
+
+        self.form()
+        self.client: SimulatedClient = self.clients[0]
+        self.write(3)
+
+    def _disturb(self) -> None:
+        pass
+
+    def successor_of(self, node, origin):
+        if node is not self.takes_over:
+            return None
+        self.client.home = node
+        for _ in range(50):  # a take-over is a matter of chance
+            if self.client.is_up and (successor := super().successor_of(node, origin)):
+                return successor
+        return None
+
+    def write(self, count: int) -> None:
+        """Waits for a leader, and has it commit some commands."""
+        assert self.run_until(self.leader, 20 * T)
+        self.run_for(T)
+        for _ in range(count):
+            self.propose(self.leader(), self.workload.new_command())
+            self.run_for(0.05)
+        self.run_for(T)
+
+    def restart_all(self) -> None:
+        for node in self.nodes:
+            node.crash()
+        for node in self.nodes:
+            node.start()
+
+    def go_astray(self) -> restores.Copies:
+        """Copies the folders, and goes on in a new term. The copies will use that term too."""
+        copies = self.restores.copy_folders()
+        self.restart_all()
+        self.write(10)
+        return copies
+
+
+def client_returns(writes: int) -> Story:
+    story = Story()
+    copies = story.go_astray()
+    log = story.client.member.raft.log
+    story.client.pause(1000 * T)
+    story.restores.put_back(copies)
+    story.write(writes)
+    raft = story.leader().member.raft
+    assert raft.current_term == log.last_term
+    assert (raft.last_applied > log.last_index) == (writes > 10)
+    story.client.recover()
+    story.read(story.client)
+    story.run_for(10 * T)
+    return story
+
+
+def client_takes_over(writes: int, *, by_snapshot: bool = False) -> Story:
+    """The client's own node is the last to start."""
+    story = Story()
+    copies = story.go_astray()
+    story.network.block((story.client.number, node.number) for node in story.nodes)
+    story.restores.put_back(copies)
+    home = story.nodes[0]
+    home.life += 1
+    story.write(writes)
+    for node in story.nodes if by_snapshot else ():
+        node.trim()
+    pending = story.propose(story.client, story.workload.new_command())
+    story.takes_over = home
+    home.start()
+    assert home.member.ahead.index > home.member.raft.last_applied
+    story.read(home)
+    story.run_for(10 * T)
+    assert pending.number not in story.workload.truth.commands
+    return story
+
+
+STORIES = {
+    "client is ahead": lambda: client_returns(2),
+    "cluster has passed the client": lambda: client_returns(20),
+    "take-over is ahead": lambda: client_takes_over(2),
+    "cluster has passed the take-over": lambda: client_takes_over(20),
+    "take-over gets an older snapshot": lambda: client_takes_over(2, by_snapshot=True),
+}
+
+
+@pytest.mark.parametrize("tell", STORIES.values(), ids=STORIES)
+def test_process_with_a_copy_of_another_history_ends(tell: Callable[[], Story]) -> None:
+    story = tell()
+    assert story.restores.ended == 1
+    story.heal()
+    story.converge()
+
+
+def test_take_over_ends_although_a_newer_snapshot_replaces_its_copy() -> None:
+    assert client_takes_over(20, by_snapshot=True).restores.ended == 1
+
+
+@pytest.mark.parametrize("tell", STORIES.values(), ids=STORIES)
+def test_simulator_finds_mixed_histories(tell: Callable[[], Story], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Lineage, "contradicts", lambda own, other, index: False)
+    with pytest.raises(SimulationFailure, match=r"another state than|differs from|a read at index|other commands"):
+        tell()
+
+
+def test_client_that_has_seen_nothing_since_the_copies_goes_on() -> None:
+    story = Story()
+    story.client.pause(1000 * T)
+    story.restores.put_back(story.go_astray())
+    story.write(5)
+    life = story.client.life
+    story.heal()
+    story.converge()
+    assert (story.restores.ended, story.client.life) == (0, life)
+
+
+def test_client_loads_a_snapshot_if_its_stamp_was_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lineage, "MAX_STAMPS", 2)
+    story = Story()
+    client = story.client.member
+    story.client.pause(1000 * T)
+    for _ in range(2):
+        story.restart_all()
+        story.write(0)
+    assert story.leader().member.raft.log.boundary_index <= client.raft.last_applied
+    story.heal()
+    story.converge()
+    assert story.client.member is client
+    assert client.counters["snapshots_installed"] == 2
+
+
+def restore_twice() -> Story:
+    story = Story()
+    backup = story.restores.write_backup()
+    for _ in range(2):
+        story.write(5)
+        story.restores.restore_backup(backup)
+    story.heal()
+    story.converge()
+    return story
+
+
+def test_client_ends_after_a_restore_from_a_backup() -> None:
+    assert restore_twice().restores.ended == 1
+
+
+def test_simulator_finds_numbers_that_are_used_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(restores, "renumbered", lambda app, index, now: app)
+    with pytest.raises(SimulationFailure, match="after a restore, but"):
+        restore_twice()
