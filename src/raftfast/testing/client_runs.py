@@ -136,7 +136,7 @@ class ClientSimulation(Simulation):
         return self.nodes[-1]
 
     def run(self, duration: float | None = None) -> None:
-        self._has_restores = False
+        self._has_restores = self.rng.random() < 0.5
         super().run(duration)
 
     def form(self) -> None:
