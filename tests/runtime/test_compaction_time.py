@@ -1,0 +1,57 @@
+"""A compaction is also due by the time that applying has taken, because a start would spend that time again."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftfast.runtime import compaction
+from wiring import Commands, Host, Wiring
+
+SECONDS = 0.05
+"""How long a command takes on the world's clock."""
+
+
+def slow_member() -> Host:
+    class Slow(Commands):
+        def apply(self, index: int, command: bytes) -> bytes:
+            world.now += SECONDS
+            return super().apply(index, command)
+
+    world = Wiring("a", machine=Slow)
+    world.run(0.1)
+    return world["a"]
+
+
+def write(host: Host, count: int) -> int:
+    """Applies commands one by one. Returns the most entries that a start would have repeated meanwhile."""
+    most = 0
+    for _ in range(count):
+        host.wiring.done(host.propose(b"x"))
+        host.wiring.run(0.02)
+        most = max(most, len(host.disk.lines))
+    return most
+
+
+def test_log_that_is_short_in_bytes_is_compacted_once_it_took_seconds_to_apply() -> None:
+    assert 3.0 <= SECONDS * write(slow_member(), 200) < 3.5
+
+
+def test_start_that_has_repeated_a_slow_log_compacts_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    host = slow_member()
+    with monkeypatch.context() as patch:
+        patch.setattr(compaction, "_MAX_REPLAY_SECONDS", float("inf"))  # as an earlier release has left it
+        assert write(host, 100) > 100
+    host.crash()
+    host.start()
+    host.wiring.until(lambda: len(host.disk.lines) < 60)
+
+
+def test_state_that_takes_long_to_store_is_stored_less_often() -> None:
+    host = slow_member()
+    write(host, 1)
+    host.disk_held = True
+    assert host.driver.compaction.start()
+    host.wiring.run(2.0)
+    host.disk_held = False
+    host.wiring.run(0.1)
+    assert 8.0 <= SECONDS * write(host, 200) < 9.5
