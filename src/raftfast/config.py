@@ -150,7 +150,7 @@ class Config:
     disk_reserve_bytes: int = 64 << 20
     """Free disk space, in bytes, that the node keeps in reserve in addition to what its next rewrite needs.
 
-    Below it, commands are refused. 0 disables the check.
+    Below it, a leader hands over. If no majority has that space, commands are refused. 0 disables the check.
     """
 
     require_full_coverage: bool = True

@@ -107,7 +107,7 @@ class CommandFailed(RaftError):
 class Rejected(RaftError):
     """The command was refused, and has no effect (PROTOCOL 6.4).
 
-    It is refused again until the cause is gone: for example, a member runs an older program, or the leader's disk is
+    It is refused again until the cause is gone: for example, a member runs an older program, or too many disks are
     nearly full.
     """
 
@@ -173,8 +173,8 @@ class NotLinearizable(RaftError):
 class StorageError(RaftError):
     """The node's folder can't be used: it is locked, read-only, full, failing or damaged.
 
-    The message names the file and the reason. Commands raise this error too, without any effect, while the disk is
-    nearly full.
+    The message names the file and the reason. Commands raise this error too, without any effect, while too many disks
+    are nearly full.
     """
 
 

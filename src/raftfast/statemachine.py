@@ -50,11 +50,10 @@ class StateMachine(ABC):
         """
 
     def makes_room(self, command: bytes) -> bool:
-        """Returns whether the command can only make the state smaller, as a deletion does.
+        """Returns whether the command makes the state smaller, as a deletion does, or is a small step towards that.
 
-        Such commands are accepted even if the disk is short of space. The space is freed if `snapshot_bytes` is
-        implemented too. The method must be cheap, and must neither change the state nor raise, whatever the command
-        contains.
+        Such commands are accepted even if the disks are short of space. The method must be cheap, and must neither
+        change the state nor raise, whatever the command contains.
         """
         return False
 

@@ -284,7 +284,7 @@ class Node(MembershipCalls, Shared[S]):
 
         Faster than `propose`, because it creates no task. If it raises, nothing was proposed: Busy, EntryError,
         Rejected, StorageError, NodeClosed, or ConfigError if the node has no `state_machine`. The future raises
-        `CommandFailed`, `Dropped`, `Rejected`, `UnknownOutcome` or `NodeClosed` (PROTOCOL 6).
+        `CommandFailed`, `Dropped`, `Rejected`, `StorageError`, `UnknownOutcome` or `NodeClosed` (PROTOCOL 6).
         """
         try:
             return self._run.submit(command)

@@ -36,7 +36,7 @@ class Proposer:
             return self.enqueue([command], as_list=False)[0]
 
     def submit_despite_low_disk(self, command: bytes, error: StorageError) -> asyncio.Future[bytes | None]:
-        """Proposes a command although the disk is almost full, if the command frees space. Raises `error` otherwise."""
+        """Proposes a command although disks are almost full, if it may use the reserve. Raises `error` otherwise."""
         engine = self._running()
         if not engine.member.frees_disk_space(command):
             raise error

@@ -34,7 +34,8 @@ class Faults:
     - `half_open`: a link stays open but delivers nothing.
     - `slow_link`: the links of a node have little bandwidth for a while, and sometimes a small send buffer.
     - `slow_disk`, `stalled_disk`: a disk is slow, or does not respond for a while.
-    - `failing_disk`, `full_disk`: a write fails and the node stops, or the disk has little space left.
+    - `failing_disk`: a write fails, and the node stops.
+    - `full_disk`: another program fills a disk for a while. In a run with this fault, all disks have a size.
     - `transfer`: a leader is asked to hand over leadership.
     - `voter_change`: a voter is added or removed.
     - `forget`, `join`: a node is forgotten, or a new one joins.
