@@ -26,3 +26,5 @@ class since:
     """The first entry of each leader has a random stamp, which tells histories apart (PROTOCOL 18)."""
     TICKETS: Final = 4
     """A queue remembers what it gave to each fetch, so that a process can undo one (`typed/queue_fetches.py`)."""
+    WHOLE_VALUES: Final = 4
+    """Commands get private attributes, rows of SQLModel and members of enums as they were written (docs/values.md)."""

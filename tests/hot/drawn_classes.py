@@ -179,7 +179,7 @@ def _refuse(record: Any, *_: Any) -> None:
         raise ValueError("refused")
 
 
-class _Field(NamedTuple):
+class Field(NamedTuple):
     name: str
     hint: Any
     factory: Callable[[], Any] | None
@@ -188,7 +188,7 @@ class _Field(NamedTuple):
 
 
 def _class(
-    name: str, bases: tuple[Any, ...], fields: list[_Field], field: Any, body: dict[str, Any], **more: Any
+    name: str, bases: tuple[Any, ...], fields: list[Field], field: Any, body: dict[str, Any], **more: Any
 ) -> Any:
     body["__annotations__"] = {each.name: each.hint for each in fields}
     for each in fields:
@@ -197,30 +197,30 @@ def _class(
     return types.new_class(name, bases, more, lambda namespace: namespace.update(body, __module__=__name__))
 
 
-def _dataclass(name: str, fields: list[_Field], hook: Any, decorate: Any = dataclasses.dataclass) -> Any:
+def _dataclass(name: str, fields: list[Field], hook: Any, decorate: Any = dataclasses.dataclass) -> Any:
     body = {"__post_init__": hook} if hook else {}
     return decorate(_class(name, (), fields, lambda factory: dataclasses.field(default_factory=factory), body))
 
 
-def _model(name: str, fields: list[_Field], hook: Any) -> Any:
+def _model(name: str, fields: list[Field], hook: Any) -> Any:
     body = {"model_config": {"arbitrary_types_allowed": True}, **({"model_post_init": hook} if hook else {})}
     return _class(name, (pydantic.BaseModel,), fields, lambda factory: pydantic.Field(default_factory=factory), body)
 
 
-def _attrs(name: str, fields: list[_Field], hook: Any) -> Any:
+def _attrs(name: str, fields: list[Field], hook: Any) -> Any:
     return attrs.frozen(_class(name, (), fields, attrs.Factory, {"__attrs_post_init__": hook} if hook else {}))
 
 
-def _struct(name: str, fields: list[_Field], hook: Any) -> Any:
+def _struct(name: str, fields: list[Field], hook: Any) -> Any:
     body = {"__post_init__": hook} if hook else {}
     return _class(name, (msgspec.Struct,), fields, lambda factory: msgspec.field(default_factory=factory), body)
 
 
-def _named_tuple(name: str, fields: list[_Field], _: Any) -> Any:
+def _named_tuple(name: str, fields: list[Field], _: Any) -> Any:
     return _class(name, (NamedTuple,), fields, lambda factory: factory(), {})
 
 
-def _typed_dict(name: str, fields: list[_Field], _: Any) -> Any:
+def _typed_dict(name: str, fields: list[Field], _: Any) -> Any:
     return TypedDict(name, {each.name: NotRequired[each.hint] if each.factory else each.hint for each in fields})
 
 
@@ -251,7 +251,7 @@ def records(draw: st.DrawFn, inner: st.SearchStrategy[Drawn], name: str = "Recor
     classes = []
     for release, count in enumerate((old, len(kinds))):
         fields = [
-            _Field(f"f{at}", kinds[at].hints[release], default and _factory(default, release), static[at])
+            Field(f"f{at}", kinds[at].hints[release], default and _factory(default, release), static[at])
             for at, default in enumerate(defaults[:count])
         ]
         classes.append(library(name, fields, hook))

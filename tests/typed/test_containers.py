@@ -419,5 +419,5 @@ def test_ready_made_types_are_refused_on_a_node_with_a_state_machine(tmp_path: P
         Node(tmp_path, state_machine=Journal()).counter("visits")
     with pytest.raises(ConfigError, match="a node with state_machine= has no ready-made types"):
         Node(tmp_path, state_machine=None).counter("visits")
-    with pytest.raises(TypeError, match="object is not a supported type"):
-        Node(tmp_path).dict("things", object)
+    with pytest.raises(TypeError, match="complex is not a supported type"):
+        Node(tmp_path).dict("things", complex)

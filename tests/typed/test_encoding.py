@@ -118,7 +118,7 @@ def test_a_value_of_another_type_is_refused(hint: Any, value: Any, reason: str) 
         form_of(hint).write(value)
 
 
-@pytest.mark.parametrize("hint", [object, complex, list[object], int | complex, Sequence[int]], ids=str)
+@pytest.mark.parametrize("hint", [complex, int | complex, Sequence[complex]], ids=str)
 def test_unsupported_type_is_refused_before_any_value_is_written(hint: Any) -> None:
     with pytest.raises(TypeError, match=r"not (a )?supported"):
         form_of(hint)

@@ -318,7 +318,7 @@ def variable_arguments() -> type[State]:
 
 def unsupported_type() -> type[State]:
     class Bad(State):
-        thing: object
+        thing: complex
 
     return Bad
 
@@ -353,7 +353,7 @@ def snapshot_without_restore() -> type[State]:
         (argument_without_hint, "Bad.add: n needs a type hint"),
         (result_without_hint, "Bad.add: its return value needs a type hint"),
         (variable_arguments, "Bad.add: n must be a plain argument"),
-        (unsupported_type, "Bad.thing: object is not a supported type"),
+        (unsupported_type, "Bad.thing: complex is not a supported type"),
         (no_initial_value, "Bad.user needs an initial value"),
         (reserved_name, "Bad.restore: State itself uses this name"),
     ],

@@ -256,14 +256,6 @@ def test_nesting_has_a_limit_that_needs_no_deep_recursion(form: Any) -> None:
             form(Any).decode("[" * count + "]" * count)
 
 
-def test_classes_that_all_contain_each_other_are_refused() -> None:
-    classes = [make_dataclass(f"C{at}", [(f"f{n}", int) for n in range(12)]) for at in range(12)]
-    for each in classes:
-        each.__annotations__.update({f"f{n}": list[other] for n, other in enumerate(classes)})
-    with pytest.raises(TypeError, match="too many records contain each other"):
-        form_of(classes[0])
-
-
 def test_large_containers_inside_others_are_written_and_read_in_steps(form: Any) -> None:
     counted = itertools.count()
     row = make_dataclass("Row", [("n", int)], namespace={"__post_init__": lambda _: next(counted)})

@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from raftfast.node.access import Access
+from raftfast.typed.library_types import masked, masked_command
 from raftfast.typed.queue_tables import JobTables, Names, names_of
 
 from .backup import fetch_from_bus
@@ -26,8 +27,9 @@ _LEVELS = {"state": 2, "later_commands": 1, "dicts": 2, "sets": 2, "counters": 1
 
 @click.command("dump")
 @click.argument("source", metavar="[HOST:PORT|FOLDER|BACKUP]", required=False)
+@click.option("--show-secrets", is_flag=True, help="Print the values of SecretStr and the like, and not stars.")
 @access_options
-def command(source: str | None, access: Access) -> int:
+def command(source: str | None, show_secrets: bool, access: Access) -> int:
     """Print a service's state, dicts, sets, counters, locks and queues as JSON.
 
     HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS, or that of RAFTFAST_DIR. The output
@@ -43,7 +45,8 @@ def command(source: str | None, access: Access) -> int:
             backup = Path(folder, "backup")
             fetch_from_bus(bus, address, str(backup))
             stored = read_stored(backup, address)
-    sys.stdout.writelines(_pieces(_contents(stored), "", 1))
+    contents = _contents(stored)
+    sys.stdout.writelines(_pieces(contents if show_secrets else _without_secrets(contents), "", 1))
     click.echo()
     return 0
 
@@ -70,6 +73,12 @@ def _contents(stored: Stored) -> dict[str, Any]:
             parts["queues"][name] = _jobs(tables, name)
     found = {"state": stored.state(), "later_commands": stored.later_commands, **parts}
     return {"index": stored.index, **{name: part for name, part in found.items() if part}}
+
+
+def _without_secrets(contents: dict[str, Any]) -> Any:
+    if "later_commands" in contents:
+        contents["later_commands"] = [masked_command(each) for each in contents["later_commands"]]
+    return masked(contents)
 
 
 def _jobs(tables: JobTables, queue: str) -> dict[str, list[dict[str, Any]]]:

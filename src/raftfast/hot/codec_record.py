@@ -20,10 +20,19 @@ from .codec_shapes import (
     quoted,
 )
 
-__all__ = ["MARK", "Adapter", "FieldRule", "RecordField", "RecordShape"]
+__all__ = ["EXTRA", "FIELDS_SET", "MARK", "Adapter", "FieldRule", "RecordField", "RecordShape"]
 
 MARK = "?"
 """Ends the stored name of a field that is at its default. A program that lacks the field may skip it."""
+
+FIELDS_SET = "__fields_set__" + MARK
+"""Stores which fields of a pydantic model a caller has set, for `exclude_unset`. None means all of them.
+
+Any reader may skip it, so that a model can take the place of a dataclass in an update.
+"""
+
+EXTRA = "__extra__"
+"""Stores the extra fields of a pydantic model."""
 
 _set = object.__setattr__
 
@@ -160,7 +169,7 @@ class RecordShape(Shape):
 
     def skip(self, key: str, stored: Any) -> None:
         """Raises Unreadable unless a field that this program lacks is at its default."""
-        is_marked = key.endswith(MARK) and not self.adapter.is_dict
+        is_marked = key.endswith(MARK) and (not self.adapter.is_dict or key in (FIELDS_SET, EXTRA + MARK))
         if not is_marked and self._known.get(key, [])[1:] != [stored]:
             raise Unreadable(f"has {self.name}.{key:.80}, which this version of the program lacks")
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Callable, Iterable
+from enum import Enum
 from functools import cached_property
 from json.encoder import encode_basestring
 from json.scanner import make_scanner
@@ -36,7 +37,6 @@ __all__ = [
     "TooDeep",
     "TooLarge",
     "TupleShape",
-    "UnionShape",
     "Unreadable",
     "packed",
     "parsed",
@@ -97,10 +97,12 @@ class TooDeep(Refused):
 class SizeBudget:
     """Counts down the characters that a text may still have. It counts too few, never too many."""
 
-    __slots__ = ("left",)
+    __slots__ = ("coerced", "left")
 
     def __init__(self, left: float = math.inf) -> None:
         self.left = left
+        self.coerced = 0
+        """The number of values so far that will be read as another type, such as a `str` for a `StrEnum`."""
 
     def open(self, count: int, depth: int) -> None:
         """Accounts for an array or object of `count` items."""
@@ -156,6 +158,8 @@ class Shape:
     """The name of the type. It also tells the alternatives of a union apart, so it is stored."""
     kinds: tuple[type, ...] = ()
     """The classes of the values that are read."""
+    other_kinds: tuple[type, ...] = ()
+    """Further classes that it writes. A union tries its other alternatives first for them."""
     as_is: type | None = None
     """The class of parsed values that `read` returns as they are."""
 
@@ -199,6 +203,7 @@ class ScalarShape(Shape):
             if not isinstance(value, self._accepted):
                 raise Refused(must_be(self.name, value))
             kind = next(each for each in (bool, int, float, str) if isinstance(value, each))
+            budget.coerced += kind is not type(value)
         if kind is str:
             budget.left -= len(value)
             if budget.left < 0:
@@ -255,10 +260,18 @@ class TextShape(Shape):
 class ChoiceShape(Shape):
     """One of a fixed set of values: a member of an enum, or a literal."""
 
-    def __init__(self, name: str, head: str, choices: list[tuple[Any, Any]], known: list[Any] | None = None) -> None:
+    def __init__(
+        self,
+        name: str,
+        head: str,
+        choices: list[tuple[Any, Any]],
+        known: list[Any] | None = None,
+        variants: Iterable[tuple[Any, Any, str]] = (),
+    ) -> None:
         """`choices` has each value with the JSON scalar that stands for it.
 
-        With `known`, raises Lacking for a value whose scalar is not in it.
+        With `known`, raises Lacking for a value whose scalar is not in it. `variants` has the values that this scalar
+        would not give back, each with the scalar and with the string that is stored in its place.
         """
         self.name = name
         self.head = head
@@ -267,25 +280,37 @@ class ChoiceShape(Shape):
         self.known = known
         self.kinds = tuple({type(value): None for value, _ in choices})
         self._values = {(type(stored), stored): value for value, stored in choices}
-        self._exact = {(type(value), value): stored for value, stored in choices}
-        self._equal = dict(choices)
+        self._exact = {_key_of(value): (stored, stored) for value, stored in choices}
+        self._equal = {value: (stored, stored) for value, stored in choices if type(value).__hash__ is not None}
+        for value, stored, text in variants:
+            self._values[str, text] = value
+            self._exact[_key_of(value)] = (stored, text)
+            self.other_kinds += (type(value),)
 
     def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         try:
-            exact = (type(value), value)
-            stored = self._exact[exact] if exact in self._exact else self._equal[value]
+            found = self._exact.get(_key_of(value))
+            budget.coerced += found is None
+            choice, stored = found or self._equal[value]
         except (KeyError, TypeError):
             reason = "is missing" if value is ABSENT else f"must be one of {self.name}, not {value!r:.80}"
             raise Refused(reason, ValueError) from None
-        if self.known is not None and stored not in self.known:
-            raise Lacking(f"{self.name}.{stored}" if self.head == "enum" else repr(value))
+        if self.known is not None and choice not in self.known:
+            raise Lacking(f"{self.name}.{choice}" if self.head == "enum" else repr(value))
         return quoted(stored) if type(stored) is str else json.dumps(stored)
 
     def read(self, stored: Any, depth: int) -> Any:
         try:
             return self._values[type(stored), stored]
-        except (KeyError, TypeError):
+        except KeyError:
             raise Unreadable(f"{stored!r:.80} is not one of {self.name}") from None
+        except TypeError:  # a list or a dict, which may hold a secret
+            raise Unreadable(must_be(f"one of {self.name}", stored)) from None
+
+
+def _key_of(value: Any) -> tuple[type, Any]:
+    """Returns what tells a choice from all others. The member of an enum may have no hash."""
+    return type(value), value._name_ if isinstance(value, Enum) else value
 
 
 # -- containers --------------------------------------------------------------------------------------------------------
@@ -466,71 +491,6 @@ class OptionalShape(Shape):
         return super().keep(value, depth) if value is None else self.inner.keep(value, depth)
 
 
-class UnionShape(Shape):
-    """A value of one of several types, stored as the name of that type and the value."""
-
-    def __init__(self, alternatives: list[Shape], known: list[str] | None = None) -> None:
-        """With `known`, raises Lacking for a value whose type is not named in it."""
-        self.alternatives = {each.name: each for each in sorted(alternatives, key=lambda each: each.name)}
-        self.name = "|".join(self.alternatives)
-        self._known = known
-        self._by_kind: dict[type, list[Shape]] = {}
-        for each in self.alternatives.values():
-            for kind in each.kinds:
-                self._by_kind.setdefault(kind, []).append(each)
-        if float in self._by_kind:
-            self._by_kind.setdefault(int, []).extend(self._by_kind[float])
-        if int in self._by_kind:
-            self._by_kind.setdefault(bool, []).extend(each for each in self._by_kind[int] if type(each) is ScalarShape)
-
-    def candidates(self, value: Any) -> list[Shape]:
-        """Returns the alternatives that read values of this class."""
-        if type(value) not in self._by_kind:
-            raise Refused(must_be(" or ".join(self.alternatives), value))
-        return self._by_kind[type(value)]
-
-    def opening(self, alternative: Shape) -> str:
-        """Returns the text in front of a value."""
-        if self._known is not None and alternative.name not in self._known:
-            raise Lacking(alternative.name)
-        return f"[{quoted(alternative.name)},"
-
-    def choose(self, value: Any, depth: int, budget: SizeBudget) -> tuple[Shape, str]:
-        """Returns the first alternative that can write a value, and the text."""
-        furthest = None
-        for each in self.candidates(value):
-            try:
-                return each, each.write(value, depth, budget)
-            except TooDeep:
-                raise
-            except Refused as refused:
-                if furthest is None or len(refused.path) > len(furthest.path):
-                    furthest = refused
-        raise furthest or Refused(must_be(" or ".join(self.alternatives), value))
-
-    def named(self, name: Any) -> Shape:
-        """Returns the alternative with a stored name."""
-        if type(name) is not str or name not in self.alternatives:
-            raise Unreadable(f"has the type {name!s:.80}, which this version of the program lacks")
-        return self.alternatives[name]
-
-    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
-        budget.open(2, depth)
-        alternative, text = self.choose(value, depth - 1, budget)
-        return f"{self.opening(alternative)}{text}]"
-
-    def read(self, stored: Any, depth: int) -> Any:
-        check_opened(stored, list, self.name, depth)
-        if len(stored) != 2:
-            raise Malformed(f"must be {self.name}")
-        return self.named(stored[0]).read(stored[1], depth - 1)
-
-    def keep(self, value: Any, depth: int) -> Restore:
-        found = self.candidates(value)
-        alternative = found[0] if len(found) == 1 else self.choose(value, depth - 1, SizeBudget())[0]
-        return alternative.keep(value, depth - 1)
-
-
 class JsonShape(Shape):
     """Any value that JSON has. Subclasses and tuples are refused, because they would be read as another type."""
 
@@ -585,7 +545,7 @@ class ConvertedShape(Shape):
 
     def converted(self, value: Any) -> Any:
         """Returns the value that is stored in place of `value`."""
-        if type(value) is not self.kind:
+        if type(value) is not self.kind and type(value) not in self.other_kinds:
             raise Refused(must_be(self.kind.__name__, value))
         return self.down(value)
 

@@ -28,11 +28,10 @@ from raftfast.hot.codec_shapes import (
     Shape,
     SizeBudget,
     TupleShape,
-    UnionShape,
 )
+from raftfast.hot.codec_unions import UnionShape
 from raftfast.typed.builtin_types import Flags
 from raftfast.typed.encoding import MAX_DEPTH, Form, form_of
-from raftfast.typed.hints import HOOKS
 from raftfast.typed.state import State
 
 __all__ = ["commands_of", "value_of"]
@@ -110,6 +109,7 @@ def value_of(hint: Any, rng: Random) -> Any:
 class _Drawing:
     def __init__(self, form: Form, rng: Random) -> None:
         self._records = form.builder.records
+        self._hooks = form.builder.hooks
         self._rng = rng
 
     def value(self, shape: Shape, depth: int) -> Any:
@@ -165,7 +165,7 @@ class _Drawing:
         return shape.make(values, MAX_DEPTH)
 
     def _hooked(self, shape: ConvertedShape, depth: int) -> Any:
-        examples = HOOKS[shape.kind].examples
+        examples = self._hooks[shape].examples
         if examples:
             return self._rng.choice(examples)
         for _ in range(_MAX_TRIES):

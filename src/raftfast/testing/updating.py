@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, cast
 
-from raftfast.typed.program import Program, with_recorded_defaults
-from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
+from raftfast.typed.encoding import Form, form_of, packed
+from raftfast.typed.program import Changed, Program, is_same, with_recorded_defaults
+from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router, state_command
 from raftfast.typed.state import State
 from raftfast.typed.tables import Tables
+from raftfast.typed.trees import common_tree
 
 from .drawing import commands_of
 
@@ -30,19 +33,20 @@ class RollingUpdate:
         self._simulation = simulation
         self._versions = [old]
         """The versions with which a node may start."""
+        self._old = old
         self._new = new
-        self.last_machine = partial(_router_of, new)
+        self.last_machine = partial(_router_of, old, new)
         """Returns the state machine of a node after the update."""
         self._is_finished = False
         """Whether all nodes run the new version."""
         self._commands = {False: commands_of(old), True: commands_of(new)}
         self._old_program = _program_of(old)
-        _router_of(new).own._inner.forms.check_additions(self._old_program)  # type: ignore[union-attr]
+        Router(new()).own._inner.forms.check_additions(self._old_program)  # type: ignore[union-attr]
         self._new_program = with_recorded_defaults(_program_of(new), self._old_program)
 
     def new_machine(self) -> Router:
         """Returns the state machine of a node that starts."""
-        return Router(self._simulation.rng.choice(self._versions)())
+        return _router_of(self._old, self._simulation.rng.choice(self._versions))
 
     def command(self, rng: Random) -> bytes:
         """Draws a command of the version that the cluster has agreed on, or has it agree on the next one."""
@@ -80,8 +84,38 @@ class RollingUpdate:
         simulation.run_for(10 * timeout)
 
 
-def _router_of(new: Callable[[], State]) -> Router:
-    return Router(new())
+class _Comparable(Router):
+    """Until the cluster has agreed on the new program, its answers have only what the old one has.
+
+    A record that a command returns may have gained a field. Each caller gets the answer of its own member, so only the
+    simulator sees both.
+    """
+
+    def __init__(self, own: State, old: State) -> None:
+        super().__init__(own)
+        Router(old)
+        self._old_program = old._inner.forms.program
+        self._forms = own._inner.forms
+        self._results: dict[str, tuple[Form, Form]] = {}
+        """The result of each command that has changed: in this program, and as the old one writes it."""
+        for verb, spec in old._inner.plan.commands.items():
+            result = own._inner.plan.commands.get(verb, spec).result
+            with suppress(Changed):  # then the answers differ, and the simulator shows both
+                if result.layout != spec.result.layout:
+                    known = common_tree(result.tree, spec.result.tree, "", as_other=True)
+                    self._results[spec.verb] = (result, form_of(result.hint, known))
+
+    def apply(self, index: int, command: bytes) -> bytes | None:
+        answer = super().apply(index, command)
+        forms = self._results.get(state_command(command) or "")
+        agreed = self._forms.agreed
+        if answer is None or forms is None or not (agreed is None or is_same(agreed, self._old_program)):
+            return answer
+        return packed(forms[1].at(self._forms.level).write(forms[0].decode(answer)))
+
+
+def _router_of(old: Callable[[], State], new: Callable[[], State]) -> Router:
+    return Router(old()) if new is old else _Comparable(new(), old())
 
 
 def _program_of(new: Callable[[], State]) -> Program:

@@ -6,16 +6,24 @@ No library is imported here. A class of one can only exist if the program has im
 from __future__ import annotations
 
 import dataclasses
+import inspect
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from functools import lru_cache
-from typing import Any, NamedTuple, NotRequired, Required, get_origin, get_type_hints
+from itertools import takewhile
+from typing import Any, NotRequired, Required, get_args, get_origin
 
-from raftfast.hot.codec_record import MARK, Adapter
+from raftfast.hot.codec_record import Adapter
 from raftfast.hot.codec_shapes import ABSENT
 
-__all__ = ["Declared", "Description", "describe"]
+from .annotations import hints_of, own_annotations
+from .descriptions import Declared, Description, attempt
+from .losses import Loss, compared, takes_more
+from .pydantic_models import describe_model, field_of, keyword_of
+
+__all__ = ["describe"]
 
 _set = object.__setattr__
 
@@ -23,49 +31,24 @@ _HEAP_TYPE = 1 << 9
 """The bit of `__flags__` that classes have which are defined in Python."""
 
 
-class Declared(NamedTuple):
-    """A field, as its class declares it."""
-
-    name: str
-    hint: Any
-    default: Any = ABSENT
-    factory: Callable[[], Any] | None = None
-    is_optional: bool = False
-    """Whether a record may lack the field."""
-
-
-class Description(NamedTuple):
-    """A class of records."""
-
-    fields: list[Declared]
-    adapter: Adapter
-    construct: Callable[[dict[str, Any]], Any]
-    """Makes a record from its fields as a user would, with the conversions and checks of its class."""
-    was_constructed: bool = False
-    """Whether commands below level 3 get these records from the constructor, which may change or refuse them."""
-    has_enum_values: bool = False
-    """Whether a field with the hint of an enum may hold the `value` of a member."""
-
-
 @lru_cache(maxsize=1024)
-def describe(kind: type, others: tuple[type, ...] = ()) -> Description | None:
+def describe(kind: Any, others: tuple[type, ...] = ()) -> Description | None:
     """Returns the description of a class, or None if its instances are no records.
 
-    Raises NameError if a hint names a class that is neither in its module nor in `others`.
+    Raises UndefinedHint if a hint names a class that is neither in its module nor in `others`.
     """
-    names = {other.__name__: other for other in others} or None
     if hasattr(kind, "__pydantic_post_init__") and hasattr(kind, "model_fields"):
-        return _pydantic_model(kind)
+        return describe_model(kind, others)
     if dataclasses.is_dataclass(kind):
-        return _dataclass(kind, get_type_hints(kind, localns=names))
+        return _dataclass(kind, hints_of(kind, [each.name for each in dataclasses.fields(kind)], others))
     if hasattr(kind, "__attrs_attrs__"):
-        return _attrs(kind, get_type_hints(kind, localns=names))
+        return _attrs(kind, hints_of(kind, [each.name for each in kind.__attrs_attrs__], others))
     if hasattr(kind, "__struct_fields__"):
-        return _struct(kind, get_type_hints(kind, localns=names))
+        return _struct(kind, hints_of(kind, kind.__struct_fields__, others))
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-        return _named_tuple(kind, get_type_hints(kind, localns=names))
+        return _named_tuple(kind, hints_of(kind, kind._fields, others))
     if issubclass(kind, dict) and hasattr(kind, "__optional_keys__"):
-        return _typed_dict(kind, get_type_hints(kind, localns=names, include_extras=True))
+        return _typed_dict(kind, hints_of(kind, own_annotations(kind), others, extras=True))
     return None
 
 
@@ -86,6 +69,32 @@ class _Attributes(Adapter):
 
     def new(self) -> Any:
         return self._base.__new__(self.kind)
+
+
+def _with_arguments(adapter: _Attributes, positional: list[str]) -> _Attributes:
+    """Returns the adapter of an exception, whose `args` are the fields that a caller can pass by position."""
+
+    def derive(record: Any, values: dict[str, Any]) -> None:
+        _set(record, "args", tuple(values[name] for name in positional))
+        if adapter.derive is not None:
+            adapter.derive(record, values)
+
+    whole = copy(adapter)
+    whole.derive = derive
+    return whole
+
+
+def _loss_of(kind: Any, fields: list[Declared], keywords: list[str], marker: str, *, has_init: bool) -> Loss | None:
+    """Returns the check for a class whose records may hold more than their fields.
+
+    `marker` is the attribute that the library gives to a class that it has decorated.
+    """
+    names = {*keywords, *(field.name for field in fields)}
+    has_more = inspect.isfunction(kind.__init__) and takes_more(kind, names)
+    undecorated = takewhile(lambda base: marker not in vars(base), kind.__mro__)
+    has_more = has_more or any(own_annotations(base).keys() - names for base in undecorated)
+    is_builtin = any(not base.__flags__ & _HEAP_TYPE for base in kind.__mro__[:-1])
+    return compared(names, is_strict=has_more) if has_more or has_init or is_builtin else None
 
 
 # -- dataclasses -------------------------------------------------------------------------------------------------------
@@ -113,9 +122,9 @@ def _dataclass(kind: Any, hints: dict[str, Any]) -> Description:
             factory = None if field.default_factory is dataclasses.MISSING else field.default_factory
             fields.append(Declared(name, hints[name], default, factory))
         else:
-            fields.append(_pydantic_field(name, info)._replace(hint=hints[name]))
+            fields.append(field_of(name, info)._replace(hint=hints[name]))
         if field.init:
-            keywords[name] = name if info is None else _pydantic_keyword(name, info)
+            keywords[name] = name if info is None else keyword_of(name, info)
 
     def arguments(values: dict[str, Any]) -> dict[str, Any]:
         return {keyword: values[name] for name, keyword in keywords.items()}
@@ -126,82 +135,18 @@ def _dataclass(kind: Any, hints: dict[str, Any]) -> Description:
     is_generated = getattr(getattr(kind.__init__, "__code__", None), "co_filename", "") == "<string>"
     sets_attributes = kind.__setattr__ is not _set and not kind.__dataclass_params__.frozen
     has_code = hasattr(kind, "__post_init__") or sets_attributes or not is_generated
+    adapter = (_Attributes if is_generated else _OwnInit)(kind, fields, derive if has_code else None)
+    is_exception = issubclass(kind, BaseException)
+    positional = [each.name for each in dataclasses.fields(kind) if each.init and each.kw_only is not True]
     return Description(
         fields,
-        (_Attributes if is_generated else _OwnInit)(kind, fields, derive if has_code else None),
+        _with_arguments(adapter, positional) if is_exception else adapter,
         lambda values: kind(**arguments(values)),
         was_constructed=has_code and len(keywords) == len(fields),
+        takes_enum_values=bool(getattr(kind, "__pydantic_config__", {}).get("use_enum_values")),
+        earlier=adapter if is_exception else None,
+        loss=_loss_of(kind, fields, list(keywords.values()), "__dataclass_fields__", has_init=not is_generated),
     )
-
-
-# -- pydantic ----------------------------------------------------------------------------------------------------------
-
-_FIELDS_SET = "__fields_set__" + MARK
-"""Stores which fields a caller has set, for `exclude_unset`. None means all of them.
-
-Any reader may skip it, so that a model can take the place of a dataclass in an update.
-"""
-_EXTRA = "__extra__"
-
-
-def _pydantic_field(name: str, info: Any) -> Declared:
-    if info.is_required() or getattr(info, "default_factory_takes_validated_data", False):
-        return Declared(name, info.annotation)
-    if info.default_factory is not None:
-        return Declared(name, info.annotation, factory=info.default_factory)
-    return Declared(name, info.annotation, info.default)
-
-
-def _pydantic_keyword(name: str, info: Any) -> str:
-    return next((each for each in (info.validation_alias, info.alias) if isinstance(each, str)), name)
-
-
-class _Model(Adapter):
-    has_attributes = False
-    is_plain = False
-
-    def __init__(self, kind: Any) -> None:
-        super().__init__(kind, list(kind.model_fields))
-        self.has_extra = kind.model_config.get("extra") == "allow"
-        if kind.__pydantic_post_init__:  # also gives private attributes their defaults
-            self.derive = lambda record, _: record.model_post_init(None)
-
-    def values(self, record: Any) -> dict[str, Any]:
-        attributes = record.__dict__
-        values = {name: attributes.get(name, ABSENT) for name in self.names}
-        if self.has_extra:
-            values[_EXTRA] = record.__pydantic_extra__ or {}
-        values[_FIELDS_SET] = sorted(record.__pydantic_fields_set__)
-        return values
-
-    def new(self) -> Any:
-        record = super().new()
-        if not self.kind.__pydantic_root_model__:
-            _set(record, "__pydantic_extra__", None)
-            _set(record, "__pydantic_private__", None)
-        return record
-
-    def fill(self, record: Any, values: dict[str, Any]) -> Any:
-        record.__dict__.update({name: values[name] for name in self.names})
-        if self.has_extra:
-            _set(record, "__pydantic_extra__", values[_EXTRA])
-        fields_set = values[_FIELDS_SET]
-        _set(record, "__pydantic_fields_set__", set(self.names if fields_set is None else fields_set))
-        return record
-
-
-def _pydantic_model(kind: Any) -> Description:
-    kind.model_rebuild()
-    adapter = _Model(kind)
-    fields = [_pydantic_field(name, info) for name, info in kind.model_fields.items()]
-    if adapter.has_extra:
-        fields.append(Declared(_EXTRA, dict[str, Any], factory=dict))
-    fields.append(Declared(_FIELDS_SET, list[str] | None, None))
-
-    def construct(values: dict[str, Any]) -> Any:
-        return kind(**{_pydantic_keyword(name, info): values[name] for name, info in kind.model_fields.items()})
-
-    return Description(fields, adapter, construct, has_enum_values=bool(kind.model_config.get("use_enum_values")))
 
 
 # -- attrs -------------------------------------------------------------------------------------------------------------
@@ -224,15 +169,54 @@ def _attrs(kind: Any, hints: dict[str, Any]) -> Description:
             field = field._replace(factory=each.default.factory)
         fields.append(field)
 
-    def construct(values: dict[str, Any]) -> Any:
-        return kind(**{each.alias: values[each.name] for each in kind.__attrs_attrs__ if each.init})
+    taken = {each.alias: each.name for each in kind.__attrs_attrs__ if each.init}
 
-    derive = (lambda record, _: record.__attrs_post_init__()) if hasattr(kind, "__attrs_post_init__") else None
+    def arguments(values: dict[str, Any]) -> dict[str, Any]:
+        return {alias: values[name] for alias, name in taken.items()}
+
+    post_init = (lambda record, _: record.__attrs_post_init__()) if hasattr(kind, "__attrs_post_init__") else None
     caches_hash = "_attrs_cached_hash" in getattr(getattr(kind.__hash__, "__code__", None), "co_names", ())
-    return Description(fields, (_CachedHash if caches_hash else _Attributes)(kind, fields, derive), construct)
+    make = _CachedHash if caches_hash else _Attributes
+    adapter = earlier = make(kind, fields, post_init)
+    has_init = inspect.isfunction(kind.__init__) and not kind.__init__.__code__.co_filename.startswith("<attrs")
+
+    def derive(record: Any, values: dict[str, Any]) -> None:
+        if has_init:
+            is_made = attempt(kind.__init__, record, **arguments(values))
+            if is_made and earlier.values(record) == values:
+                return
+            earlier.fill(record, values)  # a converter has changed a field once more
+        elif len(inspect.signature(record.__attrs_pre_init__).parameters):
+            attempt(record.__attrs_pre_init__, **arguments(values))
+        else:
+            attempt(record.__attrs_pre_init__)
+        if post_init is not None:
+            post_init(record, values)
+
+    has_code = has_init or hasattr(kind, "__attrs_pre_init__")
+    if has_code:
+        adapter = make(kind, fields, derive)
+    if issubclass(kind, BaseException):
+        adapter = _with_arguments(adapter, list(taken.values()))
+    return Description(
+        fields,
+        adapter,
+        lambda values: kind(**arguments(values)),
+        earlier=None if adapter is earlier else earlier,
+        loss=_loss_of(kind, fields, list(taken), "__attrs_attrs__", has_init=has_code),
+    )
 
 
 # -- msgspec -----------------------------------------------------------------------------------------------------------
+
+
+class _Unregistered:
+    """A first base class, which keeps a subclass out of the registries of the other ones."""
+
+    __slots__ = ()
+
+    def __init_subclass__(cls) -> None:
+        pass
 
 
 class _Struct(Adapter):
@@ -244,7 +228,9 @@ class _Struct(Adapter):
         self._unchecked = kind
         if hasattr(kind, "__post_init__"):
             # Only its constructor can allocate a struct. That of this subclass runs no code of the user.
-            self._unchecked = type(kind)(kind.__name__, (kind,), {"__post_init__": lambda _: None})
+            make: Any = type(sys.modules["msgspec"].Struct).__new__  # past a metaclass of the program
+            body = {"__post_init__": lambda _: None}
+            self._unchecked = make(type(kind), f"_Unchecked{kind.__name__}", (_Unregistered, kind), body)
             self.derive = lambda record, _: record.__post_init__()
 
     def new(self) -> Any:
@@ -310,8 +296,8 @@ def _typed_dict(kind: Any, hints: dict[str, Any]) -> Description:
     for name, hint in hints.items():
         is_optional = name in kind.__optional_keys__  # which is wrong for `Required` and `NotRequired` in strings
         inner = hint
-        while hasattr(inner, "__metadata__"):
-            inner = inner.__origin__
+        while hasattr(inner, "__metadata__") or getattr(get_origin(inner), "_name", "") == "ReadOnly":
+            inner = get_args(inner)[0]
         if get_origin(inner) in (Required, NotRequired):
             is_optional = get_origin(inner) is NotRequired
         fields.append(Declared(name, hint, is_optional=is_optional))

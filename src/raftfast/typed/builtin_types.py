@@ -30,7 +30,7 @@ from raftfast.hot.codec_shapes import (
     check_opened,
 )
 
-__all__ = ["OLD_SHAPES", "SHAPES", "Flags", "Hook", "deque_of"]
+__all__ = ["HOOKS", "OLD_SHAPES", "SHAPES", "Flags", "Hook", "deque_of"]
 
 
 def _text(kind: type, to_text: Callable[[Any], str], parse: Callable[[str], Any], **options: Any) -> TextShape:
@@ -187,6 +187,24 @@ class Flags(Shape):
             raise Unreadable(f"has a flag that {self.name} lacks") from None
 
 
+class _SecretShape(ConvertedShape):
+    """A secret of pydantic. Its errors leave out their cause, which may show the value."""
+
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
+        try:
+            return super().write(value, depth, budget)
+        except Refused as refused:
+            if type(value) is not self.kind:
+                raise
+            raise Refused(f"is a {self.name} whose value can't be stored", refused.kind) from None
+
+    def read(self, stored: Any, depth: int) -> Any:
+        try:
+            return super().read(stored, depth)
+        except Unreadable as error:
+            raise type(error)(f"has a {self.name} that can't be read") from None
+
+
 class Hook(NamedTuple):
     """The arguments of `store_as`."""
 
@@ -194,18 +212,21 @@ class Hook(NamedTuple):
     stored: Any
     encode: Callable[[Any], Any]
     decode: Callable[[Any], Any]
-    examples: tuple[Any, ...]
+    examples: tuple[Any, ...] = ()
 
-    def shape(self, inner: Shape) -> ConvertedShape:
-        """Returns the shape of the type. `inner` is that of `stored`."""
-        return ConvertedShape(self.kind.__name__, "hook", self.kind, inner, self._down, self._up)
+    def shape(self, inner: Shape, other_kinds: tuple[type, ...]) -> ConvertedShape:
+        """Returns the shape of the type. `inner` is that of `stored`. Values may also be of `other_kinds`."""
+        make = _SecretShape if hasattr(self.kind, "get_secret_value") else ConvertedShape
+        shape = make(self.kind.__name__, "hook", self.kind, inner, self._down, self._up)
+        shape.other_kinds = other_kinds
+        return shape
 
     def _down(self, value: Any) -> Any:
         """Encodes a value, and tries whether it can be read again. Later, nobody could be told."""
         try:
             stored = self.encode(value)
             again = self.decode(stored)
-            is_compared = any("__eq__" in vars(base) for base in self.kind.__mro__[:-1])
+            is_compared = any("__eq__" in vars(base) for base in type(value).__mro__[:-1])
             differs = is_compared and (again == value) is False and value == value  # not NaN
         except (MemoryError, RecursionError):
             raise
@@ -213,7 +234,7 @@ class Hook(NamedTuple):
             raise Refused(f"can't be stored: its hook raised {error!r}", ValueError) from error
         if stored is None:
             raise Refused("can't be stored: its hook encodes it as None, which stands for no value", ValueError)
-        if differs or type(again) is not self.kind:
+        if differs or type(again) not in (self.kind, type(value)):
             raise Refused("can't be stored: its hook decodes another value than it has encoded", ValueError)
         return stored
 
@@ -224,3 +245,7 @@ class Hook(NamedTuple):
             raise
         except Exception as error:
             raise Unreadable(f"has a {self.kind.__name__} that its hook can't decode: {error!r}") from error
+
+
+HOOKS: dict[Any, Hook] = {}
+"""The types that `store_as` has added."""

@@ -12,7 +12,7 @@ from raftfast.hot import codec, typed
 from raftfast.hot.codec_shapes import TupleShape
 
 from .encoding import (
-    EXACT_LEVEL,
+    LAST_LEVEL,
     MAX_DEPTH,
     MAX_STORED_DEPTH,
     Dialect,
@@ -76,18 +76,30 @@ class CommandSpec(typed.Spec):
             self.forms[name] = form_in(hints, name, f"{self.called}: {name}", known, unwritten)
         self.result = form_in(hints, "return", f"{self.called}: its return value")
         self.hints = [hints[name] for name in names]
-        uses_level = any(form.uses_level for form in (*self.forms.values(), self.result))
         super().__init__(
             function,
             packed(f"{verb} "),
             len(names),
             codec.Codec(TupleShape([form.shape for form in self.forms.values()])),
             self.result.codec,
-            EXACT_LEVEL if uses_level else 0,
+            max(form.first_level for form in (*self.forms.values(), self.result)),
             (MAX_DEPTH, MAX_STORED_DEPTH),
         )
+        if any(form.may_lose for form in self.forms.values()):
+            self.encode = self._encode_checked  # type: ignore[method-assign]  # the others keep the compiled method
 
-    def tree(self, level: int = EXACT_LEVEL) -> dict[str, list[Any]]:
+    def _encode_checked(self, args: tuple[Any, ...], kwargs: dict[str, Any], level: int | None = None) -> bytes:
+        values = self.bound(args, kwargs) if kwargs or len(args) != self.count else args
+        command = super().encode(values, {}, level)
+        self._check(values)
+        return command
+
+    def _check(self, values: tuple[Any, ...]) -> None:
+        for (name, form), value in zip(self.forms.items(), values, strict=True):
+            if form.may_lose:
+                form.check(value, f"{self.verb}(): {name}")
+
+    def tree(self, level: int = LAST_LEVEL) -> dict[str, list[Any]]:
         """Returns the types and defaults of the arguments, as in a `Program`."""
         return {
             name: [form.at(level).tree, *_default_of(self.signature.parameters[name], form.at(level))]
@@ -115,7 +127,9 @@ class CommandSpec(typed.Spec):
 
         Raises Lacking if one of them is not at its default.
         """
-        texts = self._texts(self.bound(args, kwargs), level)
+        values = self.bound(args, kwargs)
+        texts = self._texts(values, level)
+        self._check(values)
         for name in list(self.forms)[len(self._known) :][::-1]:
             if [json.loads(texts.pop())] != _default_of(self.signature.parameters[name], self.forms[name].at(level)):
                 raise Lacking(f"the argument {name} of {self.verb}")

@@ -21,7 +21,7 @@ __all__ = ["program_of", "shape_of"]
 _MAX_TRIES = 3000
 """Maximum number of older versions of a command to compare. Each takes about 10 µs on the event loop."""
 
-_CLOSED = ("literal", "union", "outer")
+_CLOSED = ("literal", "union", "outer", "seen")
 """The trees to which an update from raftfast 0.1 can't have added anything."""
 
 _UNKNOWN = "?"

@@ -19,7 +19,7 @@ from raftfast.errors import ClusterReset, Conflict
 from raftfast.hot import typed
 from raftfast.runtime.engine import Engine
 
-from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH
+from .encoding import MAX_STORED_DEPTH
 from .queue_tables import JobTables
 from .tables import Item, Tables, Write
 from .values import SetIndex, values_of
@@ -117,8 +117,9 @@ class Typed(_Shared, Generic[T]):
             self._tables.kinds[name] = tree
 
     def _write(self, value: T) -> str:
-        level = self._tables.level() if self._values.uses_level else EXACT_LEVEL
-        if level < EXACT_LEVEL:
+        first_level = self._values.first_level
+        level = self._tables.level() if first_level else 0
+        if level < first_level:
             level = self._access.running().member.next_level
         return self._values.write(value, level)
 
@@ -627,13 +628,13 @@ class SharedSet(Typed[T]):
     async def has(self, value: T) -> bool:
         """Returns whether the set contains the value now. `value in tags` checks this member's copy."""
         key = self._values.key(value)
-        if not self._values.has_records:
+        if not self._values.may_differ:
             await self._access.barrier()
         return bool(await self._current_others(key)) or key in self._table
 
     async def _current_others(self, key: str) -> list[str]:
-        """Returns the keys under which other versions of the program have stored the same record."""
-        if not self._values.has_records:
+        """Returns the keys under which other versions of the program have stored the same value."""
+        if not self._values.may_differ:
             return []
         await self._access.barrier()
         for _ in self._index.read_new_values(self._table):
@@ -649,7 +650,7 @@ class SharedSet(Typed[T]):
 
     def __contains__(self, value: Any) -> bool:
         key = self._values.key(value)
-        return key in self._table or (self._values.has_records and bool(self._index.others(key, self._table)))
+        return key in self._table or (self._values.may_differ and bool(self._index.others(key, self._table)))
 
     def __iter__(self) -> Iterator[T]:
         return iter([self._read(item.text or key) for key, item in self._table.copy().items()])

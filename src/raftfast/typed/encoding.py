@@ -35,12 +35,16 @@ from raftfast.hot.codec_shapes import (
     parsed,
 )
 
-from .builtin_types import SHAPES, Hook
-from .hints import HOOKS, MAX_DEPTH, MAX_STORED_DEPTH, Builder, Dialect, Tree, Unwritten
+from .builtin_types import HOOKS, SHAPES, Hook
+from .fitting import read_fitted
+from .hints import EXACT_LEVEL, LAST_LEVEL, MAX_DEPTH, MAX_STORED_DEPTH, Builder, Dialect, Unwritten
+from .losses import LossCheck
 from .pieces import PIECE_BYTES, PieceReader, PieceWriter
+from .trees import Tree
 
 __all__ = [
     "EXACT_LEVEL",
+    "LAST_LEVEL",
     "MAX_DEPTH",
     "MAX_STORED_DEPTH",
     "Dialect",
@@ -58,9 +62,6 @@ __all__ = [
 
 _T = TypeVar("_T")
 _S = TypeVar("_S")
-
-EXACT_LEVEL = 3
-"""The level from which commands keep the laws. Below it, members do what raftfast 0.2 does."""
 
 _NEWEST = Dialect()
 
@@ -80,8 +81,14 @@ class Form:
         self._twin = twin
         self.builder = Builder(hint, known, dialect)
         self.shape = self.builder.shape
-        self.uses_level = self.builder.uses_level
-        """Whether `at` returns another form below `EXACT_LEVEL`."""
+        self.first_level = self.builder.first_level
+        """The level below which `at` returns another form."""
+        self.uses_level = self.first_level > 0
+        losses = {record: each.loss for record, each in self.builder.records.items() if each.loss is not None}
+        self.may_lose = bool(losses)
+        """Whether `check` has anything to do."""
+        self._losses = LossCheck(losses, MAX_STORED_DEPTH)
+        self._earlier: dict[int, Form] = {}
         self.codec = twin.Codec(self.shape)
 
     @cached_property
@@ -100,11 +107,19 @@ class Form:
         Below `EXACT_LEVEL`, it reads dataclasses with their constructors, as commands did in earlier releases. Read
         everything else with the newest form, which can read the texts of all levels.
         """
-        return self if level >= EXACT_LEVEL or not self.uses_level else self._old
+        if level >= self.first_level:
+            return self
+        level = EXACT_LEVEL if level >= EXACT_LEVEL else 1
+        if level not in self._earlier:
+            self._earlier[level] = Form(self.hint, self._known, self._dialect._replace(level=level), self._twin)
+        return self._earlier[level]
 
-    @cached_property
-    def _old(self) -> Form:
-        return Form(self.hint, self._known, self._dialect._replace(is_old=True), self._twin)
+    def check(self, value: Any, name: str = "") -> None:
+        """Raises ValueError if a caller's value holds data that reading would not give back. Write the value first."""
+        try:
+            self._losses.check(self.shape, value)
+        except Refused as refused:
+            raise self.error(refused, name) from None
 
     def write(self, value: Any, name: str = "") -> str:
         """Returns a value as JSON text."""
@@ -119,8 +134,8 @@ class Form:
         return self.codec.decode(text, MAX_STORED_DEPTH)
 
     def read(self, stored: Any) -> Any:
-        """Returns a new value for parsed JSON. `decode` is faster."""
-        return self.shape.read(stored, MAX_STORED_DEPTH)
+        """Returns a new value for parsed JSON, also if a program with other unions wrote it. `decode` is faster."""
+        return read_fitted(self.shape, stored, MAX_STORED_DEPTH)
 
     def copy(self, value: Any, name: str = "") -> Any:
         """Returns the value as a snapshot would restore it. The compiled twin makes no text for that."""
@@ -179,11 +194,14 @@ def form_of(hint: Any, known: Tree = None, dialect: Dialect = _NEWEST) -> Form:
         hash(hint)
     except TypeError:  # `Annotated` may hold anything
         return Form(hint, known, dialect)
-    return _cached(hint, dialect) if known is None else Form(hint, known, dialect)
+    if known is not None:
+        return Form(hint, known, dialect)
+    return _cached(hint, "" if isinstance(hint, type) else repr(hint), dialect)
 
 
 @lru_cache(maxsize=1024)
-def _cached(hint: Any, dialect: Dialect) -> Form:
+def _cached(hint: Any, _spelling: str, dialect: Dialect) -> Form:
+    """Unions in another order are equal, but may read an old value differently. So the spelling is part of the key."""
     return Form(hint, None, dialect)
 
 
@@ -197,7 +215,7 @@ def store_as(
 ) -> None:
     """Makes `kind` a supported type, whose values are stored as values of the supported type `stored`::
 
-        raftfast.store_as(IPv4Address, str, str, IPv4Address)
+        raftfast.store_as(Fraction, str, str, Fraction)
 
     Call it before the type is used, in the same way on all members. `encode` and `decode` must depend only on their
     argument. A value is refused unless `decode(encode(value))` equals it. The simulator draws from `examples`.

@@ -18,8 +18,8 @@ from raftfast.hot.codec_shapes import (
     OptionalShape,
     Shape,
     TupleShape,
-    UnionShape,
 )
+from raftfast.hot.codec_unions import UnionShape
 
 from .hints import MAX_STORED_DEPTH
 

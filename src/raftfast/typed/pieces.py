@@ -26,10 +26,10 @@ from raftfast.hot.codec_shapes import (
     SizeBudget,
     TooLarge,
     TupleShape,
-    UnionShape,
     packed,
     parsed,
 )
+from raftfast.hot.codec_unions import UnionShape
 
 __all__ = ["PIECE_BYTES", "PieceReader", "PieceWriter"]
 
@@ -97,7 +97,7 @@ class PieceWriter(_Pass):
             case UnionShape():
                 chosen = self._chosen(shape, value, depth - 1)
                 yield packed(shape.opening(chosen))
-                yield from self.texts(chosen, value, depth - 1)
+                yield from self.texts(shape.alternatives[chosen], value, depth - 1)
                 yield b"]"
             case RecordShape():
                 yield from _enclosed(b"{}", self._fields(shape, value, depth - 1))
@@ -122,11 +122,13 @@ class PieceWriter(_Pass):
             refused.path.append(step)
             raise
 
-    def _chosen(self, shape: UnionShape, value: Any, depth: int) -> Shape:
+    def _chosen(self, shape: UnionShape, value: Any, depth: int) -> str:
+        if shape.prefers_exact:
+            return shape.name_of(value, depth)
         *others, last = shape.candidates(value)
         for each in others:
             try:
-                for _ in self.texts(each, value, depth):
+                for _ in self.texts(shape.alternatives[each], value, depth):
                     pass
             except Refused:
                 continue

@@ -14,10 +14,22 @@ from raftfast.hot import codec
 from raftfast.hot.codec_shapes import Refused, TooLarge
 
 from .commands import CommandSpec, Method, form_in
-from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH, Dialect, Form, Unreadable, Unwritten, form_of, packed
+from .encoding import (
+    EXACT_LEVEL,
+    LAST_LEVEL,
+    MAX_STORED_DEPTH,
+    Dialect,
+    Form,
+    Tree,
+    Unreadable,
+    Unwritten,
+    form_of,
+    packed,
+)
 from .freeing import free
 from .pieces import PIECE_BYTES, PieceReader, PieceWriter
 from .program import Changed, Program, check_changes, check_methods
+from .trees import common_tree
 
 __all__ = ["Conversion", "Forms", "Plan"]
 
@@ -64,7 +76,7 @@ class Plan:
             for verb, method in self.methods.items()
         }
 
-    def program(self, initial: dict[str, Any], level: int = EXACT_LEVEL) -> Program:
+    def program(self, initial: dict[str, Any], level: int = LAST_LEVEL) -> Program:
         """Describes the class for the members of a cluster at this level. `initial` has the fields of a new state."""
         fields = {
             name: [form.at(level).tree, _stored(form.at(level), initial[name], f"{self.name}.{name}")]
@@ -101,6 +113,15 @@ class Conversion:
                 free(old.shape, held)
 
 
+def _for_conversion(old: Form, before: Tree, after: Tree) -> Form:
+    """Returns the form that writes what the tree `before` has, with the unions of the tree `after`."""
+    with suppress(Changed):  # the type has changed in two steps, so the conversion will leave the value as it is
+        renamed = common_tree(before, after, "", as_other=True)
+        if renamed != common_tree(before, after, ""):
+            return form_of(old.hint, renamed)
+    return old
+
+
 def _decoded(form: Form, level: int, pieces: Callable[[], Iterable[bytes]]) -> Any:
     try:
         return form.at(level).decode_pieces(pieces())
@@ -126,8 +147,8 @@ class Forms:
         self.commands = plan.commands
         self.stored: frozenset[str] = frozenset()
         """The fields of the last snapshot that was read."""
-        self.level = EXACT_LEVEL
-        """The cluster's level when the fields last changed, up to `EXACT_LEVEL`. Snapshots are written for it.
+        self.level = LAST_LEVEL
+        """The cluster's level when the fields last changed, up to `LAST_LEVEL`. Snapshots are written for it.
 
         So a snapshot depends on the state alone, and not on when it is taken.
         """
@@ -146,7 +167,7 @@ class Forms:
 
     def program_at(self, level: int) -> Program:
         """Returns `program` with its defaults as a cluster at this level can read them."""
-        if level >= EXACT_LEVEL:
+        if level >= LAST_LEVEL:
             return self.program
         fields = self._plan.fields
         return self._plan.program({name: fields[name].read(self.program.fields[name][1]) for name in fields}, level)
@@ -204,7 +225,7 @@ class Forms:
         before = Program(1, {}, {}, {}) if self.agreed is None else self.agreed
         if not is_new:
             self._check(check_methods, before.version, agreed)
-        self.level = min(level, EXACT_LEVEL)
+        self.level = min(level, LAST_LEVEL)
         fields = agreed.fields if self.agreed is not None or is_new else {}
         old_forms = self._fields
         self.use(agreed)
@@ -217,7 +238,7 @@ class Forms:
                 text = packed(json.dumps(default, ensure_ascii=False, separators=(",", ":")))
                 values[name] = _decoded(form, level, partial(list, [text]))
             elif before.fields[name][0] != tree:
-                changed[name] = (old_forms[name], form)
+                changed[name] = (_for_conversion(old_forms[name], before.fields[name][0], tree), form)
         return Conversion(values, changed, level) if changed else None
 
     def _check(self, check: Callable[..., None], *args: object) -> None:
@@ -273,7 +294,7 @@ class Forms:
         defaults = {} if self.agreed is None else {name: default for name, (_, default) in self.agreed.fields.items()}
         values = {}
         stored = set()
-        level = 1 if self._is_joined else EXACT_LEVEL
+        level = 1 if self._is_joined else LAST_LEVEL
         try:
             for name in () if reader.is_at_end else reader.keys():
                 if name == _LEVEL:

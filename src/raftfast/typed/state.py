@@ -34,9 +34,10 @@ from raftfast.hot.codec_shapes import Refused
 from raftfast.statemachine import StateMachine
 
 from .commands import OTHER_VERSION, CommandSpec, Method
-from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH
+from .encoding import LAST_LEVEL, MAX_STORED_DEPTH
 from .plan import Forms, Plan
 from .replacement import NewFields
+from .resolving import stand_ins
 from .unhinted import Unhinted
 
 __all__ = ["BlockingState", "Call", "Command", "State", "command"]
@@ -142,7 +143,7 @@ class _Inner(typed.Executor):
     forms: Forms
 
     def __init__(self, state: State, plan: Plan, made_with: tuple[tuple[Any, ...], dict[str, Any]]) -> None:
-        super().__init__(state, Forms(plan), lambda: EXACT_LEVEL, EXACT_LEVEL)
+        super().__init__(state, Forms(plan), lambda: LAST_LEVEL, LAST_LEVEL)
         self.plan = plan
         self.made_with = made_with
         self.mistakes = _mistakes_of(type(state))
@@ -427,8 +428,9 @@ def _plan_of(kind: type[State]) -> Plan:
 
 def _empty(kind: type[State], name: str, hint: Any) -> Any:
     """Returns the initial value of a field that has none in the class: `{}`, `[]`, `0`, or None for `X | None`."""
-    if hint is Any or type(None) in get_args(hint):
+    if hint in (Any, object) or type(None) in get_args(hint):
         return None
+    hint = (stand_ins(hint) or [hint])[0]  # a `Sequence` begins as a list
     try:
         return (get_origin(hint) or hint)()
     except (TypeError, ValueError):

@@ -11,7 +11,8 @@ from functools import cached_property, lru_cache
 from itertools import takewhile
 from typing import Any
 
-from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH, Dialect, Form, Unreadable, form_of
+from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH, Dialect, Form, Unreadable, form_of, parsed
+from .fitting import read_fitted
 from .tables import Item
 
 __all__ = ["SetIndex", "Values", "values_of"]
@@ -27,32 +28,48 @@ class Values:
 
     def __init__(self, form: Form) -> None:
         self.form = form
-        self.has_records = bool(form.builder.records)
-        self.uses_level = self.has_records or form.uses_level
+        self._has_records = bool(form.builder.records)
+        self.may_differ = self._has_records or form.builder.has_unions
+        """Whether another release of the program may have another text for the same value."""
+        self.first_level = max(form.first_level, EXACT_LEVEL if self._has_records else 0)
+        """The level from which all texts are the newest ones."""
 
     @cached_property
     def _marked(self) -> Form:
         return form_of(self.form.hint, None, Dialect(is_marked=True))
 
+    @cached_property
+    def _key(self) -> Form:
+        return form_of(self.form.hint, None, Dialect(level=1, is_key=True)) if self.form.uses_level else self.form
+
     def write(self, value: Any, level: int) -> str:
         """Returns the text of a value for a cluster at this level. Raises TypeError or ValueError for a wrong one."""
-        if self.has_records and level >= EXACT_LEVEL:
-            return _MARKED + self._marked.write(value)
-        return self.form.at(level).write(value)
+        is_marked = self._has_records and level >= EXACT_LEVEL
+        form = self._marked if is_marked else self.form
+        text = (form if level >= self.first_level else form.at(level)).write(value)
+        if form.may_lose:
+            form.check(value)
+        return _MARKED + text if is_marked else text
 
     def read(self, text: str) -> Any:
         """Returns a new value. Raises Unreadable if this program can't read the text."""
+        form = self.form
+        if text[:1] == _MARKED:
+            form = self._marked
+            text = text[1:]
         try:
-            if text[:1] == _MARKED:
-                return self._marked.codec.decode(text[1:], MAX_STORED_DEPTH)
-            return self.form.codec.decode(text, MAX_STORED_DEPTH)
+            return form.codec.decode(text, MAX_STORED_DEPTH)
+        except Unreadable:
+            pass  # another release may have written it, or a person
+        try:
+            return read_fitted(form.shape, parsed(text), MAX_STORED_DEPTH, takes_enum_values=True)
         except Unreadable as error:
             raise Unreadable(f"the stored value {error}") from None
 
     def key(self, value: Any) -> str:
         """Returns the key under which a set stores a value. It is the same at all levels."""
         try:
-            return self.form.at(1).write(value)
+            return self._key.write(value)
         except ValueError:  # perhaps only a later level can store it
             return self.form.write(value)
 
@@ -68,7 +85,7 @@ def _values_of(form: Form) -> Values:
 
 
 class SetIndex:
-    """Finds the records of a set that a program with more or fewer fields has stored, and so under other keys."""
+    """Finds the values of a set that a program with other fields or unions has stored, and so under other keys."""
 
     def __init__(self, values: Values) -> None:
         self._values = values

@@ -123,7 +123,7 @@ class Versions:
     def _known_by_all(self) -> dict[str, Tree]:
         """Returns the part of this program's commands that every member can read."""
         agreed = self._forms.agreed or self._own
-        known = common(self._own, agreed)
+        known = common(self._own, agreed, as_other=True)
         shared = known
         for _, other in self._others():
             shared = common(shared, other)

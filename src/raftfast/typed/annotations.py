@@ -1,0 +1,51 @@
+"""Evaluates the type hints of a class, and says which one is at fault if that fails."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Iterable
+from typing import Any, get_type_hints
+
+__all__ = ["UndefinedHint", "hints_of", "own_annotations"]
+
+
+class UndefinedHint(TypeError):
+    """Raised if a hint names something that does not exist at run time."""
+
+    def __init__(self, place: str, error: NameError) -> None:
+        name = error.name or error
+        super().__init__(f"{place}: its hint names {name}, which is not defined: import it outside of TYPE_CHECKING")
+
+
+def own_annotations(kind: type) -> dict[str, Any]:
+    """Returns the annotations in the body of a class. A name that is not defined does not raise."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return annotationlib.get_annotations(kind, format=annotationlib.Format.FORWARDREF)
+    return inspect.get_annotations(kind)
+
+
+def hints_of(kind: Any, fields: Iterable[str], others: tuple[type, ...], *, extras: bool = False) -> dict[str, Any]:
+    """Returns the hints of a class, at least those of its `fields` that have one. Raises UndefinedHint.
+
+    A hint may name the classes in `others`. With `extras`, `Annotated` and `NotRequired` stay in the hints.
+    """
+    names = {other.__name__: other for other in others}
+    try:
+        return get_type_hints(kind, localns=names or None, include_extras=extras)
+    except NameError:
+        pass  # perhaps in a `ClassVar`, which is no field
+    hints: dict[str, Any] = {}
+    declared = {name: (base, hint) for base in kind.__mro__[::-1] for name, hint in own_annotations(base).items()}
+    for name in filter(declared.__contains__, fields):
+        base, hint = declared[name]
+        alone = type(base.__name__, (), {"__annotations__": {name: hint}, "__module__": base.__module__})
+        inner = {key: value for key, value in vars(base).items() if key not in declared}
+        parameters = {each.__name__: each for each in getattr(base, "__type_params__", ())}
+        try:
+            hints |= get_type_hints(alone, localns=inner | names | parameters, include_extras=extras)
+        except NameError as error:
+            raise UndefinedHint(f"{kind.__name__}.{name}", error) from None
+    return hints

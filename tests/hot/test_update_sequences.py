@@ -1,0 +1,134 @@
+"""Every value of an earlier release is read by every later one, for drawn sequences of allowed updates."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from drawn_updates import Release, described, releases
+from hypothesis import HealthCheck, given, settings
+
+import raftfast
+from raftfast import blocking, hot
+from raftfast.typed import encoding
+from raftfast.typed.encoding import LAST_LEVEL, Unwritten
+from raftfast.typed.program import common, with_recorded_defaults
+from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
+from raftfast.typed.tables import Item, Tables
+from raftfast.typed.values import SetIndex, values_of
+from twins import IMPLEMENTATIONS, load_twin
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("codec")]
+EXAMPLES = settings().max_examples
+drawing = settings(suppress_health_check=list(HealthCheck), max_examples=EXAMPLES // 2)
+
+
+@pytest.fixture(params=IMPLEMENTATIONS)
+def codec(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Makes all new forms use one twin."""
+    monkeypatch.setattr(hot.codec, "Codec", load_twin(request.param, "codec").Codec)
+    encoding._cached.cache_clear()
+    yield
+    encoding._cached.cache_clear()
+
+
+def state_of(release: Release) -> Any:
+    def put(self: Any, value: Any) -> None:
+        self.values.append(value)
+
+    put.__annotations__["value"] = release.hint
+    body = {"__annotations__": {"values": list[release.hint]}, "put": raftfast.command(put)}
+    return type("Values", (raftfast.State,), body)()
+
+
+def wanted(release: Release, outlines: list[Any]) -> Any:
+    return described([release.place.value(release.place.completed(each)) for each in outlines])
+
+
+@drawing
+@given(releases())
+def test_shared_values_of_each_release_are_read_by_all_later_ones(drawn: list[Release]) -> None:
+    for at, old in enumerate(drawn):
+        writer = values_of(old.hint)
+        for outline in old.outlines:
+            value = old.place.value(outline)
+            key, text = writer.key(value), writer.write(value, LAST_LEVEL)
+            for new in drawn[at:]:
+                reader = values_of(new.hint)
+                assert described([reader.read(text)]) == wanted(new, [outline])
+                own = reader.key(reader.read(text))
+                assert own == key or (reader.may_differ and SetIndex(reader).others(own, {key: Item(1, text)}))
+
+
+def member(release: Release, log: list[bytes], stored: Router | None = None) -> Any:
+    router = Router(state_of(release))
+    router.cluster_level = lambda: LAST_LEVEL
+    if stored is not None:
+        router.restore(stored.snapshot())
+    for index, command in enumerate(log, 1):
+        router.apply(index, command)
+    return router
+
+
+@drawing
+@given(releases())
+def test_state_of_each_release_is_read_by_all_later_ones_from_the_log_and_from_a_snapshot(drawn: list[Release]) -> None:
+    """A record gets a new field at the agreement, and keeps that default when a later release has another one."""
+    log: list[bytes] = []
+    outlines: list[Any] = []
+    old = None
+    for at, release in enumerate(drawn):
+        new = member(release, [], old)
+        program = new.own._inner.forms.program
+        late = []
+        if old is not None:
+            before = drawn[at - 1]
+            new.own._inner.forms.check_additions(old.agreed)
+            late = [OWN + type(old.own).put.encode(before.place.value(before.outlines[0]))]
+            outlines.append(before.outlines[0])
+            spec = new.own._inner.plan.specs(common(program, old.agreed, as_other=True), Unwritten.UNKNOWN)[b"put"]
+            sent = OWN + spec.encode((release.place.value(release.place.completed(before.outlines[0])),), {})
+            assert described(member(before, [sent], old).own.values[-1]) == described(
+                member(before, late, old).own.values[-1]
+            )
+            assert described(member(before, [], new).own.values) == described(old.own.values)  # it can go back
+            program = with_recorded_defaults(program, old.agreed)
+        step = [TABLES + Tables.write.encode(PROGRAM, {}, {AGREED: program.text()}, 0.0), *late]
+        step += [OWN + type(new.own).put.encode(release.place.value(each)) for each in release.outlines]
+        outlines = [release.place.completed(each) for each in outlines] + release.outlines
+        log += step
+        old = member(release, step, old)
+        for each in (old, member(release, log), member(release, [], old)):
+            assert described(each.own.values) == wanted(release, outlines)
+
+
+@settings(drawing, max_examples=max(EXAMPLES // 20, 2))
+@given(releases())
+def test_node_reads_its_state_dict_set_and_queue_after_each_update(drawn: list[Release]) -> None:
+    written: list[Any] = []
+    in_state: list[Any] = []
+    with tempfile.TemporaryDirectory() as folder:
+        for release in drawn:
+            with blocking.Node(folder, bus_port=0, state=state_of(release)) as node:
+                shared, members, jobs = (kind("a", release.hint) for kind in (node.dict, node.set, node.queue))
+                for outline in release.outlines:
+                    value = release.place.value(outline)
+                    node.state.put(value)
+                    shared.set(str(len(written)), value)
+                    members.add(value)
+                    jobs.put(value)
+                    written.append(outline)
+                in_state = [release.place.completed(each) for each in in_state] + release.outlines
+                assert described(node.state.values) == wanted(release, in_state)
+                read = [shared.get(str(at)) for at in range(len(written))]
+                assert described(read) == wanted(release, written)
+                assert not any(members.add(each) for each in read)
+                if release is drawn[-1]:
+                    assert described([taken(jobs) for _ in written]) == wanted(release, written)
+
+
+def taken(jobs: Any) -> Any:
+    with jobs.take() as job:
+        return job.item
