@@ -39,7 +39,7 @@ from .typed.state import BlockingState as State
 from .typed.state import Call
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar
+    from typing_extensions import TypeForm, TypeVar
 
     S = TypeVar("S", bound=State | None, default=Any, covariant=True)
     N = TypeVar("N", bound=State | None, default=Any)
@@ -218,7 +218,7 @@ class SharedDict(_Wrapper[containers.SharedDict[T]]):
         """Returns the current values of those keys that exist, all from the same moment. Raises as `get` does."""
         return self._thread.run(self._inner.get_many(containers.key_list(keys)), TimedOut)
 
-    def set_many(self, items: Mapping[str, T] | Iterable[tuple[str, T]], *, ttl: float | None = None) -> None:
+    def set_many(self, items: Mapping[str, T] | Iterable[tuple[str, T]], *, ttl: Duration | None = None) -> None:
         """Sets any number of values, like `raftfast.SharedDict.set_many`. It is no transaction."""
         pairs = list(items.items() if isinstance(items, Mapping) else items)
         self._thread.run(self._inner.set_many(pairs, ttl=ttl), ProposalTimeout)
@@ -584,13 +584,13 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
         """Runs any number of commands of `state` in order, like `raftfast.Node.call_many`. Returns their results."""
         return self._thread.run(self._inner.call_many(list(calls)), ProposalTimeout)
 
-    def dict(self, name: str, kind: type[T]) -> SharedDict[T]:
+    def dict(self, name: str, kind: TypeForm[T]) -> SharedDict[T]:
         """Returns the replicated dict `name`, whose values have the type `kind`."""
         return SharedDict(self._thread, self._inner.dict(name, kind))
 
     transaction = _enters(_node.Node[Any].transaction)
 
-    def set(self, name: str, kind: type[T]) -> SharedSet[T]:
+    def set(self, name: str, kind: TypeForm[T]) -> SharedSet[T]:
         """Returns the replicated set `name`, whose values have the type `kind`."""
         return SharedSet(self._thread, self._inner.set(name, kind))
 
@@ -598,7 +598,7 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
         """Returns the replicated counter `name`."""
         return SharedCounter(self._thread, self._inner.counter(name))
 
-    def queue(self, name: str, kind: type[T]) -> SharedQueue[T]:
+    def queue(self, name: str, kind: TypeForm[T]) -> SharedQueue[T]:
         """Returns the replicated queue `name`, whose items have the type `kind`.
 
         Each item goes to one worker, and to another one if that worker fails: see `SharedQueue.take`.
@@ -671,10 +671,10 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
 
     # ------------------------------------------------------------------ Pub/Sub
 
-    def publish(self, channel: str, data: bytes) -> int:
+    def publish(self, channel: str, data: bytes | str) -> int:
         """Sends a message to the subscribers of a channel on all members.
 
-        Returns the number of subscribers on this node.
+        Returns the number of subscribers on this node. Subscribers get a `str` as bytes in UTF-8.
 
         Messages are not stored: each arrives at most once.
         """

@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from raftfast.core.replication.proposals import ClientSession, Proposals, SessionOver
+from raftfast.durations import Duration, checked_timeout
 from raftfast.errors import Busy, Dropped, Expired, ProposalTimeout, RaftError, TimedOut
 from raftfast.hot import batch
 from raftfast.runtime.engine import Engine
@@ -73,7 +74,7 @@ class Session:
         The cluster drops unused sessions when it needs room for new ones. The next command then opens it again.
         """
 
-    async def propose(self, command: bytes, *, timeout: float | None = None, wait: bool = False) -> bytes | None:
+    async def propose(self, command: bytes, *, timeout: Duration | None = None, wait: bool = False) -> bytes | None:
         """Proposes a command and returns the state machine's answer. Sends the command again until it is decided.
 
         - `timeout`: seconds after which to give up. Raises `ProposalTimeout` if the command may still take effect, and
@@ -84,6 +85,7 @@ class Session:
         """
         batch.measure(command)
         sent: set[int] = set()
+        timeout = checked_timeout("timeout", timeout)
         try:
             async with asyncio.timeout(timeout):
                 sequence = await self._take_sequence(wait)
@@ -94,7 +96,7 @@ class Session:
         except TimeoutError:
             raise gave_up(timeout, bool(sent)) from None
 
-    async def propose_many(self, commands: Iterable[bytes], *, timeout: float | None = None) -> list[bytes | None]:
+    async def propose_many(self, commands: Iterable[bytes], *, timeout: Duration | None = None) -> list[bytes | None]:
         """Proposes several commands at the same time and returns their answers in order. Waits for room if necessary.
 
         Waits until all commands are decided, then raises the first error, if any. If a command is invalid (TypeError,
@@ -105,6 +107,7 @@ class Session:
             batch.measure(command)
         calls: list[asyncio.Task[bytes | None]] = []
         sent: set[int] = set()
+        timeout = checked_timeout("timeout", timeout)
         try:
             async with asyncio.timeout(timeout):
                 for command in commands:

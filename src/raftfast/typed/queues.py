@@ -13,7 +13,7 @@ from functools import partial
 from itertools import chain
 from traceback import format_exception_only
 from types import TracebackType
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import LeaseLost, NodeClosed, RaftError, Rejected
@@ -26,6 +26,9 @@ from .queue_retries import FIRST, LAST, MAX_PAUSE, PAUSE, RetryPolicy
 from .queue_tables import lease_text
 from .queue_workers import Workers
 from .tables import Write
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
 
 __all__ = ["FailedJob", "Job", "SharedQueue"]
 
@@ -64,7 +67,7 @@ class SharedQueue(Typed[T]):
     those that are delayed or pause. They leave out taken and failed jobs.
     """
 
-    def __init__(self, access: TableAccess, name: str, kind: type[T]) -> None:
+    def __init__(self, access: TableAccess, name: str, kind: TypeForm[T]) -> None:
         super().__init__(access, name, kind)
         self._queue = name.partition(":")[2]
         known = access.tables.workers

@@ -112,7 +112,7 @@ class Shared(Generic[S]):
         """Returns the replicated counter `name`."""
         return SharedCounter(self._machine.access(), f"counter:{name}")
 
-    def queue(self, name: str, kind: type[T]) -> SharedQueue[T]:
+    def queue(self, name: str, kind: TypeForm[T]) -> SharedQueue[T]:
         """Returns the replicated queue `name`, whose items have the type `kind`.
 
         Each item goes to one worker, and to another one if that worker fails: see `SharedQueue.take`.
