@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+import socket
 from pathlib import Path
 
 import pytest
 
 import raftfast
 from client_cluster import Ledger, on_a_loop, site, until
-from node_cluster import PATIENCE, Journal
+from node_cluster import HOST, PATIENCE, Journal
 from raftfast import Node, Rejected, StorageError
+from raftfast.cli.node_process import unused_ports
+from raftfast.node import takeover
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -116,6 +119,41 @@ async def test_worker_keeps_its_copy_if_it_starts_over_in_a_lost_folder(tmp_path
         assert (await anext(changes)).value == 2
         assert worker.state.entries == [*entries, "c"]
         await until(lambda: worker.state_digest() == s.members[1].state_digest())
+
+
+@pytest.mark.parametrize("has_peers", [True, False])
+@on_a_loop
+async def test_workers_go_on_if_their_folder_is_removed(tmp_path: Path, has_peers: bool) -> None:
+    peers = [f"{HOST}:{unused_ports(1)[0]}"] * has_peers
+    first, second, third = (Node(tmp_path / "n", mode="auto", peers=peers) for _ in range(3))
+    async with first, second:
+        await second.counter("n").add()
+        (tmp_path / "n").rename(tmp_path / "gone")
+        await until((tmp_path / "n" / "raftfast.member").exists)
+        async with third:
+            assert [node.is_member for node in (first, second, third)] == [True, False, False]
+            assert await third.counter("n").add() == 2
+        await first.close()
+        assert await second.counter("n").add() == 3
+        assert second.is_member
+
+
+@on_a_loop
+async def test_port_of_another_program_ends_a_start_but_no_running_worker(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(takeover, "_RELOCK_SECONDS", 0.2)
+    async with site(tmp_path, 1, mode="auto") as s:
+        worker = await s.server(0)
+        await worker.state.add("a")
+        await s.members[0]._run._listener.close()
+        with socket.create_server((HOST, s.members[0].bus_port)):
+            await s.members[0].abort()
+            await until(lambda: "this worker stays a client" in caplog.text)
+            with pytest.raises(OSError, match="cannot listen"):
+                await s.server(0)
+        await until(lambda: worker.is_member and worker.ready)
+        assert await worker.state.add("b") == 2
 
 
 @on_a_loop

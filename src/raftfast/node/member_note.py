@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from raftfast.core.member import FeedClient
+from raftfast.runtime.background import repeat
 from raftfast.runtime.engine import Engine
 
 __all__ = ["Note", "keep_following", "leave_note", "prefer_member", "read_note"]
@@ -41,11 +42,14 @@ def read_note(directory: str) -> Note | None:
 
 
 async def leave_note(engine: Engine, directory: str, host: str, port: int, program: str) -> None:
-    """Writes the note of a member. If that fails, other processes still find the member by its address."""
+    """Writes the note of a member, unless it is there. If that fails, others still find the member by its address."""
     note = Note(engine.member.node_id, _LOOPBACK.get(host, host), port, program)
     path = os.path.join(directory, _NAME)
 
     def write() -> None:
+        # Workers that find a note trust the lock, so a folder that was removed gets its lock first.
+        if read_note(directory) == note or not engine.driver.storage.is_in_place:
+            return
         with suppress(OSError):
             with open(f"{path}.new", "w", encoding="utf-8") as file:
                 json.dump(note, file)
@@ -65,6 +69,9 @@ async def prefer_member(engine: Engine, client: FeedClient, directory: str) -> N
 
 async def keep_following(engine: Engine, client: FeedClient, directory: str) -> None:
     """Lets a client follow the member of a folder, which may have another port after each start."""
-    while True:
+
+    async def look() -> None:
         await prefer_member(engine, client, directory)
-        await asyncio.sleep(_POLL_SECONDS)
+
+    await look()
+    await repeat("read the note in the folder", look, _POLL_SECONDS)

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, partial
 from typing import Any, Protocol
 
 from raftfast.config import Config
@@ -20,6 +20,7 @@ from raftfast.core.member import DataPlane, Event, FeedClient, PeerNames
 from raftfast.errors import NodeClosed, NotLinearizable, StorageError
 from raftfast.hot import COMPILED
 from raftfast.runtime import procedures
+from raftfast.runtime.background import repeat
 from raftfast.runtime.clocks import ClockWatch
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.module_messages import Modules
@@ -50,6 +51,9 @@ _log = logging.getLogger("raftfast.node")
 
 _MAX_AUTHENTICATED_LINKS = 10_000
 """Replaces `max_unknown_links` if peers must authenticate, because strangers then hold no links (PROTOCOL 9)."""
+
+_NOTE_SECONDS = 1.0
+"""Seconds between two checks that the member's note is still in its folder."""
 
 
 @cache
@@ -99,8 +103,8 @@ class Run:
         self.meets: dict[tuple[str, int], asyncio.Future[None]] = {}
         self.clocks: ClockWatch | None = None
         self._tasks: list[asyncio.Task[None]] = []
-        """Background work, which the end of the run cancels and waits for."""
         self._takeover: Takeover | None = None
+        self._taking_over: asyncio.Task[None] | None = None
         self._listener: Listener | None = None
         self._admin_requests: AdminRequests | None = None
         self._starting: asyncio.Task[None] | None = None
@@ -225,10 +229,12 @@ class Run:
         client.program = self._machine.program
         engine = self._begin(client, ThreadPoolExecutor(1, "raftfast-disk"), auth)
         if setup.mode == "auto":
-            self._takeover = Takeover(engine, client, setup.directory, setup.place.address(setup.names), self._rng)
-            self._tasks.append(loop.create_task(self._take_over(engine, self._takeover)))
+            address = setup.place.address(setup.names)
+            bus = (setup.place.host, self.bus_port)
+            self._takeover = Takeover(engine, client, setup.directory, address, bus, self._rng)
+            self._taking_over = self._add_task(self._take_over(engine, self._takeover))
         elif not setup.names.listed:
-            self._tasks.append(loop.create_task(keep_following(engine, client, setup.directory)))
+            self._add_task(keep_following(engine, client, setup.directory))
         engine.schedule()
         return engine
 
@@ -244,8 +250,8 @@ class Run:
         if engine.is_client:
             with suppress(NotLinearizable):  # so that a script sees what was written before it began
                 await self._node.barrier()
-        elif self._takeover is not None:
-            await asyncio.wait(self._tasks[-1:])
+        elif self._taking_over is not None:
+            await asyncio.wait([self._taking_over])
         if self.failure is not None:
             raise self.failure
 
@@ -265,8 +271,11 @@ class Run:
             takeover.settled.set()
 
     async def _leave_note(self, engine: Engine) -> None:
+        """Leaves the member's note in its folder, and again whenever it was removed."""
         setup = self._setup
-        await leave_note(engine, setup.directory, setup.place.host, self.bus_port, self._machine.program)
+        leave = partial(leave_note, engine, setup.directory, setup.place.host, self.bus_port, self._machine.program)
+        await leave()
+        self._add_task(repeat("leave a note in the folder", leave, _NOTE_SECONDS))
 
     def _member_config(self, auth: PeerAuth | None) -> Config:
         config = self._setup.config
@@ -333,10 +342,15 @@ class Run:
             self._machine.begin(engine)
         engine.failed.add_done_callback(lambda _: self.subscribers.end())
         if auth is not None:
-            self._tasks.append(engine.loop.create_task(self._setup.access.watch(auth)))
+            self._add_task(self._setup.access.watch(auth))
         if engine.is_client and not self._machine.is_typed:
             self.submit = engine.member.proposals.intake.submit
         return engine
+
+    def _add_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Starts background work. The end of the run cancels it, and waits for it before the engine stops."""
+        self._tasks.append(asyncio.get_running_loop().create_task(work))
+        return self._tasks[-1]
 
     def _on_event(self, event: Event) -> None:
         if event.kind == "snapshot-installed":

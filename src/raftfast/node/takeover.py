@@ -2,11 +2,15 @@
 
 The member leaves a note in the folder. From it, the other processes learn where the member listens, and which program
 it runs.
+
+A folder that is removed loses its lock, until the member has written it again. So a free folder alone does not show
+that the member has ended: its port must be free too.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import random
 from collections.abc import Callable
@@ -16,6 +20,7 @@ from typing import TypeVar
 from raftfast.core.member import FeedClient
 from raftfast.records import Address
 from raftfast.runtime.engine import Engine
+from raftfast.runtime.net import check_free
 from raftfast.runtime.opening import Loading, give_up, load_folder, restore_member
 from raftfast.runtime.storage import FolderInUse, Storage, refuse_if_in_use
 from raftfast.typed.router import Router
@@ -26,28 +31,45 @@ __all__ = ["Takeover"]
 
 _POLL_SECONDS = 0.1
 
+_RELOCK_SECONDS = 5.0
+"""Seconds within which a member locks its folder again after it was removed."""
+
 _ABANDONED_TIMEOUTS = 10
 """Node timeouts after which no worker with a newer program is expected any more."""
 
 _T = TypeVar("_T")
+
+_log = logging.getLogger("raftfast.node")
 
 
 class Takeover:
     """Watches the folder of a client, and turns the client into the folder's member."""
 
     def __init__(
-        self, engine: Engine, client: FeedClient, directory: str, address: Address, rng: random.Random
+        self,
+        engine: Engine,
+        client: FeedClient,
+        directory: str,
+        address: Address,
+        bus: tuple[str, int],
+        rng: random.Random,
     ) -> None:
+        """The member will announce `address`, and listen on `bus`, whose port 0 stands for any."""
         self._engine = engine
         self._client: FeedClient | None = client
         self._program = client.program
         self._directory = directory
         self._address = address
+        self._bus = bus
         self._rng = rng
+        self._member_id = ""
+        """The id in the last note that was found."""
         self.settled = asyncio.Event()
         """Set once the folder was found in use, or the member runs."""
         self._has_seen_own_program = False
         self._free_since = math.inf
+        self._relocked_by = engine.clock() + _RELOCK_SECONDS
+        """When the folder must be locked if it is a member that has the port."""
         self._locked: list[Storage] = []
         """The folder, from its lock until the member runs."""
 
@@ -56,9 +78,11 @@ class Takeover:
         return [fd for storage in self._locked for fd in storage.descriptors()]
 
     async def run(self) -> None:
-        """Returns when this process is the member. Raises StorageError if it can't use the folder."""
+        """Returns when this process is the member.
+
+        Raises StorageError if it can't use the folder, and OSError if another program has the port at the start.
+        """
         while self._client is not None and not await self._try(self._client):
-            self.settled.set()
             await asyncio.sleep(_POLL_SECONDS * (0.5 + self._rng.random()))
         self._client = None
 
@@ -75,13 +99,38 @@ class Takeover:
         machine = client.state_machine
         if not (isinstance(machine, Router) and machine.runs_agreed_program):
             return False
-        try:
-            await asyncio.wrap_future(self._submit(lambda: refuse_if_in_use(self._directory)))
-        except FolderInUse:
+        if await self._is_locked():
             self._free_since = math.inf
         now = self._engine.clock()
         self._free_since = min(self._free_since, now)
         return now - self._free_since > _ABANDONED_TIMEOUTS * client.config.node_timeout
+
+    async def _is_locked(self) -> bool:
+        """Returns whether another process has the folder. Changes nothing in it."""
+        try:
+            await asyncio.wrap_future(self._submit(lambda: refuse_if_in_use(self._directory)))
+        except FolderInUse:
+            self._relocked_by = self._engine.clock() + _RELOCK_SECONDS
+            self.settled.set()
+            return True
+        return False
+
+    async def _is_port_in_use(self, client: FeedClient) -> bool:
+        """Raises OSError if the port is in use at the start, and no member turns up in the folder."""
+        host, port = self._bus
+        if not port:
+            return self._member_id in client.links.outbound
+        try:
+            await check_free(host, port)
+        except OSError as error:
+            is_due = self._engine.clock() > self._relocked_by
+            if (is_due or not self.settled.is_set()) and not await self._is_locked() and is_due:
+                if not self.settled.is_set():
+                    raise
+                _log.warning("this worker stays a client, although %s is free: %s", self._directory, error)
+                self._relocked_by = math.inf
+            return True
+        return False
 
     def _submit(self, work: Callable[[], _T]) -> Future[_T]:
         return self._engine.workers["disk"].submit(work)
@@ -89,12 +138,17 @@ class Takeover:
     async def _try(self, client: FeedClient) -> bool:
         """Takes over the folder if it is free. The client goes on while the folder is read."""
         note = await prefer_member(self._engine, client, self._directory)
-        if note is not None and self._is_outdated(note) and not await self._is_abandoned(client):
+        if note is not None:
+            self._member_id = note.node_id
+            if (self._is_outdated(note) and not await self._is_abandoned(client)) or await self._is_locked():
+                return False
+        if await self._is_port_in_use(client):
             return False
         loading = self._submit(lambda: load_folder(self._directory, self._address, self._locked.append))
         try:
             await self._become_member(client, await asyncio.wrap_future(loading))
         except FolderInUse:
+            self.settled.set()
             return False
         except BaseException:
             self._submit(lambda: give_up(loading))  # queued behind `loading`, which may still run
