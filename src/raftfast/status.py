@@ -58,6 +58,9 @@ class Status:
       replaced. Otherwise empty.
     - `level`: the level that the cluster has agreed on. `own_level`: the highest one that this node agrees to.
     - `level_waits_for`: the members, by name, and the clients that keep the cluster from agreeing on a higher level.
+    - `program`: the name of this node's version of the `State`, such as `v2-3f9c01`. `agreed_program`: the one that the
+      cluster has agreed on. Both are None without a `State`, and the second also before the first agreement.
+    - `agreement_waits_for`: what the agreement on another program waits for, as text for people. Otherwise empty.
     - `links_by_old_secret`: number of open links that were authenticated with an older cluster secret than the newest.
     - `counters`: totals since the node started, by name.
     """
@@ -89,3 +92,6 @@ class Status:
     level: int = 1
     own_level: int = 1
     level_waits_for: tuple[str, ...] = ()
+    program: str | None = None
+    agreed_program: str | None = None
+    agreement_waits_for: str = ""

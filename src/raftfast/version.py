@@ -28,3 +28,5 @@ class since:
     """A queue remembers what it gave to each fetch, so that a process can undo one (`typed/queue_fetches.py`)."""
     WHOLE_VALUES: Final = 4
     """Commands get private attributes, rows of SQLModel and members of enums as they were written (docs/values.md)."""
+    AGREEMENT_DELAY: Final = 4
+    """Members list their `agreement_delay` in a table, and all keep to the longest one."""

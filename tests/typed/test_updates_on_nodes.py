@@ -128,6 +128,9 @@ class OldVersions:
                 raise Rejected("another member runs another version of the program")
         return spec.encode(args, kwargs)
 
+    def programs(self) -> None:
+        """Returns nothing: such a member does not know the programs of others."""
+
     async def publish(self) -> None:
         """Does nothing: such a member does not wait until it has published its commands."""
 

@@ -21,6 +21,7 @@ from .text import one_line
 __all__ = ["commands", "run", "version"]
 
 _COMMANDS = (
+    "agree",
     "backup",
     "bench",
     "delete",

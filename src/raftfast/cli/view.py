@@ -45,7 +45,31 @@ class ClusterReport:
         """Returns what `--json` prints."""
         common = ("cluster", "term", "leader", "level", "waits_for")
         facts = {name: self.best[name] for name in common}
-        return {**facts, "level_waits_for": self.level_waits_for, "members": self.members}
+        return {**facts, "level_waits_for": self.level_waits_for, **self.agreement, "members": self.members}
+
+    @property
+    def agreement(self) -> dict[str, Any]:
+        """The members' programs and the agreement on one. Members of release 0.3 and older don't tell."""
+        report = next((each for each in (self.best, *self.members) if each.get("programs")), {})
+        return {
+            "programs": report.get("programs", {}),
+            "agreed_program": report.get("agreed_program"),
+            "agreement_waits_for": report.get("agreement_waits_for", ""),
+        }
+
+    def _program_notes(self) -> list[str]:
+        agreement = self.agreement
+        agreed = agreement["agreed_program"]
+        runners: dict[str, list[str]] = {} if agreed is None else {agreed: []}
+        for member, program in agreement["programs"].items():
+            runners.setdefault(program, []).append(member)
+        lines = [
+            f"program {program}{' (agreed)' if program == agreed else ''}: {', '.join(members) or 'no member'}"
+            for program, members in runners.items()
+        ]
+        if agreement["agreement_waits_for"]:
+            lines.append(f"the agreement waits for: {agreement['agreement_waits_for']}")
+        return lines
 
     @property
     def level_waits_for(self) -> list[str]:
@@ -56,8 +80,10 @@ class ClusterReport:
 
     def notes(self) -> list[str]:
         """Returns the lines that follow the table."""
-        waited_for = self.level_waits_for
-        return [printable(f"the next level waits for: {', '.join(waited_for)}")] if waited_for else []
+        lines = self._program_notes()
+        if self.level_waits_for:
+            lines.append(f"the next level waits for: {', '.join(self.level_waits_for)}")
+        return list(map(printable, lines))
 
     def headline(self) -> str:
         """Returns a line that names the leader, or says why there is none."""

@@ -15,6 +15,7 @@ from raftfast.messages import Module
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import is_ready
 from raftfast.typed.containers import TableAccess
+from raftfast.typed.program_names import Programs
 from raftfast.typed.shared import Machine
 from raftfast.version import VERSION
 
@@ -84,11 +85,13 @@ class AdminRequests:
         found: object = None
         match question["ask"]:
             case "status":
-                found = report_of(self._engine)
+                found = report_of(self._engine, self._node._machine.programs())
             case "forget":
                 await self._node.forget(question["member"])
             case "transfer":
                 found = await self._transfer(question["to"])
+            case "agree":
+                found = await self._node._machine.confirm_program()
             case "get":
                 found = await self._get(question["dict"], question["key"])
             case "write":
@@ -171,10 +174,10 @@ class AdminRequests:
             backup.close()
 
 
-def report_of(engine: Engine) -> dict[str, Any]:
+def report_of(engine: Engine, programs: Programs | None) -> dict[str, Any]:
     """Returns what a node tells tools about itself and the members. Changes nothing."""
     member = engine.member
-    status = status_of(engine, {})
+    status = status_of(engine, {}, programs)
     nodes = member.state.nodes
     peers = {peer.node_id: peer for peer in status.peers}
 
@@ -207,6 +210,11 @@ def report_of(engine: Engine) -> dict[str, Any]:
         "level": status.level,
         "own_level": status.own_level,
         "level_waits_for": status.level_waits_for,
+        "program": status.program,
+        "agreed_program": status.agreed_program,
+        "agreement_waits_for": status.agreement_waits_for,
+        "programs": {} if programs is None else programs.members,
+        "links_by_old_secret": status.links_by_old_secret,
         "first_index": status.boundary_index + 1,
         "last_index": status.last_index,
         "commit_index": status.commit_index,

@@ -556,7 +556,7 @@ class Node(MembershipCalls, Shared[S]):
         """Returns the node's current status."""
         engine = self._running()
         clocks = self._run.clocks
-        return status_of(engine, {} if clocks is None else clocks.offsets)
+        return status_of(engine, {} if clocks is None else clocks.offsets, self._machine.programs())
 
     def events(self) -> AsyncIterator[Event]:
         """Yields events of this node, from the first iteration step until the node ends.

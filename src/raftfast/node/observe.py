@@ -13,11 +13,12 @@ from raftfast.records import NodeRecord
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import waits_for
 from raftfast.status import LinkStatus, PeerStatus, Status
+from raftfast.typed.program_names import Programs
 
 __all__ = ["digest_steps", "holding_back", "members_of", "status_of", "unjoined_at"]
 
 
-def status_of(engine: Engine, clock_offsets: dict[str, float]) -> Status:
+def status_of(engine: Engine, clock_offsets: dict[str, float], programs: Programs | None) -> Status:
     """Returns the node's current status."""
     member = engine.member
     raft = member.raft
@@ -52,6 +53,9 @@ def status_of(engine: Engine, clock_offsets: dict[str, float]) -> Status:
         level=member.state.level,
         own_level=member.own_level,
         level_waits_for=tuple(holding_back(member)),
+        program=None if programs is None else programs.own,
+        agreed_program=None if programs is None else programs.agreed,
+        agreement_waits_for="" if programs is None else programs.waits_for,
     )
 
 

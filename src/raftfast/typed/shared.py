@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
 from raftfast.config import Config
 from raftfast.durations import Duration
-from raftfast.errors import ConfigError
+from raftfast.errors import ConfigError, Rejected
 from raftfast.runtime.engine import Engine
 from raftfast.statemachine import StateMachine
 
@@ -23,6 +23,7 @@ from .client_programs import digest_of
 from .commands import CommandSpec
 from .containers import SharedCounter, SharedDict, SharedSet, T, TableAccess, Transaction, transaction
 from .locks import Lease, Lock, singleton
+from .program_names import Programs
 from .queue_workers import hand_back
 from .queues import SharedQueue
 from .router import OWN, TABLES, Router
@@ -232,6 +233,17 @@ class Machine:
         """Tells the other members which program this is, once the node is ready."""
         if self._versions is not None:
             await self._versions.publish()
+
+    def programs(self) -> Programs | None:
+        """Returns the programs of the cluster, or None if the node has no `State` with commands."""
+        return None if self._versions is None else self._versions.programs()
+
+    async def confirm_program(self) -> str:
+        """Ends the delay of the agreement on a new program, and returns the program's name. Raises RaftError."""
+        if self._versions is None:
+            raise Rejected("this node has no State with commands, so there is no program to agree on")
+        await self._node.barrier()
+        return await self._versions.confirm()
 
     @property
     def is_typed(self) -> bool:

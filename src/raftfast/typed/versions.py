@@ -3,7 +3,7 @@
 Each member publishes its program in a table once it is up to date. While they differ, commands are written so that all
 members can read them, and a call that uses something new raises Rejected. Once all members have published the same
 program, one of them records it as the agreed one. Applying that record is the moment from which everything new may be
-used, and it is the same on all members.
+used, and it is the same on all members. `agreement_delay` may hold the record back.
 
 A client neither publishes nor records. Its member speaks for it: see `client_programs`.
 
@@ -13,6 +13,7 @@ Members with raftfast 0.1 publish checksums instead (see `compat`), and read tho
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Iterator
 from typing import Any
 
@@ -21,11 +22,13 @@ from raftfast.runtime.background import Failures, repeat, run_until
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import is_ready
 
+from .agreement_delay import AgreementDelay
 from .client_programs import ClientPrograms, digest_of
 from .commands import CommandSpec
 from .compat import program_of, shape_of
 from .encoding import Lacking, Tree, Unwritten
 from .program import Program, common, is_same, with_recorded_defaults
+from .program_names import Programs, log_changes, name_of
 from .router import AGREED, PROGRAM
 from .state import State
 from .tables import Tables, Write
@@ -36,6 +39,8 @@ _TABLE = "versions"
 
 _RETRY_SECONDS = 0.5
 """Seconds between attempts of a member to publish its program, or to record it as the agreed one."""
+
+_log = logging.getLogger("raftfast.node")
 
 
 class Versions:
@@ -56,6 +61,12 @@ class Versions:
         self._failures = Failures("publish the program", engine.log)
         self._recording = asyncio.Lock()
         self._clients = ClientPrograms(tables, engine, digest_of(self._text))
+        self._delay = AgreementDelay(tables, engine)
+        self._is_held = False
+        self._name = name_of(self._own)
+        self._names: dict[str, str | None] = {}
+        """The names of the programs by member id, and that of the agreed one. Emptied if one has changed."""
+        self._logged: Programs | None = None
         tables.listen(_TABLE, self._changed, engine.closing)
         tables.listen(PROGRAM, self._changed, engine.closing)
         self._changed()
@@ -77,6 +88,7 @@ class Versions:
 
     def _changed(self) -> None:
         self._specs = None
+        self._names = {}
         self._state.adapt = self.encode
 
     # ------------------------------------------------------------------ calls
@@ -146,6 +158,8 @@ class Versions:
                 self._encoded(self._specs_for(common(self._own, other).commands), spec, args, kwargs)
             except Lacking as error:
                 return Rejected(f"{place} runs another version of the program that lacks {error}: update it first")
+        if self._runs_one_program(self.programs()) and (end := self._delay.waits_for()):
+            return Rejected(f"{lacking} can't be used until the cluster has agreed on this program: it waits for {end}")
         who = "members and clients" if self._engine.is_client or self._clients.are_delaying else "members"
         return Rejected(f"{lacking} can't be used until all {who} run the same version of the program: update them")
 
@@ -167,12 +181,41 @@ class Versions:
             if node.id != member.node_id and program is not None:
                 yield str(node.place), program
 
+    def programs(self) -> Programs:
+        """Returns which programs the members run, and how far the agreement is."""
+        member = self._engine.member
+        nodes = member.state.nodes
+        names = self._names
+        for key in {AGREED, *nodes} - names.keys():
+            program = self._forms.agreed if key == AGREED else self._published(key)
+            names[key] = None if program is None else name_of(program)
+        names[member.node_id] = self._name
+        members = {node.place or node.id: name for node in nodes.values() if (name := names[node.id])}
+        programs = Programs(self._name, names[AGREED], dict(sorted(members.items())))
+        if programs.agreed is None or set(members.values()) <= {programs.agreed}:
+            return programs
+        if not self._runs_one_program(programs):
+            return programs._replace(waits_for="all members to run the same program")
+        clients = "clients that run another program" if self._clients.are_delaying else ""
+        return programs._replace(waits_for=self._delay.waits_for() or clients)
+
+    def _runs_one_program(self, programs: Programs) -> bool:
+        names = list(programs.members.values())
+        return len(names) == len(self._engine.member.state.nodes) and len(set(names)) == 1
+
+    def _log_programs(self) -> None:
+        programs = self.programs()
+        log_changes(self._logged, programs)
+        self._logged = programs
+
     # ------------------------------------------------------------------ publishing
 
     async def _keep_publishing(self) -> None:
         await repeat("publish the program", self._publish_if_due, _RETRY_SECONDS, self._engine.log)
 
     async def _publish_if_due(self) -> None:
+        if is_ready(self._engine.member):
+            self._log_programs()
         if not is_ready(self._engine.member) or self._engine.is_client:
             return
         try:
@@ -195,7 +238,9 @@ class Versions:
             self._forms.check_additions(self._forms.agreed)
         if self._engine.is_client:
             return
+        self._log_programs()
         try:
+            await self._delay.list_own()  # first, because others may agree as soon as they see the program
             if not (self._is_alone or self._is_written):
                 await self._write_own()
             if not (self._is_alone and self._forms.agreed is None) or self._clients.are_connected:
@@ -207,7 +252,7 @@ class Versions:
     def _is_done(self) -> bool:
         agreed = self._forms.agreed
         is_agreed = agreed is not None and agreed == with_recorded_defaults(self._own, agreed)
-        return is_agreed and (self._is_alone or self._is_written)
+        return is_agreed and (self._is_alone or self._is_written) and self._delay.is_listed
 
     async def _write_own(self) -> None:
         """Publishes this program, and removes the entries of former members."""
@@ -225,15 +270,41 @@ class Versions:
 
     # ------------------------------------------------------------------ agreeing
 
-    async def _record(self) -> None:
+    async def confirm(self) -> str:
+        """Agrees at once on the program that all members run, and returns its name. Call it after a barrier.
+
+        Raises Rejected if they run different programs.
+        """
+        await self.publish()
+        await self._record(is_confirmed=True)
+        programs = self.programs()
+        if not self._runs_one_program(programs):
+            listed = ", ".join(f"{member} runs {name}" for member, name in programs.members.items())
+            raise Rejected(f"not all members run the same program: {listed}")
+        if programs.agreed not in (None, self._name):
+            raise Rejected("a member has changed its program meanwhile: try again")
+        return self._name
+
+    def _must_wait(self, program: Program | None, published: dict[str, int]) -> bool:
+        """Returns whether the delay or clients hold back the agreement on `program`, which is None if none is due."""
+        agreed = self._forms.agreed
+        is_change = program is not None and agreed is not None
+        is_new = program is not None and agreed is not None and not is_same(program, agreed)
+        was_held = self._is_held
+        self._is_held = self._delay.holds(published if is_new else None)
+        if self._is_held and not was_held:
+            end = self._delay.waits_for()
+            _log.warning("all members run the program %s; the agreement on it waits for %s", self._name, end)
+        return self._clients.delay(is_due=is_change) or self._is_held
+
+    async def _record(self, *, is_confirmed: bool = False) -> None:
         """Records the program that the cluster agrees on, if it is another one than before."""
         async with self._recording:
             program = None if self._engine.is_client else self._next()
-            is_change = program is not None and self._forms.agreed is not None
-            if self._clients.delay(is_due=is_change) or program is None:
-                return
             tables = self._tables
             published = {node_id: tables.rev(_TABLE, node_id) for node_id in self._engine.member.state.nodes}
+            if (not is_confirmed and self._must_wait(program, published)) or program is None:
+                return
             agreed = {AGREED: tables.rev(PROGRAM, AGREED)}
             unchanged: Write = (_TABLE, published, {}, 0.0)  # else a member may have gone back to another program
             if self._forms.agreed is not None:
