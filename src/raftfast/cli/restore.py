@@ -26,7 +26,7 @@ def command(file: Path, directory: Path) -> int:
 
     The cluster has one node, with a new node id and a new cluster id. It has all data of the backup and all slots that
     the old nodes owned. Start the node, then the others with empty folders. If they have no `peers`, add them with
-    CLUSTER MEET.
+    CLUSTER MEET. Running clients end, and must be started again.
     """
     done = restore(str(file), str(directory))
     click.echo(f"{printable(str(directory))}: restored, state at index {done.index}")

@@ -41,7 +41,7 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--changes", action="store_true", help="check the calls that change slots, shards and members, on delayed links"
     )
-    parser.add_argument("--clients", action="store_true", help="add clients, which also take over folders")
+    parser.add_argument("--clients", action="store_true", help="add clients, take-overs of folders, and restores")
     parser.add_argument("--trace", type=int, default=60, help="trace lines to print for each failure")
     return parser.parse_args(arguments)
 

@@ -245,6 +245,8 @@ class FeedClient(Member):
         if source is self._source:
             if offer.leader_id not in (None, self.raft.leader_id):
                 self.event("leader", offer.leader_id)
+            if source.serves:
+                self._history.on_served()
             self._offered_level = offer.level
             self.raft.current_term = offer.term
             self.raft.leader_id = offer.leader_id
@@ -262,7 +264,7 @@ class FeedClient(Member):
         self.cluster_id = offer.cluster_id
         self.config.change_session_limits(*offer.limits)
         self._refusals.clear()
-        self._history.on_follow()
+        self._history.on_served()
         if self._needs_state or (self.raft.last_applied and not self._history.can_compare(offer)):
             self._on_snapshot_begin(self.raft.last_applied, 0)  # drops what came of another one, and all after it
         self._poll(source)

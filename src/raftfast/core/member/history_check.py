@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 
 from raftfast.core.context import Context
@@ -23,7 +24,7 @@ class HistoryCheck:
 
     def __init__(self, client: Context) -> None:
         self._client = client
-        self._strange_since: float | None = None
+        self._strange_since = math.inf
         """Since when only members of another history are ready to serve."""
         self._read = (-1, 0)
         """The number of the last read that the client has asked for, and the index that it had applied then."""
@@ -35,13 +36,11 @@ class HistoryCheck:
         serves the client now. Must not be called while the client installs a snapshot.
         """
         reason = self._difference(offer)
-        now = self._client.now
-        if is_served:
-            self._strange_since = None
-        elif reason and self._strange_since is None:
-            self._strange_since = now
-        elif reason and now - (self._strange_since or 0.0) > _PATIENCE_TIMEOUTS * self._client.config.node_timeout:
-            raise restored(f"this client can't follow {name}, because {reason}")
+        if reason and not is_served:
+            now = self._client.now
+            self._strange_since = min(self._strange_since, now)
+            if now - self._strange_since > _PATIENCE_TIMEOUTS * self._client.config.node_timeout:
+                raise restored(f"this client can't follow {name}, because {reason}")
         return reason
 
     def _difference(self, offer: FeedOffer) -> str:
@@ -73,9 +72,9 @@ class HistoryCheck:
                 state.apply(index, parse_entry(line.partition(b" ")[2]))
         return raft.log.last_index, state.lineage
 
-    def on_follow(self) -> None:
-        """Notes that the client has found a member of its own history."""
-        self._strange_since = None
+    def on_served(self) -> None:
+        """Notes that a member of the client's own history serves it."""
+        self._strange_since = math.inf
 
     def on_read_asked(self, number: int) -> None:
         self._read = (number, self._client.raft.last_applied)
