@@ -7,6 +7,7 @@ writes the values as text, and `tables` replicates the texts.
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, MutableMapping
 from contextlib import ExitStack, asynccontextmanager, suppress
@@ -246,15 +247,11 @@ class SharedDict(Typed[T]):
                 print(change.key, change.value)
 
         Only reports keys that begin with `prefix`. A slow consumer gets the latest value of each key and may miss the
-        values in between.
+        values in between. A value that this version of the program can't read is skipped, and the log has a warning.
         """
         if not isinstance(prefix, str):
             raise TypeError(f"prefix must be str, not {type(prefix).__name__}")
         return ChangeStream(self, prefix)
-
-    def _change(self, key: str, now: Item | None, before: Item | None) -> Change[T]:
-        value, old = (None if item is None else self._read(item.text) for item in (now, before))
-        return Change(key, value, old, (now or before or _NOTHING).rev)
 
     # ------------------------------------------------------------------ local
 
@@ -306,6 +303,7 @@ class ChangeStream(Generic[T]):
         """Number of keys that were compared since other tasks ran."""
         self._watching = ExitStack()  # unregisters the watcher when this object is deleted
         self._watcher: Watcher | None = None
+        self._has_warned = False
 
     def __aiter__(self) -> Self:
         return self
@@ -329,12 +327,30 @@ class ChangeStream(Generic[T]):
                 before = self._told.get(key)
                 if (now and now.rev) == (before and before.rev):
                     continue
+                try:
+                    value = None if now is None else values._read(now.text)
+                except Exception as error:  # a class of the user may raise anything
+                    self._warn(error)
+                    continue
                 if now is None:
                     del self._told[key]
                 else:
                     self._told[key] = now
-                return values._change(key, now, before)
+                try:
+                    old = None if before is None else values._read(before.text)
+                except Exception as error:  # for example, a validator that looks at the date
+                    self._warn(error)
+                    old = None
+                return Change(key, value, old, (now or before or _NOTHING).rev)
         raise StopAsyncIteration
+
+    def _warn(self, error: Exception) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            name = self._values._name.partition(":")[2]
+            kind = type(error).__name__  # not its text, which may quote the value
+            text = f"this program can't read a value of the dict {name!r} ({kind}): its watch skips such values"
+            self._values._tables.errands.log(logging.WARNING, text)
 
     async def aclose(self) -> None:
         """Stops watching."""
