@@ -15,6 +15,7 @@ from typing import TypeAlias
 
 from raftfast.errors import ConfigError
 from raftfast.records import is_loopback
+from raftfast.runtime.background import repeat
 from raftfast.runtime.net import PeerAuth, key_of
 from raftfast.runtime.net.threads import in_own_thread
 from raftfast.spelling import parse_bool
@@ -148,12 +149,15 @@ class Access:
 
     async def watch(self, auth: PeerAuth) -> None:
         """Applies changes of the files while the node runs."""
-        while self._watched is not None:
-            found = await self._watched.change()
-            self._log_change(len(found.keys))
-            for channel in auth.update_from(found):
-                channel.link.close("reconnecting with the newest secret")
-                await asyncio.sleep(RELINK_INTERVAL)
+        if self._watched is not None:
+            await repeat("apply the changed secrets", partial(self._apply_change, self._watched, auth), 0.0)
+
+    async def _apply_change(self, watched: Watched[PeerAuth], auth: PeerAuth) -> None:
+        found = await watched.change()
+        self._log_change(len(found.keys))
+        for channel in auth.update_from(found):
+            channel.link.close("reconnecting with the newest secret")
+            await asyncio.sleep(RELINK_INTERVAL)
 
     def _log_change(self, secrets: int) -> None:
         if self._by_certificates:
