@@ -43,6 +43,8 @@ class Fetch:
         self.sent = sent
         """When the command was sent, by the engine's `lease_clock`."""
         self.ticket = tables.new_ticket() if tables.level() >= since.TICKETS else ""
+        self.task: object = None
+        """The task that waits for the answer. The event loop refers to it only weakly."""
         self._tables = tables
         self._queue = queue
 

@@ -86,6 +86,7 @@ def receipts_of(queue: str) -> str:
     return f"receipts:{queue}"
 
 
+@lru_cache(maxsize=1024)
 def _lapsed_of(names: Names) -> str:
     return f"lapsed:{names.queue.partition(':')[2]}"
 
@@ -313,9 +314,11 @@ class JobTables(Tables):
             self._put(names_of(queue).queue, key, text)
 
     def _lease(self, names: Names, ticket: str, count: int, policy: RetryPolicy) -> tuple[int, list[str]]:
+        attempts = self.table(names.attempts)
+        first_pause = policy.pause_after(1)
         keys = []
         for key, item in self._remove_due(names, count):
-            pause = policy.pause_after(self.attempts(names, key)[0] + 1)
+            pause = policy.pause_after(self.attempts(names, key)[0] + 1) if key in attempts else first_pause
             self._put(names.taken, key, item.text)
             self._put(names.held, key, lease_text(pause, ticket), policy.ttl)
             keys.append(key)

@@ -63,7 +63,6 @@ class Workers(Watcher):
         self._asked = 0
         """Number of jobs that the commands under way ask for."""
         self._unreadable = set[str]()
-        self._tasks: dict[asyncio.Task[None], None] = {}
         self._watching: ExitStack | None = None
         self._is_scheduled = False
 
@@ -180,9 +179,7 @@ class Workers(Watcher):
             del self._waiting[waiter]
         fetch = Fetch(self._tables, self.queue, policy, now)
         self._fetching[fetch] = waiters
-        task = self._loop.create_task(self._serve(fetch, waiters, self._asked))
-        self._tasks[task] = None
-        task.add_done_callback(self._tasks.pop)
+        fetch.task = self._loop.create_task(self._serve(fetch, waiters, self._asked))
         self._asked += len(waiters)
         return len(waiters)
 
@@ -200,11 +197,11 @@ class Workers(Watcher):
         except Exception as error:
             self._on_fetch_failed(fetch, received, error)
             _fail(waiters, error)
+            self._schedule()
             return
         finally:
             self._asked -= len(waiters)
             del self._fetching[fetch]
-            self._schedule()
         if offers and fetch.ticket and fetch.policy is None:
             self._delivering[fetch.ticket] = offers
             self._remove_receipts_later()
@@ -217,6 +214,8 @@ class Workers(Watcher):
             self._waiting.move_to_end(waiter, last=False)
         if served < len(offers):
             self.give_back(offers[served:])
+        if self._waiting:
+            self._schedule()
 
     def _on_fetch_failed(self, fetch: Fetch, received: list[str], error: Exception) -> None:
         if received:
