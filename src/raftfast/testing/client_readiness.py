@@ -29,13 +29,17 @@ class ClientReadinessCheck:
     1. If it is ready, it has applied what was committed in earlier terms.
     2. If it is ready, it has applied what the leader had committed when one of its members heard of it within the
        last T. The time that messages spend on the client's link counts.
-    3. It is ready while a ready member feeds it, and it is less than T behind.
+    3. It is ready while a ready member feeds it, and it is less than T behind. It can't tell how long a poll took to
+       arrive, so it may add the round trip.
+
+    The client and its member each measure a part of that time, so the rate of either clock may count.
     """
 
-    def __init__(self, number: int, client: FeedClient, members: ReadinessCheck) -> None:
+    def __init__(self, number: int, client: FeedClient, clock_rate: float, members: ReadinessCheck) -> None:
         self._number = number
         self._client = client
         self._members = members
+        self._clock_rate = clock_rate
         self._polled_at: defaultdict[int, deque[float]] = defaultdict(deque)
         self._sources: set[str] = set()
         self._served_on: int | None = None
@@ -47,7 +51,7 @@ class ClientReadinessCheck:
         if type(message) is Module and message.type == POLL:
             self._polled_at[link].append(now)
 
-    def on_read(self, link: int, message: Message) -> None:
+    def on_read(self, link: int, message: Message, now: float) -> None:
         """Records a message that the client has just handled."""
         if type(message) is not Module or message.type != OFFER:
             return
@@ -60,7 +64,7 @@ class ClientReadinessCheck:
         before = [each.at for each in told if each.at <= polled_at]
         self._served_on = link if before and not offer.waits_for else None
         if before:
-            self._proof = _Proof(before[-1], told[-1].told or 0)
+            self._proof = _Proof(before[-1] - (now - polled_at), told[-1].told or 0)
 
     def _follows(self, link: int | None) -> bool:
         return any(info.link == link for info in self._client.links.outbound.values())
@@ -71,15 +75,17 @@ class ClientReadinessCheck:
         applied = client.raft.last_applied
         term = client.raft.current_term
         timeout = client.config.node_timeout
+        rates = {self._clock_rate}.union(*(self._members.clock_rates.get(each, ()) for each in self._sources))
         name = f"client {self._number}"
         if not is_ready(client, clock):
             is_served = self._follows(self._served_on) and not client.installing
-            if is_served and applied >= self._proof.told and self._proof.at >= now - (1 - MARGIN) * timeout:
+            is_recent = self._proof.at >= now - (1 - MARGIN) * timeout / max(rates)
+            if is_served and applied >= self._proof.told and is_recent:
                 raise BrokenInvariant(f"{name} is not ready, although it is less than T behind")
             return
         if applied + 1 < len(committed_in) and committed_in[applied + 1] < term:
             raise BrokenInvariant(f"{name} is ready, but has not applied entry {applied + 1} of a former term")
-        since = now - (1 + MARGIN) * timeout
+        since = now - (1 + MARGIN) * timeout / min(rates)
         heard = (each for source in self._sources for each in reversed(self._members.heard(source, term)))
         if not any(each.committed <= applied and each.at >= since for each in heard):
             raise BrokenInvariant(f"{name} is ready with {applied} applied entries, but is more than T behind")

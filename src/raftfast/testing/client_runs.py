@@ -68,7 +68,7 @@ class SimulatedClient(_Process):
         client.cluster_id = simulation.cluster_id  # a node that was wiped may be a cluster of its own for a while
         if self.home is not None:
             client.set_home(self.home.node_id, (self.home.ip, 17000))
-        self._readiness = ClientReadinessCheck(self.number, client, self._checks.readiness)
+        self._readiness = ClientReadinessCheck(self.number, client, self._rate, self._checks.readiness)
         self.driver = ClientDriver(client, self)
         client.proposals.intake.serve(lambda: None, self.driver.request_turn)
         self.note("start", "client")
@@ -87,7 +87,7 @@ class SimulatedClient(_Process):
         for message in messages:
             if not end.closed:
                 super()._deliver_messages(end, [message])
-                self._readiness.on_read(end.id, message)
+                self._readiness.on_read(end.id, message, self._timeline.now)
 
     def say_goodbye(self) -> None:
         """Ends the process as a script does."""

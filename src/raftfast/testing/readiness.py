@@ -64,6 +64,8 @@ class ReadinessCheck:
         """The commit index at the start of each round, by leader, term and round."""
         self._following: dict[tuple[int, int, str, int], _Following] = {}
         self._heard: dict[tuple[str, int], deque[_Contact]] = {}
+        self.clock_rates: dict[str, set[float]] = {}
+        """The rates at which the clock of each member has run."""
 
     def forget_rounds(self) -> None:
         """Notes that the cluster is restored. Its leaders may use the same terms and rounds again."""
@@ -77,7 +79,9 @@ class ReadinessCheck:
         heard = self._heard.setdefault((node.node_id, term), deque())
         now = node.simulation.timeline.now
         heard.append(_Contact(now, committed, told))
-        while now - heard[0].at > 2 * node.config.node_timeout:
+        rates = self.clock_rates.setdefault(node.node_id, set())
+        rates.add(node._rate)
+        while (now - heard[0].at) * min(1.0, *rates) > 2 * node.config.node_timeout:
             heard.popleft()
 
     def on_sent(self, member: Member, message: Message) -> None:

@@ -118,7 +118,7 @@ def test_call_that_waits_for_the_end_of_a_partition_succeeds() -> None:
     world.done(call)
 
 
-# ---------------------------------------------------------------------- members that come and go
+# ---------------------------------------------------------------------- other members
 
 
 @pytest.mark.parametrize("is_forked", [False, True])
@@ -132,6 +132,19 @@ def test_client_finds_members_that_are_not_in_its_peers(is_forked: bool) -> None
     world.until(lambda: is_ready(client.member))
     world.done(client.propose(b"second"))
     assert client.machine.applied == [b"first", b"second"]
+
+
+def test_follower_that_is_short_of_disk_space_forwards_the_commands_of_its_client() -> None:
+    world, client = cluster_with_client("b")
+    member = world["b"]
+    member.disk.space_left = 1 << 20
+    member.driver.disk.space.reserve_bytes = 2 << 20
+    member.driver.disk.space.check()
+    member.driver.disk.update_limits()
+    world.settle()
+    assert member.member.proposals.low_disk_reason
+    world.done(client.propose(b"second"))
+    assert list(client.member.links.outbound) == [member.id]
 
 
 # ---------------------------------------------------------------------- snapshots
