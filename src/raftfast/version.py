@@ -30,3 +30,5 @@ class since:
     """Commands get private attributes, rows of SQLModel and members of enums as they were written (docs/values.md)."""
     AGREEMENT_DELAY: Final = 4
     """Members list their `agreement_delay` in a table, and all keep to the longest one."""
+    SPACE_NOTICES: Final = 4
+    """Voters tell each other that their disks are short of space (PROTOCOL 6.7)."""

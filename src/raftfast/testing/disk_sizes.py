@@ -66,7 +66,7 @@ def check_shortages(simulation: Simulation) -> None:
     leader = simulation.leader()
     if leader is None or leader.member is None or leader.machine is None or not simulation.config.disk_reserve_bytes:
         return
-    if all(node.member and node.member.own_level >= since.CLIENT_LEVELS for node in simulation.nodes):
+    if all(node.member and node.member.own_level >= since.SPACE_NOTICES for node in simulation.nodes):
         voters = [node for node in simulation.nodes if node.node_id in leader.member.raft.voters]
         simulation.rng.shuffle(voters)
         if simulation.rng.random() < 0.8:
