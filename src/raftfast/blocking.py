@@ -28,6 +28,7 @@ from .errors import LeaseLost, NodeClosed, ProposalTimeout, RaftError, TimedOut
 from .node import cluster_calls, session, signals
 from .node.arguments import NodeOptions
 from .node.environment import with_environment
+from .node.internals import load_in_child
 from .node.loop_thread import LoopThread, timeout
 from .runtime.pubsub import Message
 from .status import Status
@@ -482,7 +483,7 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
     - `loop_factory`: creates the event loop, for example `uvloop.new_event_loop`.
 
     A process that is forked after `start()` can't use a member: every call raises NodeClosed there. In the modes
-    `"client"` and `"auto"`, its first call or local read connects again.
+    `"client"` and `"auto"`, its first call or local read connects again. If that fails, the next one tries again.
     """
 
     def __init__(
@@ -496,11 +497,12 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
         """`options` are the keyword arguments of `raftfast.Node`. Raises the same errors."""
         inner = _node.Node(directory, state=state, **options)
         self._shares_thread = False
-        thread = LoopThread(loop_factory, inner.start, inner.abort, restarts_in_child=inner.mode != "member")
+        load = None if inner.mode == "member" else functools.partial(load_in_child, inner)
+        thread = LoopThread(loop_factory, inner.start, inner.abort, load_in_child=load)
         refuse = inner.on_inherited_read
 
         def on_inherited_read() -> None:
-            thread.restart_in_child()
+            thread.load_in_child()
             if not thread.running:
                 refuse()
 
@@ -733,6 +735,10 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
             return self._read(lambda: self._inner.ready)
         except NodeClosed:
             return False
+        except TimedOut:
+            if self._thread.is_loading:
+                return False
+            raise
 
     @property
     def mode(self) -> str:

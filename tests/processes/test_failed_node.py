@@ -34,6 +34,33 @@ async def raises():
 """
 
 ENDING = {
+    "blocking": """
+with blocking.Node(FOLDER) as node:
+    fail(node)
+    time.sleep(600)
+""",
+    "blocking client": """
+node = blocking.Node(FOLDER, mode="auto")
+node.start()
+client = blocking.Node(mode="client", peers=[f"127.0.0.1:{node.bus_port}"])
+client.start()
+fail(client)
+time.sleep(600)
+""",
+    "blocking with a handler": """
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+node = blocking.Node(FOLDER)
+node.start()
+fail(node)
+time.sleep(600)
+""",
+    "blocking under uvicorn": """
+async def body(app):
+    with blocking.Node(FOLDER) as node:
+        fail(node)
+        yield
+serve(body)
+""",
     "start": """
 async def main():
     node = raftfast.Node(FOLDER)

@@ -167,6 +167,110 @@ def test_forked_child_takes_over_when_its_parent_dies(tmp_path: Path) -> None:
     assert output_of(ORPHAN, tmp_path / "n") == ["1 False", "2"]
 
 
+OUTAGE = """
+import multiprocessing, sys, raftfast
+from raftfast import blocking
+
+options = {"peers": [sys.argv[2]], "config": raftfast.Config(node_timeout=0.5)}
+
+def attempt(how):
+    try:
+        with blocking.timeout(0.05 if how == "in a hurry" else 600):
+            return {"read": lambda: tasks.value, "ready": lambda: node.ready}.get(how, tasks.add)()
+    except raftfast.RaftError as error:
+        return f"{type(error).__name__} {error.may_take_effect} {str(error).partition(':')[0]}"
+
+node = blocking.Node(mode="client", **options)
+tasks = node.counter("tasks")
+with blocking.Node(sys.argv[1], **options):
+    node.start()
+    tasks.add()
+    pool = multiprocessing.get_context("fork").Pool(1)
+with pool:
+    print(*pool.map(attempt, ["in a hurry", "read", "ready"]), sep="\\n")
+    with blocking.Node(sys.argv[1], **options):
+        while pool.apply(attempt, ["ready"]) is not True:
+            pass
+        print(*pool.map(attempt, ["read", "add"]))
+"""
+
+
+def test_first_calls_of_a_forked_child_fail_during_an_outage_and_work_afterwards(tmp_path: Path) -> None:
+    assert output_of(OUTAGE, tmp_path / "n", f"{HOST}:{unused_ports(1)[0]}") == [
+        "TimedOut False not done in time",
+        "TimedOut False this forked process has not loaded the state yet",
+        "False",
+        "1 2",
+    ]
+
+
+LOST_FOLDER = """
+import os, shutil, sys, raftfast
+from concurrent.futures import ThreadPoolExecutor
+from raftfast import blocking
+
+peers = sys.argv[2:]
+config = raftfast.Config(node_timeout=0.3)
+node, other = (
+    blocking.Node(f"{sys.argv[1]}-{at}", mode="auto", peers=peers, listen=peer, config=config)
+    for at, peer in enumerate(peers)
+)
+with ThreadPoolExecutor() as threads:
+    list(threads.map(blocking.Node.start, (node, other)))
+node.counter("n").add()
+wait, go = os.pipe()
+if os.fork() == 0:
+    os.read(wait, 1)
+    try:
+        print(node.counter("n").value, flush=True)
+    except raftfast.TimedOut:
+        print("TimedOut", flush=True)
+    os._exit(0)
+other.close()
+node.close()
+shutil.rmtree(f"{sys.argv[1]}-0")
+os.write(go, b"x")
+os.wait()
+"""
+
+
+def test_forked_child_that_takes_over_a_lost_folder_reads_no_empty_copy(tmp_path: Path) -> None:
+    assert output_of(LOST_FOLDER, tmp_path / "n", *(f"{HOST}:{port}" for port in unused_ports(2))) == ["TimedOut"]
+
+
+WITHOUT_HOOKS = """
+import ctypes, os, sys, types, raftfast
+from raftfast import blocking
+
+class Visits(blocking.State):
+    count: int = 0
+
+if sys.argv[2] == "field":
+    sys.modules["uwsgi"] = types.SimpleNamespace(worker_id=lambda: 0)
+node = blocking.Node(sys.argv[1], mode="auto", state=Visits())
+node.start()
+names = node.dict("names", str)
+names.set("k", "old")
+uses = {"field": lambda: node.state.count, "read": lambda: names["k"], "call": lambda: names.get("k")}
+sys.setswitchinterval(600)  # so that no other thread has asked for the GIL at the fork
+if ctypes.PyDLL(None).fork() == 0:
+    for use in (uses[sys.argv[2]], *uses.values()):
+        try:
+            print(use(), flush=True)
+        except raftfast.NodeClosed as error:
+            print("--lazy-apps" in str(error), flush=True)
+    node.close()
+    os._exit(0)
+os.wait()
+print(*(use() for use in uses.values()))
+"""
+
+
+@pytest.mark.parametrize("first", ["read", "call", "field"])
+def test_child_that_was_forked_without_hooks_is_refused(tmp_path: Path, first: str) -> None:
+    assert output_of(WITHOUT_HOOKS, tmp_path / "n", first) == [*["True"] * 4, "0 old old"]
+
+
 APP = """
 import os, time
 from raftfast import blocking

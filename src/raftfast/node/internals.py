@@ -10,12 +10,17 @@ from raftfast.typed.queue_tables import JobTables
 
 from .node import Node
 
-__all__ = ["engine_of", "read_index", "tables_of"]
+__all__ = ["engine_of", "load_in_child", "read_index", "tables_of"]
 
 
 def engine_of(node: Node[Any]) -> Engine:
     """Returns the node's engine. Raises NodeClosed if the node is not running."""
     return node._running()
+
+
+async def load_in_child(node: Node[Any]) -> None:
+    """Waits until a forked child has its own copy of the state. Raises TimedOut, after which it may be called again."""
+    await node._run.load_in_child()
 
 
 def tables_of(node: Node[Any]) -> JobTables | None:

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import NodeClosed, TimedOut
 
-from . import forked, signals
+from . import exiting, forked, signals
 from .inbox import Inbox, ThreadCall
 
 __all__ = ["LoopThread", "timeout"]
@@ -55,15 +55,18 @@ class LoopThread:
         first: Callable[[], Coroutine[Any, Any, object]],
         last: Callable[[], Coroutine[Any, Any, object]],
         *,
-        restarts_in_child: bool = False,
+        load_in_child: Callable[[], Coroutine[Any, Any, object]] | None = None,
     ) -> None:
-        """With `restarts_in_child`, the first call of a forked child starts a new thread there."""
+        """With `load_in_child`, the first call of a forked child starts a new thread there.
+
+        Each call there runs that function first, until it has succeeded once.
+        """
         self._factory = loop_factory
         self._first = first
         self._last = last
-        self._restarts_in_child = restarts_in_child
+        self._load_in_child = load_in_child
         self._restart_lock: threading.RLock | None = None
-        """Set in a forked child until it has started its own thread."""
+        """Set in a forked child until `load_in_child` or `first` has succeeded."""
         self._begin()
 
     def _begin(self) -> None:
@@ -80,29 +83,51 @@ class LoopThread:
 
     @property
     def running(self) -> bool:
+        forked.notice()
         return self._loop is not None
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether this is a forked child in which `load_in_child` has not succeeded yet."""
+        return self._restart_lock is not None
 
     def start(self) -> None:
         """Starts the thread.
 
         If `first` raises, ends the thread and raises the same. Raises NodeClosed on a second start.
         """
-        if self._restart_lock is None:
-            self._start()
-        else:
-            self.restart_in_child()
+        forked.notice()
+        is_loading = self.is_loading
+        if not is_loading:
+            self._make_thread()
+        try:
+            if is_loading:
+                self._restart_in_child()
+            else:
+                self._start_thread()
+            with signals.followed_by(signals.leave):
+                self.run(self._first())
+            self._restart_lock = None
+        except BaseException:
+            self.stop()
+            raise
 
-    def restart_in_child(self) -> None:
-        """Starts the thread of a forked child, or waits while another thread does. Does nothing elsewhere."""
-        lock = self._restart_lock
-        if lock is None or threading.current_thread() is self._thread:
-            return
-        with lock:
+    def load_in_child(self) -> None:
+        """Runs the function of that name if `is_loading`, within the time of an enclosing `timeout`."""
+        if self.is_loading and self._load_in_child is not None and threading.current_thread() is not self._thread:
+            self.run(self._load_in_child(), TimedOut, is_load=True)
+            self._restart_lock = None
+
+    def _restart_in_child(self) -> None:
+        """Starts the thread of a forked child, or waits while another thread does."""
+        with self._restart_lock or contextlib.nullcontext():
             if self._thread is None and not self._ended:
                 try:
-                    self._start()
-                finally:
-                    self._restart_lock = None
+                    self._make_thread()
+                    self._start_thread()
+                except BaseException:
+                    self.stop()
+                    raise
 
     def cancel_restart(self) -> None:
         """Keeps a forked child from starting its own thread."""
@@ -110,21 +135,19 @@ class LoopThread:
             self.absent = "the node is closed"
             self._ended = True
 
-    def _start(self) -> None:
+    def _make_thread(self) -> None:
+        exiting.note_starter()
         with self._lock:
             if self._thread is not None:
                 raise NodeClosed("a node can be started only once: create a new one")
             forked.watch(self)
             self.absent = "the node is closed"
             self._thread = threading.Thread(target=self._main, name="raftfast-node", daemon=True)
-        try:
+
+    def _start_thread(self) -> None:
+        if self._thread is not None:
             self._thread.start()
             self._ready.result()
-            with signals.followed_by(signals.leave):
-                self.run(self._first())
-        except BaseException:
-            self.stop()
-            raise
 
     def _main(self) -> None:
         try:
@@ -180,14 +203,18 @@ class LoopThread:
                 future.set_running_or_notify_cancel()  # wakes `concurrent.futures.wait`
 
         call = ThreadCall(work, on_end, is_awaited=False)
-        inbox = self._put(call)
+        inbox = self._put(call, needs_load=True)
         future.add_done_callback(lambda _: inbox.cancel(call))
         return future
 
-    def _put(self, call: ThreadCall) -> Inbox:
+    def _put(self, call: ThreadCall, *, needs_load: bool) -> Inbox:
         try:
+            forked.notice()
             self._check_thread()
-            self.restart_in_child()
+            if self._restart_lock is not None:
+                self._restart_in_child()
+                if needs_load:
+                    self.load_in_child()
         except BaseException:
             call.work.close()
             raise
@@ -209,10 +236,13 @@ class LoopThread:
         work: Coroutine[Any, Any, _R],
         late: type[TimedOut] | None = None,
         undo: Callable[[_R], object] | None = None,
+        *,
+        is_load: bool = False,
     ) -> _R:
         """Runs a coroutine in the loop and returns its result. Interrupting the wait cancels the coroutine.
 
-        Raises `late` when the time of an enclosing `timeout` is over. With None, ignores the timeout.
+        Raises `late` when the time of an enclosing `timeout` is over. With None, ignores the timeout, and does not
+        wait for `load_in_child` either: such calls start or end something.
 
         If the coroutine returns a result and this call raises, the loop calls `undo` with the result. Python handles
         signals when it calls a function. A caller with `undo` must therefore call none before it returns the result.
@@ -221,7 +251,7 @@ class LoopThread:
         running.acquire()
         call = ThreadCall(work, running.release, is_awaited=True, undo=undo)
         try:
-            inbox = self._put(call)
+            inbox = self._put(call, needs_load=late is not None and not is_load)
             if late is None or _deadline.get() == math.inf:
                 running.acquire()
             elif not running.acquire(timeout=min(max(_deadline.get() - time.monotonic(), 0), threading.TIMEOUT_MAX)):
@@ -261,19 +291,20 @@ class LoopThread:
             with contextlib.suppress(RuntimeError):  # not started yet: it will end at once
                 self._thread.join()
 
-    def in_child(self) -> list[int]:
+    def in_child(self, *, has_hooks: bool) -> list[int]:
         """Forgets the thread in a forked child, which does not have it, and the lock, which the parent may hold."""
         forked.keep_alive(vars(self).copy())
-        if self._restarts_in_child and not self._ended:
+        if has_hooks and self._load_in_child is not None and not self._ended:
             self._begin()
             self._restart_lock = threading.RLock()
         else:
             self._lock = threading.Lock()
             self._inbox = None
-            self.absent = forked.REFUSAL
+            self.absent = forked.REFUSAL if has_hooks else forked.NO_HOOKS
             self._loop = None
             self._ended = True
-        signals.in_child()
+        if has_hooks:
+            signals.in_child()
         return []
 
     def _check_thread(self) -> None:

@@ -174,7 +174,7 @@ class Node(MembershipCalls, Shared[S]):
         ready_timeout = checked_ready_timeout(ready_timeout)
         proposer = self._proposer = Proposer(self._running)
         calls = NodeCalls(self.config, proposer.submit_typed, proposer.propose_many, self.barrier, self._running)
-        self._machine = Machine(state, state_machine, calls)
+        self._machine = Machine(state, state_machine, calls, self._before_local_read)
         if mode != "member" and self._machine.machine is None:
             raise ConfigError(f'mode="{mode}" needs replicated data: do not pass state_machine=None')
         if mode == "client":
@@ -193,6 +193,7 @@ class Node(MembershipCalls, Shared[S]):
             data_plane=data_plane or DataPlane(),
         )
         self._run = Run(self, self._setup)
+        self._machine.guard_reads()
 
     @staticmethod
     def from_env(
@@ -220,6 +221,7 @@ class Node(MembershipCalls, Shared[S]):
         if self._run.has_ended and not self._run.is_copy_inherited:
             self._machine.forget()
             self._run = Run(self, self._setup)
+            self._machine.guard_reads()
         return lifespan(self, app)
 
     async def __aenter__(self) -> Self:
@@ -243,16 +245,27 @@ class Node(MembershipCalls, Shared[S]):
         """
         await self._run.start()
 
-    def in_child(self) -> list[int]:
+    def in_child(self, *, has_hooks: bool) -> list[int]:
         """Detaches a forked child from its parent's node. Returns the descriptors that the child must give up.
 
-        A member stays closed there. In the other modes, the node can start again.
+        A member stays closed there. In the other modes, the node can start again if Python's fork hooks have run.
         """
         parent = self._run
         forked.keep_alive(parent)
-        self._run = Run(self, self._setup, parent.known())
+        refusal = forked.REFUSAL if self.mode == "member" else ""
+        self._run = Run(self, self._setup, parent.known(), refusal if has_hooks else forked.NO_HOOKS)
         self._machine.in_child(lambda: self.on_inherited_read())
-        return parent.in_child()
+        return parent.in_child(has_hooks=has_hooks)
+
+    def _before_local_read(self) -> None:
+        """Raises NodeClosed unless this process has a copy of the state that has followed its cluster."""
+        forked.notice()
+        if self._run.is_readable:
+            return
+        if self._run.is_forked:
+            self.on_inherited_read()
+        else:
+            raise NodeClosed("the node is not started, so it has no data to read: start it first, and wait for that")
 
     def _refuse_inherited_read(self) -> None:
         self._running()
@@ -450,7 +463,7 @@ class Node(MembershipCalls, Shared[S]):
     @property
     def ready(self) -> bool:
         """Whether this node can serve: it is an up-to-date member, follows a leader, and votes if it may."""
-        if not self._run.is_working:
+        if not (self._run.is_working and self._run.is_readable):
             return False
         engine = self._run.known()
         return is_ready(engine.member, engine.clock()) and self._machine.is_published

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import random
 import secrets
@@ -17,7 +18,7 @@ from typing import Any, Protocol
 
 from raftfast.config import Config
 from raftfast.core.member import DataPlane, Event, FeedClient, PeerNames
-from raftfast.errors import NodeClosed, NotLinearizable, StorageError
+from raftfast.errors import NodeClosed, NotLinearizable, StorageError, TimedOut
 from raftfast.hot import COMPILED
 from raftfast.runtime import procedures
 from raftfast.runtime.background import repeat
@@ -26,6 +27,7 @@ from raftfast.runtime.engine import Engine
 from raftfast.runtime.module_messages import Modules
 from raftfast.runtime.net import Listener, PeerAuth, check_free, listen
 from raftfast.runtime.opening import Opened, give_up, new_id, open_member
+from raftfast.runtime.ready import waits_for
 from raftfast.runtime.state_comparison import Comparison
 from raftfast.runtime.storage import refuse_if_in_use
 from raftfast.runtime.wait_uncancelled import wait_uncancelled
@@ -88,8 +90,8 @@ class _Node(AdminCalls, forked.Inherited, Protocol):
 class Run:
     """Starts a node once and ends it once. Holds everything that exists only in between."""
 
-    def __init__(self, node: _Node, setup: Setup, inherited: Engine | None = None) -> None:
-        """In a forked child, `inherited` is the parent's engine."""
+    def __init__(self, node: _Node, setup: Setup, inherited: Engine | None = None, refusal: str = "") -> None:
+        """In a forked child, `inherited` is the parent's engine, and `refusal` says why the node can't run there."""
         self._node = node
         self._setup = setup
         self._machine = setup.machine
@@ -118,7 +120,11 @@ class Run:
         self._inherited = inherited
         self.is_copy_inherited = inherited is not None
         """Whether this is a forked child that has not loaded the state for itself yet."""
-        if inherited is not None and setup.mode == "member":
+        self.is_readable = False
+        """Whether local reads are allowed. They stay so after the end."""
+        self.is_forked = inherited is not None
+        self._refusal = refusal
+        if refusal:
             self.is_closed = True
             self.subscribers.end()
 
@@ -155,7 +161,7 @@ class Run:
             return self.engine
         if self._inherited is None:
             raise NodeClosed("the node is not started")
-        raise NodeClosed(forked.REFUSAL if self._setup.mode == "member" else forked.NOT_CONNECTED)
+        raise NodeClosed(self._refusal or forked.NOT_CONNECTED)
 
     def _submit_nothing(self, command: bytes) -> asyncio.Future[bytes | None]:
         """Replaces the intake's `submit` while the node does not run, and on nodes with typed state. Always raises."""
@@ -192,6 +198,9 @@ class Run:
         if self._starting is not None or self.is_closed:
             raise NodeClosed("a node can be started only once: create a new one")
         exiting.note_starter()
+        self._rng.seed(secrets.randbits(64))  # workers that were forked before the start have the same
+        if self.engine is None:
+            self._connect_in_child()
         # Runs in its own task, which releases everything even if the caller is cancelled repeatedly.
         starting = self._starting = asyncio.get_running_loop().create_task(self._start())
         starting.add_done_callback(self._start_ended)
@@ -245,6 +254,7 @@ class Run:
         elif isinstance(client, FeedClient):
             client.gives_up = True
         await engine.until_ready(self._setup.ready_timeout)
+        self._allow_reads()
         if isinstance(client, FeedClient):
             client.gives_up = False
         if engine.is_client:
@@ -263,6 +273,7 @@ class Run:
             await self._serve(engine)
             takeover.settled.set()
             await engine.until_ready(None)
+            self._allow_reads()
             await self._leave_note(engine)
             await self._machine.publish()
         except Exception as error:
@@ -303,8 +314,11 @@ class Run:
             await self._serve(engine)
             if not setup.names.listed and self._machine.machine is not None:
                 await self._leave_note(engine)
-            if setup.names.listed or engine.member.raft.voters == {engine.member.node_id}:
+            waits = bool(setup.names.listed) or engine.member.raft.voters == {engine.member.node_id}
+            if waits:
                 await engine.until_ready(setup.ready_timeout)
+            self._allow_reads()
+            if waits:
                 await self._machine.publish()
         except BaseException:
             self.is_closed = True
@@ -352,9 +366,15 @@ class Run:
         self._tasks.append(asyncio.get_running_loop().create_task(work))
         return self._tasks[-1]
 
+    def _allow_reads(self) -> None:
+        if not self.is_readable:
+            self.is_readable = True
+            self._machine.allow_reads(forked.IS_OWN, checks_fields=forked.is_uwsgi_master())
+
     def _on_event(self, event: Event) -> None:
-        if event.kind == "snapshot-installed":
+        if event.kind == "snapshot-installed" and self.is_copy_inherited:
             self._use_own_copy()
+            self._allow_reads()
         self.subscribers.tell(event)
 
     async def _serve(self, engine: Engine) -> None:
@@ -392,12 +412,13 @@ class Run:
 
     # ------------------------------------------------------------------ a forked child
 
-    def in_child(self) -> list[int]:
+    def in_child(self, *, has_hooks: bool) -> list[int]:
         """Detaches a forked child from this run of its parent. Returns the descriptors that the child must give up."""
         engine = self.known()
         sockets = [] if self._listener is None else self._listener.descriptors()
         locked = [] if self._takeover is None else self._takeover.descriptors()
-        self._signals.in_child()
+        if has_hooks:  # otherwise the child may have set its own handlers since the fork
+            self._signals.in_child()
         return [*engine.driver.storage.descriptors(), *locked, *sockets, *engine.dialer.descriptors()]
 
     def _connect_in_child(self) -> None:
@@ -410,10 +431,29 @@ class Run:
             exiting.note_starter()
             self._run_client(self._setup.access.open_in_child()).failed.add_done_callback(self._on_failed)
 
+    async def load_in_child(self) -> None:
+        """Waits until a forked child has a copy of its own.
+
+        Raises TimedOut if no member serves it for as long as a call waits, or after `ready_timeout`. The client goes on
+        trying.
+        """
+        engine = self.running()
+        setup = self._setup
+        began = served_at = engine.clock()
+        while not self.is_readable:
+            now = engine.clock()
+            if engine.member.raft.leader_id is not None:  # a large state may take longer than a call
+                served_at = now
+            if now - served_at > setup.config.proposal_timeout or now - began > (setup.ready_timeout or math.inf):
+                raise TimedOut(f"this forked process has not loaded the state yet: {waits_for(engine.member)}")
+            await engine.turn()
+            self.running()
+
     def _use_own_copy(self) -> None:
-        """Allows local reads in a forked child, once its copy of the state was replaced."""
+        """Lets the node of a forked child work with its copy, once that was replaced."""
         if self.is_copy_inherited:
             self.is_copy_inherited = False
+            self._machine.guard_reads()
             self._machine.begin(self.known())
 
     # ------------------------------------------------------------------ end

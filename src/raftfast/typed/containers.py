@@ -22,6 +22,7 @@ from raftfast.runtime.engine import Engine
 
 from .encoding import MAX_STORED_DEPTH
 from .queue_tables import JobTables
+from .stale import Gate
 from .tables import Item, Tables, Write
 from .values import SetIndex, values_of
 from .watchers import Watcher
@@ -72,6 +73,7 @@ class TableAccess(NamedTuple):
     running: Callable[[], Engine]
     """Returns the node's engine. Raises NodeClosed if the node is not running."""
     barrier: Callable[[], Awaitable[None]]
+    gate: Gate = Gate()
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,10 +97,18 @@ class _Shared:
     def __init__(self, access: TableAccess, name: str) -> None:
         self._access = access
         self._tables = access.tables
+        self._gate = access.gate
         self._name = name
 
     @property
     def _table(self) -> dict[str, Item]:
+        return self._tables.table(self._name)
+
+    @property
+    def _local(self) -> dict[str, Item]:
+        """The table, for a read without a barrier. Raises NodeClosed if this process has no copy of its own."""
+        if not self._gate.is_open[0]:
+            self._gate.on_closed()
         return self._tables.table(self._name)
 
 
@@ -258,32 +268,32 @@ class SharedDict(Typed[T]):
     def rev(self, key: str) -> int:
         """Returns the local revision of a key, to pass as `if_rev`; 0 if the key is missing."""
         _check_read_key(key)
-        return self._tables.rev(self._name, key)
+        return self._local.get(key, _NOTHING).rev
 
     def keys(self) -> list[str]:
-        return list(self._table)
+        return list(self._local)
 
     def values(self) -> list[T]:
-        return [self._read(item.text) for item in self._table.copy().values()]
+        return [self._read(item.text) for item in self._local.copy().values()]
 
     def items(self) -> list[tuple[str, T]]:
-        return [(key, self._read(item.text)) for key, item in self._table.copy().items()]
+        return [(key, self._read(item.text)) for key, item in self._local.copy().items()]
 
     def __getitem__(self, key: str) -> T:
         if type(key) is not str:
             _check_read_key(key)
-        return self._read(self._table[key].text)
+        return self._read(self._local[key].text)
 
     def __contains__(self, key: object) -> bool:
         if type(key) is not str:
             _check_read_key(key)
-        return key in self._table
+        return key in self._local
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.keys())
 
     def __len__(self) -> int:
-        return len(self._table)
+        return len(self._local)
 
 
 class ChangeStream(Generic[T]):
@@ -666,13 +676,13 @@ class SharedSet(Typed[T]):
 
     def __contains__(self, value: Any) -> bool:
         key = self._values.key(value)
-        return key in self._table or (self._values.may_differ and bool(self._index.others(key, self._table)))
+        return key in self._local or (self._values.may_differ and bool(self._index.others(key, self._local)))
 
     def __iter__(self) -> Iterator[T]:
-        return iter([self._read(item.text or key) for key, item in self._table.copy().items()])
+        return iter([self._read(item.text or key) for key, item in self._local.copy().items()])
 
     def __len__(self) -> int:
-        return len(self._table)
+        return len(self._local)
 
 
 class SharedCounter(_Shared):
@@ -685,10 +695,10 @@ class SharedCounter(_Shared):
     async def get(self) -> int:
         """Returns the current number."""
         await self._access.barrier()
-        return self.value
+        return int(self._table.get("", _NOTHING).text or 0)
 
     @property
     def value(self) -> int:
         """The number in this member's copy, which may lag slightly behind."""
-        item = self._table.get("")
+        item = self._local.get("")
         return 0 if item is None else int(item.text)

@@ -23,7 +23,7 @@ from .fifo import in_order
 from .locks import Held
 from .queue_fetches import Offer
 from .queue_retries import FIRST, LAST, MAX_PAUSE, PAUSE, RetryPolicy
-from .queue_tables import lease_text
+from .queue_tables import JobTables, lease_text
 from .queue_workers import Workers
 from .tables import Write
 
@@ -163,7 +163,7 @@ class SharedQueue(Typed[T]):
 
     def failed(self) -> list[FailedJob[T]]:
         """Returns the jobs that have used up their attempts, the earliest first. Reads this member's copy."""
-        tables = self._tables
+        tables = self._local_tables
         names = self._names
         items, attempts = tables.between_commands(
             lambda: (in_order(tables.table(names.failed)), tables.table(names.attempts).copy())
@@ -190,8 +190,14 @@ class SharedQueue(Typed[T]):
 
     # ------------------------------------------------------------------ local
 
+    @property
+    def _local_tables(self) -> JobTables:
+        if not self._gate.is_open[0]:
+            self._gate.on_closed()
+        return self._tables
+
     def __iter__(self) -> Iterator[T]:
-        tables = self._tables
+        tables = self._local_tables
         names = self._names
         copies = tables.between_commands(
             lambda: [in_order(tables.table(name)) for name in (names.held, names.taken, names.queue, names.later)]
@@ -200,7 +206,7 @@ class SharedQueue(Typed[T]):
         return iter([self._read(item.text) for key, item in chain(*copies[1:]) if key not in held])
 
     def __len__(self) -> int:
-        tables = self._tables
+        tables = self._local_tables
         names = self._names
         return max(0, tables.between_commands(lambda: tables.count_due(names) + len(tables.table(names.later))))
 

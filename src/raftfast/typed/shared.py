@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from datetime import date
 from functools import partial
+from mmap import mmap
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
@@ -158,12 +159,19 @@ class Shared(Generic[S]):
 class Machine:
     """The state machine of a node: typed state, the user's own `state_machine`, or none."""
 
-    def __init__(self, state: State | None, state_machine: StateMachine | EllipsisType | None, node: NodeCalls) -> None:
-        """Raises TypeError for a wrong type, and ConfigError if both are given."""
+    def __init__(
+        self,
+        state: State | None,
+        state_machine: StateMachine | EllipsisType | None,
+        node: NodeCalls,
+        before_read: Callable[[], object] = bool,
+    ) -> None:
+        """Raises TypeError for a wrong type, and ConfigError if both are given. `guard_reads` uses `before_read`."""
         self._node = node
         self.state = state
         self._router: Router | None = None
         self._versions: Versions | None = None
+        self._gate = stale.Gate(before_read)
         if isinstance(state_machine, State):
             raise TypeError(f"{type(state_machine).__name__} is a State: pass it as state=")
         if state_machine is not ...:
@@ -193,8 +201,39 @@ class Machine:
         if self._router is not None:
             self._router.skips_own = self.state is None
 
+    def guard_reads(self) -> None:
+        """Makes each local read of typed state call the node's `before_read` first, until `allow_reads`.
+
+        The fields of `state` are free from the first command on, because the guard would slow down a long log.
+        """
+        self._unguard()
+        self._gate.is_open = b"\0"
+        state = self.state
+
+        def on_update() -> None:
+            if state is not None and state._inner.applying:
+                stale.unguard(state)
+
+        if state is not None:
+            stale.guard(state, state._inner.plan.fields, self._gate.on_closed, on_update)
+
+    def allow_reads(self, is_own: mmap, *, checks_fields: bool) -> None:
+        """Allows local reads while `is_own[0]` is not 0. The fields of `state` don't look at that.
+
+        With `checks_fields`, each read of a field still calls `before_read`.
+        """
+        self._gate.is_open = is_own
+        self._unguard()
+        if checks_fields and self.state is not None:
+            stale.guard(self.state, set(vars(self.state)), self._gate.on_closed)
+
+    def _unguard(self) -> None:
+        stale.unguard(self.machine if self._router is None else self.state)
+        if self._router is not None:
+            stale.unguard(self._router.tables)
+
     def in_child(self, on_read: Callable[[], object]) -> None:
-        """Makes each local read of a forked child call `on_read` first, until `begin`. Its copy is the parent's."""
+        """Makes each read of a forked child call `on_read` first, until `guard_reads`. Its copy is the parent's."""
         self._versions = None
         if self._router is not None:
             self._router.in_child()
@@ -211,10 +250,8 @@ class Machine:
 
     def begin(self, engine: Engine) -> None:
         """Starts expiry and version checks, once the node runs."""
-        stale.unguard(self.machine if self._router is None else self.state)
         if self._router is None:
             return
-        stale.unguard(self._router.tables)
         self._router.tables.begin(engine)
         if self._router.own is not None and self._router.own._inner.plan.commands:
             self._versions = Versions(self._router.tables, engine, self._router.own)
@@ -261,7 +298,7 @@ class Machine:
         """Returns access to the ready-made types. Raises ConfigError if the node has a `state_machine`."""
         if self._router is None:
             raise ConfigError("a node with state_machine= has no ready-made types: pass state= instead, or neither")
-        return TableAccess(self._router.tables, self._node.running, self._node.barrier)
+        return TableAccess(self._router.tables, self._node.running, self._node.barrier, self._gate)
 
 
 def _links(node: NodeCalls, name: bytes) -> tuple[Link, LinkMany]:

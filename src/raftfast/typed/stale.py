@@ -1,4 +1,4 @@
-"""Guards a copy of the state that no longer follows its cluster, such as the copy that a forked child inherits.
+"""Guards a copy of the state that does not follow its cluster: before the start, and in a forked child.
 
 A local read is a plain attribute access. So the guard changes the object's class, and costs nothing at other times.
 """
@@ -8,18 +8,38 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
+from inspect import getattr_static, isfunction
+from mmap import mmap
 from typing import Any
 
 from raftfast.runtime.command_context import IS_UPDATING_STATE
 
-__all__ = ["guard", "unguard", "unguarded"]
+__all__ = ["Gate", "guard", "unguard", "unguarded"]
 
 _RESTORING_THREADS = ("raftfast-state", "raftfast-disk")
+_HOOKS = ("compared_state", "makes_room", "snapshot_bytes")
+"""Methods of a state that the node calls at any time. They may read the copy."""
+
 _ORIGINAL = "__raftfast_original__"
 
 
-def guard(copy: object, names: Collection[str], on_read: Callable[[], object]) -> None:
-    """Calls `on_read` before each read of these attributes, except while the node updates the copy.
+class Gate:
+    """Stands before the local reads of the ready-made types. The node's own reads of the tables go around it.
+
+    A reader calls `on_closed` if `is_open[0]` is 0. That is a byte of memory, which the kernel can clear at a fork.
+    """
+
+    __slots__ = ("is_open", "on_closed")
+
+    def __init__(self, on_closed: Callable[[], object] = bool) -> None:
+        self.is_open: bytes | mmap = b"\1"
+        self.on_closed = on_closed
+
+
+def guard(
+    copy: object, names: Collection[str], on_read: Callable[[], object], on_update: Callable[[], object] = bool
+) -> None:
+    """Calls `on_read` before each read of these attributes, or `on_update` while the node updates the copy.
 
     `on_read` must raise, or wait until the copy is current. Does nothing if the object can't change its class.
     """
@@ -27,16 +47,30 @@ def guard(copy: object, names: Collection[str], on_read: Callable[[], object]) -
     original = type(copy)
 
     def read(self: object, name: str) -> Any:
-        if name in names and not _is_updating():
-            on_read()
+        if name in names:
+            (on_update if _is_updating() else on_read)()
         return original.__getattribute__(self, name)
 
     def new(kind: type, *args: Any, **kwargs: Any) -> object:
         return original(*args, **kwargs)  # `restore` may create a second object for its initial values
 
     members = {"__slots__": (), "__getattribute__": read, "__new__": new, _ORIGINAL: original}
-    with suppress(TypeError):
-        object.__setattr__(copy, "__class__", type(original.__name__, (original,), members))
+    members["__module__"] = original.__module__
+    hooks = {name: getattr_static(original, name, None) for name in _HOOKS}
+    members |= {name: unguarded()(hook) for name, hook in hooks.items() if isfunction(hook)}
+    for bases in ((_Unannounced, original), (original,)):
+        with suppress(TypeError):
+            object.__setattr__(copy, "__class__", type(original.__name__, bases, members))
+            return
+
+
+class _Unannounced:
+    """Keeps the `__init_subclass__` of the user's class from seeing a guard, since it may register subclasses."""
+
+    __slots__ = ()
+
+    def __init_subclass__(cls) -> None:
+        pass
 
 
 def _is_updating() -> bool:
