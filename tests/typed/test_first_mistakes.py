@@ -12,6 +12,7 @@ import pytest
 
 import raftfast
 from raftfast import State, blocking
+from raftfast.testing import Simulation, SimulationFailure
 
 
 @dataclass
@@ -65,6 +66,11 @@ def test_a_log_with_such_commands_is_applied_as_its_writer_applied_it(caplog: py
         stock.apply(index, type(stock).put.encode())
     assert (stock.calls, stock.items) == (3, [1, 1, 1])
     assert caplog.text.count("Stock.items needs a type hint") == 1
+
+
+def test_the_simulator_names_the_missing_hint() -> None:
+    with pytest.raises(SimulationFailure, match=r"Stock\.items needs a type hint"):
+        Simulation(1, 3, state=stock_with("list")).run()
 
 
 def test_constants_and_attributes_of_the_process_need_no_hint(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -113,6 +113,9 @@ class WatchedMachine(LeveledMachine):
             if not isinstance(self.inner, (Router, State)) or isinstance(error, _FORBIDDEN_ERRORS):
                 raise MachineFault(f"apply({index}, {excerpt(inner)}) raised {error!r}") from error
             answer = repr(error).encode()
+        state = self.inner.own if isinstance(self.inner, Router) else self.inner
+        if isinstance(state, State) and state._inner.mistakes:
+            raise MachineFault("\n".join(state._inner.mistakes.values()))
         if answer is None:
             result = b"%d" % index
         elif type(answer) is bytes:
