@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, MutableMapping
 from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -39,7 +38,6 @@ __all__ = [
     "Transaction",
     "TransactionDict",
     "Typed",
-    "checked_ttl",
     "key_list",
     "transaction",
 ]
@@ -391,13 +389,6 @@ def _done(if_revs: list[dict[str, int]], key: str | None, rev: int) -> int:
         wanted = next(revs[key] for revs in if_revs if revs.get(key, rev) != rev)
         raise Conflict(f"{key} has the revision {rev}, not {wanted}" if rev else f"{key} does not exist")
     return rev
-
-
-def checked_ttl(ttl: float) -> float:
-    """Returns a time to live. Raises ValueError if it is no positive and finite number."""
-    if not (isinstance(ttl, (int, float)) and 0 < ttl < math.inf):
-        raise ValueError(f"ttl must be a positive number of seconds, not {ttl!r}")
-    return ttl
 
 
 @asynccontextmanager
