@@ -12,6 +12,7 @@ from typing import Any
 from uuid import UUID
 
 import pytest
+from pydantic import SecretStr
 
 import raftfast
 from raftfast import blocking
@@ -121,6 +122,26 @@ def test_dump_of_a_crashed_folder_applies_its_log_and_lists_the_commands_of_the_
     assert before == {file.name: file.read_bytes() for file in Path("crashed").iterdir()}
     found = json.loads(cli("dump", "data"))
     assert (found["state"]["count"], found.get("later_commands")) == (3, None)
+
+
+class Vault(raftfast.State):
+    token: SecretStr = SecretStr("hunter0")
+
+    @raftfast.command
+    def put(self, token: SecretStr) -> None:
+        self.token = token
+
+
+def test_dump_masks_secrets_unless_it_is_asked_for_them(make, cli):
+    with make(state=Vault()) as node:
+        node.state.put(SecretStr("hunter1"))
+        node.dict("tokens", list[SecretStr]).set("a", [SecretStr("hunter2")])
+        node.set("tokens", SecretStr).add(SecretStr("hunter3"))
+        node.queue("tokens", SecretStr).put(SecretStr("hunter4"))
+        masked, shown = cli("dump", "data"), cli("dump", "data", "--show-secrets")
+    assert "hunter" not in masked
+    assert json.loads(masked)["dicts"] == {"tokens": {"a": ["**********"]}}
+    assert all(f"hunter{number}" in shown for number in range(5))
 
 
 def test_command_that_the_log_has_twice_is_applied_once(node):

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import field, make_dataclass
+from typing import Any
+
 import pytest
 
 import raftfast
@@ -95,3 +98,31 @@ def test_models_unions_and_recursive_records_can_be_updated(raft_sim) -> None:
     raft_sim(3, state=second, updated_from=first, faults=CALM).run()
     with pytest.raises(raftfast.InvariantViolation, match=r"the new field Cat\.chip needs one default"):
         raft_sim(3, state=third, updated_from=second, faults=CALM).run()
+
+
+def flags_of(part: Any, *more: Any) -> Any:
+    flag = make_dataclass("Flag", [("part", part), *more])
+
+    def put(self: Any, name: str, part: Any) -> Any:
+        self.flags[name] = flag(part)
+        return self.flags[name]
+
+    put.__annotations__.update({"part": part, "return": flag})
+    return type("Flags", (State,), {"__annotations__": {"flags": dict[str, flag]}, "put": raftfast.command(put)})
+
+
+FIRST_FLAGS = flags_of(str | list[int | None])
+SECOND_FLAGS = flags_of(str | list[int | bytes | None], ("owner", str, field(default="")))
+
+
+def first_flags() -> State:
+    return FIRST_FLAGS()
+
+
+def second_flags() -> State:
+    return SECOND_FLAGS()
+
+
+@pytest.mark.raft_seeds(1)
+def test_update_may_grow_a_union_and_a_record_that_a_command_returns(raft_sim) -> None:
+    raft_sim(3, state=second_flags, updated_from=first_flags).run()

@@ -11,7 +11,6 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Callable, Iterable
-from enum import Enum
 from functools import cached_property
 from json.encoder import encode_basestring
 from json.scanner import make_scanner
@@ -280,21 +279,27 @@ class ChoiceShape(Shape):
         self.known = known
         self.kinds = tuple({type(value): None for value, _ in choices})
         self._values = {(type(stored), stored): value for value, stored in choices}
-        self._exact = {_key_of(value): (stored, stored) for value, stored in choices}
-        self._equal = {value: (stored, stored) for value, stored in choices if type(value).__hash__ is not None}
+        self._same = {id(value): (stored, stored) for value, stored in choices}
+        """By the `id` of each value, because the member of an enum may have no hash."""
+        self._equal = {value: (stored, stored) for value, stored in choices if _has_hash(value)}
+        self._exact = {(type(value), value): (stored, stored) for value, stored in choices if _has_hash(value)}
         for value, stored, text in variants:
             self._values[str, text] = value
-            self._exact[_key_of(value)] = (stored, text)
+            self._same[id(value)] = (stored, text)
+            if _has_hash(value):
+                self._exact[type(value), value] = (stored, text)
             self.other_kinds += (type(value),)
 
     def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         try:
-            found = self._exact.get(_key_of(value))
-            budget.coerced += found is None
-            choice, stored = found or self._equal[value]
+            found = self._same.get(id(value)) or self._exact.get((type(value), value))
+            if found is None:
+                found = self._equal[value]
+                budget.coerced += 1
         except (KeyError, TypeError):
             reason = "is missing" if value is ABSENT else f"must be one of {self.name}, not {value!r:.80}"
             raise Refused(reason, ValueError) from None
+        choice, stored = found
         if self.known is not None and choice not in self.known:
             raise Lacking(f"{self.name}.{choice}" if self.head == "enum" else repr(value))
         return quoted(stored) if type(stored) is str else json.dumps(stored)
@@ -308,9 +313,12 @@ class ChoiceShape(Shape):
             raise Unreadable(must_be(f"one of {self.name}", stored)) from None
 
 
-def _key_of(value: Any) -> tuple[type, Any]:
-    """Returns what tells a choice from all others. The member of an enum may have no hash."""
-    return type(value), value._name_ if isinstance(value, Enum) else value
+def _has_hash(value: Any) -> bool:
+    try:
+        hash(value)
+    except TypeError:
+        return False
+    return True
 
 
 # -- containers --------------------------------------------------------------------------------------------------------

@@ -23,6 +23,9 @@ from .codec_shapes import (
 
 __all__ = ["UnionShape", "UnnamedShape"]
 
+_ANY_DEPTH = 128
+"""The depth for a trial. Writing the value checks the real one."""
+
 
 class UnionShape(Shape):
     """A value of one of several types, stored as the name of that type and the value."""
@@ -41,9 +44,8 @@ class UnionShape(Shape):
         self.alternatives = dict(sorted(alternatives.items()))
         self.name = "|".join(self.alternatives)
         self._known = known if only_known else alternatives
-        tried = sorted(self.alternatives, key=lambda name: name not in known)
         self._by_kind: dict[type, list[str]] = {}
-        for name in tried:
+        for name in self.alternatives:
             for kind in alternatives[name].kinds:
                 self._by_kind.setdefault(kind, []).append(name)
         if float in self._by_kind:
@@ -51,9 +53,11 @@ class UnionShape(Shape):
         if int in self._by_kind:
             numbers = [name for name in self._by_kind[int] if type(alternatives[name]) is ScalarShape]
             self._by_kind.setdefault(bool, []).extend(numbers)
-        for name in tried:
+        for name in self.alternatives:
             for kind in alternatives[name].other_kinds:
                 self._by_kind.setdefault(kind, []).append(name)
+        for names in self._by_kind.values():
+            names.sort(key=lambda name: name not in known)
         self.has_rivals = any(len(names) > 1 and kind not in (int, bool, str) for kind, names in self._by_kind.items())
         """Whether several alternatives are containers of one class."""
 
@@ -74,10 +78,13 @@ class UnionShape(Shape):
 
     def choose(self, value: Any, depth: int, budget: SizeBudget) -> tuple[str, str]:
         """Returns the name of the first alternative that can write a value, and the text."""
+        names = self.candidates(value)
+        if len(names) == 1:
+            return names[0], self.alternatives[names[0]].write(value, depth, budget)
         furthest = None
         inexact = None
         coerced = budget.coerced
-        for name in self.candidates(value):
+        for name in names:
             try:
                 budget.coerced = coerced
                 text = self.alternatives[name].write(value, depth, budget)
@@ -141,7 +148,3 @@ class UnnamedShape(ConvertedShape):
 
     def keep(self, value: Any, depth: int) -> Restore:
         return self.inner.keep(value, depth)
-
-
-_ANY_DEPTH = 128
-"""The depth for a trial. Writing the value checks the real one."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
@@ -141,7 +142,10 @@ class _Drawing:
         count = self._rng.randrange(4) if depth <= _MAX_DEPTH else 0
         match shape:
             case CollectionShape():
-                return shape.kind(self.value(shape.item, depth) for _ in range(count))
+                items = [self.value(shape.item, depth) for _ in range(count)]
+                with suppress(TypeError):  # an `Iterable` may be a set, but its items may have no hash
+                    return shape.kind(items)
+                return shape.kind()
             case TupleShape():
                 return tuple(self.value(item, depth) for item in shape.items)
             case DictShape():

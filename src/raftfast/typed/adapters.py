@@ -92,9 +92,9 @@ def _loss_of(kind: Any, fields: list[Declared], keywords: list[str], marker: str
     names = {*keywords, *(field.name for field in fields)}
     has_more = inspect.isfunction(kind.__init__) and takes_more(kind, names)
     undecorated = takewhile(lambda base: marker not in vars(base), kind.__mro__)
-    has_more = has_more or any(own_annotations(base).keys() - names for base in undecorated)
+    has_hints = any(own_annotations(base).keys() - names for base in undecorated)
     is_builtin = any(not base.__flags__ & _HEAP_TYPE for base in kind.__mro__[:-1])
-    return compared(names, is_strict=has_more) if has_more or has_init or is_builtin else None
+    return compared(names, is_strict=has_more) if has_more or has_init or has_hints or is_builtin else None
 
 
 # -- dataclasses -------------------------------------------------------------------------------------------------------

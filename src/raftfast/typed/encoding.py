@@ -196,11 +196,11 @@ def form_of(hint: Any, known: Tree = None, dialect: Dialect = _NEWEST) -> Form:
         return Form(hint, known, dialect)
     if known is not None:
         return Form(hint, known, dialect)
-    return _cached(hint, "" if isinstance(hint, type) else repr(hint), dialect)
+    return _cached(hint, isinstance(hint, type) or repr(hint), dialect)
 
 
 @lru_cache(maxsize=1024)
-def _cached(hint: Any, _spelling: str, dialect: Dialect) -> Form:
+def _cached(hint: Any, _spelling: object, dialect: Dialect) -> Form:
     """Unions in another order are equal, but may read an old value differently. So the spelling is part of the key."""
     return Form(hint, None, dialect)
 

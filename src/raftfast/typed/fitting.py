@@ -6,6 +6,8 @@ its values. Such a text does not fit the shape, so it is rewritten after the usu
 
 from __future__ import annotations
 
+import logging
+from functools import lru_cache
 from typing import Any
 
 from raftfast.hot.codec_record import RecordShape
@@ -24,7 +26,9 @@ from raftfast.hot.codec_unions import UnionShape
 from .builtin_types import SHAPES, Flags
 from .type_names import TypeName, are_related, paired, parsed_name
 
-__all__ = ["read_fitted"]
+__all__ = ["read_fitted", "warn_of_rival"]
+
+_log = logging.getLogger("raftfast.node")
 
 _PLAIN = {shape.name: shape for shape in SHAPES.values()}
 
@@ -42,6 +46,17 @@ def read_fitted(shape: Shape, stored: Any, depth: int, *, takes_enum_values: boo
     except Unreadable:
         fitted = _Fitting(takes_enum_values=takes_enum_values).fit(shape, stored, (), depth)
     return shape.read(fitted, depth)
+
+
+@lru_cache(maxsize=1024)
+def warn_of_rival(first: str, other: str) -> None:
+    """Logs once that two types of a union can read what was stored before there was a union."""
+    _log.warning(
+        "values from before a union are read as %.80s, which comes first in the hint; %.80s could read them too, so "
+        "make sure that it is the newer type",
+        first,
+        other,
+    )
 
 
 def _reads(shape: Shape, stored: Any, depth: int) -> bool:
@@ -97,13 +112,18 @@ class _Fitting:
         is_named = name in _PLAIN and _reads(_PLAIN[name], stored[1], depth)
         is_named |= name[:1].isupper() and type(stored[1]) is dict
         # It was stored before there was a union. The first type of the hint that can read it is taken for the old one.
-        for own in sorted(shape.written, key=lambda own: not any(are_related(parsed_name(own), n) for n in names)):
+        old = [own for own in shape.written if any(are_related(parsed_name(own), each) for each in names)]
+        found = []
+        for own in old or shape.written:
             alternative = shape.alternatives[own]
             if not is_named or isinstance(alternative, TupleShape):
                 unnamed = [own, self._inside(alternative, stored, names, depth - 1)]
                 if _reads(shape, unnamed, depth):
-                    return unnamed
-        return fitted
+                    found.append(unnamed)
+        for other in found[1:]:
+            if shape.read(other, depth) != shape.read(found[0], depth):
+                warn_of_rival(found[0][0], other[0])
+        return found[0] if found else fitted
 
     def _inside(self, shape: Shape, stored: Any, names: _Names, depth: int) -> Any:
         """Fits what a stored value contains."""

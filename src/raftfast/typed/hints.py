@@ -6,7 +6,7 @@ import inspect
 import json
 import sys
 from collections import deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from enum import Enum, Flag
 from typing import Any, Literal, NamedTuple, get_args, get_origin
 
@@ -35,7 +35,7 @@ from .annotations import UndefinedHint
 from .builtin_types import HOOKS, OLD_SHAPES, SHAPES, Flags, Hook, deque_of
 from .defaults import CONSTANT_FACTORIES, sample_of
 from .descriptions import Declared, Description
-from .fitting import read_fitted
+from .fitting import read_fitted, warn_of_rival
 from .library_types import hook_for
 from .resolving import Scope, alternatives, is_literal, literals_of, resolved, stand_ins, substituted, variables_of
 from .shape_trees import tree_of
@@ -239,7 +239,7 @@ class Builder:
         variants = [
             (each.value, each.name, f"{each.name}.value")
             for each in (kind if scope.takes_enum_values else ())
-            if isinstance(each.value, Hashable) and each.value != each
+            if each.value != each
         ]
         choices = [(each, each.name) for each in kind]
         members = ChoiceShape(kind.__name__, "enum", choices, self._known_values(known), self._allowed(variants))
@@ -300,8 +300,13 @@ class Builder:
         is_unnamed = known is not None and head_of(known) != "union"
         if is_unnamed:
             own = (Literal[tuple(literals)] if is_literal(hint) else hint for hint in named.values())
-            at = closest([linked(Builder(each, None, Dialect(), scope).tree(has_defaults=True)) for each in own], known)
-            trees = {list(named)[at or 0]: known}
+            found = closest(
+                [linked(Builder(each, None, Dialect(), scope).tree(has_defaults=True)) for each in own], known
+            )
+            first, *others = [list(named)[at] for at in found or [0]]
+            for other in others:
+                warn_of_rival(first, other)
+            trees = {first: known}
         tags = paired(named, trees)
         shapes = {
             tags.get(name, name): shape_of(hint, trees[tags[name]]) if name in tags else shapes[name]

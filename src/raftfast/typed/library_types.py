@@ -11,7 +11,7 @@ import re
 from collections import Counter, OrderedDict
 from contextlib import suppress
 from decimal import Decimal
-from typing import Any, get_args
+from typing import Any, TypedDict, get_args
 
 from .builtin_types import Hook
 
@@ -74,12 +74,8 @@ def _pattern(pattern: re.Pattern[str]) -> tuple[str, int]:
 
 
 def _secret(kind: Any, inner: Any) -> Hook:
-    return Hook(
-        kind,
-        dict[str, inner],
-        lambda value: {_SECRET: value.get_secret_value()},
-        lambda stored: kind(*stored.values()),
-    )
+    stored = TypedDict("stored", {"$secret": inner})
+    return Hook(kind, stored, lambda value: {_SECRET: value.get_secret_value()}, lambda pair: kind(pair[_SECRET]))
 
 
 def masked(stored: Any) -> Any:

@@ -11,10 +11,9 @@ from typing import Any
 from raftfast.hot.codec_record import EXTRA, FIELDS_SET, Adapter
 from raftfast.hot.codec_shapes import ABSENT
 
-from .annotations import UndefinedHint, hints_of, own_annotations
+from .annotations import UndefinedHint, hints_of
 from .descriptions import Declared, Description, attempt
 from .losses import compared, takes_more
-from .resolving import unless_json
 
 __all__ = ["describe_model", "field_of", "keyword_of"]
 
@@ -144,14 +143,6 @@ def _rebuild(kind: Any, others: tuple[type, ...]) -> None:
         raise UndefinedHint(kind.__name__, error) from None
 
 
-def _extra_hint(kind: Any, others: tuple[type, ...]) -> Any:
-    name = "__pydantic_extra__"
-    if not any(name in own_annotations(base) and base.__module__ != "pydantic.main" for base in kind.__mro__):
-        return dict[str, Any]
-    hint = unless_json(hints_of(kind, [name], others)[name])
-    return dict[str, Any] if hint is Any else hint
-
-
 def describe_model(kind: Any, others: tuple[type, ...]) -> Description:
     """Returns the description of a model. Raises UndefinedHint."""
     _rebuild(kind, others)
@@ -160,7 +151,7 @@ def describe_model(kind: Any, others: tuple[type, ...]) -> Description:
     derives = _derive_private(adapter)
     fields = [field_of(name, info) for name, info in kind.model_fields.items()]
     if adapter.has_extra:
-        fields.append(Declared(EXTRA, _extra_hint(kind, others), factory=dict))
+        fields.append(Declared(EXTRA, dict[str, Any], factory=dict))
     fields.append(Declared(FIELDS_SET, list[str] | None, None))
     names = {*adapter.names, *_keywords(kind, dict.fromkeys(adapter.names))}
     relationships = list(getattr(kind, "__sqlmodel_relationships__", ()))

@@ -6,6 +6,7 @@ import ipaddress
 import types
 import typing
 from collections import abc
+from contextlib import suppress
 from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
@@ -23,7 +24,6 @@ __all__ = [
     "resolved",
     "stand_ins",
     "substituted",
-    "unless_json",
     "variables_of",
 ]
 
@@ -82,7 +82,7 @@ def resolved(hint: Any, scope: Scope) -> Any:
         if hint is None:
             return type(None)
         if isinstance(hint, TypeVar):
-            return resolved(_value_of(hint, scope, hint.__bound__ or Any), Scope(outer=scope.outer))
+            return resolved(scope.variables.get(hint, hint.__bound__ or Any), Scope(outer=scope.outer))
         if hasattr(hint, "__metadata__"):
             hint = hint.__origin__
         elif hasattr(hint, "__supertype__"):
@@ -118,8 +118,8 @@ def _value_in(alias: Any) -> Any:
 
 def _aliased(alias: Any) -> Any:
     """Returns what an alias stands for. One that contains itself and only the types of JSON stands for `Any`."""
-    reached = _reached(_value_in(alias))
-    return Any if alias in reached and all(map(_is_json, reached)) else _value_in(alias)
+    value = _value_in(alias)
+    return Any if alias in _reached(value) and _has_only_json(value) else value
 
 
 def _reached(hint: Any) -> list[Any]:
@@ -135,9 +135,14 @@ def _reached(hint: Any) -> list[Any]:
         elif hasattr(kind, "__supertype__"):
             parts.append(kind.__supertype__)
         elif hasattr(kind, "__optional_keys__"):
-            parts += hints_of(kind, own_annotations(kind), (kind,)).values()
+            with suppress(UndefinedHint):  # building its shape may find the name, and otherwise raises this
+                parts += hints_of(kind, own_annotations(kind), (kind,)).values()
         found += (part for part in parts if part not in found)
     return found
+
+
+def _has_only_json(hint: Any) -> bool:
+    return all(map(_is_json, _reached(hint)))
 
 
 def _is_json(hint: Any) -> bool:
@@ -169,29 +174,14 @@ def _special(hint: Any, scope: Scope) -> Any:
     return hint
 
 
-def _value_of(variable: Any, scope: Scope, otherwise: Any) -> Any:
-    if variable in scope.variables:
-        return scope.variables[variable]
-    has_default = getattr(variable, "has_default", bool)()
-    return unless_json(variable.__default__) if has_default and otherwise is Any else otherwise
-
-
-def unless_json(hint: Any) -> Any:
-    """Returns `Any` if JSON has all values of a hint, and otherwise the hint.
-
-    It is for the hints that raftfast 0.3 took for `Any`. What could be stored then must keep its stored form.
-    """
-    return Any if all(map(_is_json, _reached(hint))) else hint
-
-
 def substituted(hint: Any, scope: Scope) -> Any:
     """Returns a hint with the arguments of the enclosing record in place of its type variables."""
     if isinstance(hint, TypeVar):
-        return _value_of(hint, scope, Any)
+        return scope.variables.get(hint, Any)
     if hint is typing.Self:
         return _special(hint, scope)
     variables = () if isinstance(hint, type) or _is_alias(hint) else getattr(hint, "__parameters__", ())
-    return hint[tuple(_value_of(each, scope, Any) for each in variables)] if variables else hint
+    return hint[tuple(scope.variables.get(each, Any) for each in variables)] if variables else hint
 
 
 def variables_of(kind: type, arguments: tuple[Any, ...], field: str) -> dict[Any, Any]:
@@ -204,8 +194,8 @@ def variables_of(kind: type, arguments: tuple[Any, ...], field: str) -> dict[Any
             if any(field in own_annotations(each) for each in getattr(base, "__mro__", ())):
                 given = tuple(substituted(each, Scope(variables=variables)) for each in get_args(hint))
                 inherited = variables_of(base, given, field)
-                if is_dict:
-                    return {key: each for key, each in inherited.items() if unless_json(each) is not Any} | variables
+                if is_dict:  # raftfast 0.3 takes them for `Any`, and what it could store must keep its form
+                    return {key: each for key, each in inherited.items() if not _has_only_json(each)} | variables
                 return inherited
     return variables
 

@@ -86,10 +86,9 @@ def common_tree(own: Tree, other: Tree, name: str, *, as_other: bool = False) ->
     return unlinked(_Intersection({}, as_other=as_other).of(linked(own), linked(other), name))
 
 
-def closest(trees: Iterable[Tree], single: Tree) -> int | None:
-    """Returns the position of the first linked tree that has the most of `single`, or None if none can read it."""
-    parts = _Intersection({}, as_other=True).largest([(tree, single) for tree in trees], "")
-    return next(iter(parts), None)
+def closest(trees: Iterable[Tree], single: Tree) -> list[int]:
+    """Returns the positions of the linked trees that can read `single` and have the most of it."""
+    return list(_Intersection({}, as_other=True).largest([(tree, single) for tree in trees], ""))
 
 
 class _Intersection:
@@ -150,6 +149,8 @@ class _Intersection:
         is_own = head_of(own) == "union"
         alternatives = (own if is_own else other)[1:]
         parts = self.largest([(tree, other) if is_own else (own, tree) for _, tree in alternatives], name)
+        if len(parts) > 1 and is_own and not self._as_other:
+            return [["union"]]  # the other program has one of them, and would stop at a value of another
         if parts and is_own != self._as_other:
             return [["union", *([alternatives[at][0], part] for at, part in parts.items())]]
         return list(parts.values())[:1]

@@ -6,8 +6,8 @@ level 3 on, a record marks its fields that are at their default, and a text with
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from functools import cached_property, lru_cache
+from collections.abc import Callable, Iterator
+from functools import cached_property, lru_cache, partial
 from itertools import takewhile
 from typing import Any
 
@@ -29,6 +29,7 @@ class Values:
     def __init__(self, form: Form) -> None:
         self.form = form
         self._has_records = bool(form.builder.records)
+        self._prefix = _MARKED if self._has_records else ""
         self.may_differ = self._has_records or form.builder.has_unions
         """Whether another release of the program may have another text for the same value."""
         self.first_level = max(form.first_level, EXACT_LEVEL if self._has_records else 0)
@@ -42,27 +43,31 @@ class Values:
     def _key(self) -> Form:
         return form_of(self.form.hint, None, Dialect(level=1, is_key=True)) if self.form.uses_level else self.form
 
+    @cached_property
+    def _newest(self) -> Callable[[Any], str]:
+        """Writes a value from `first_level` on, without the mark in front."""
+        form = self._marked if self._has_records else self.form
+        return partial(_checked, form) if form.may_lose else form.write
+
     def write(self, value: Any, level: int) -> str:
         """Returns the text of a value for a cluster at this level. Raises TypeError or ValueError for a wrong one."""
-        is_marked = self._has_records and level >= EXACT_LEVEL
-        form = self._marked if is_marked else self.form
-        text = (form if level >= self.first_level else form.at(level)).write(value)
-        if form.may_lose:
-            form.check(value)
-        return _MARKED + text if is_marked else text
+        if level >= self.first_level:
+            return self._prefix + self._newest(value)
+        if self._has_records and level >= EXACT_LEVEL:
+            return _MARKED + _checked(self._marked.at(level), value)
+        return _checked(self.form.at(level), value)
 
     def read(self, text: str) -> Any:
         """Returns a new value. Raises Unreadable if this program can't read the text."""
-        form = self.form
-        if text[:1] == _MARKED:
-            form = self._marked
-            text = text[1:]
         try:
-            return form.codec.decode(text, MAX_STORED_DEPTH)
+            if text[:1] == _MARKED:
+                return self._marked.codec.decode(text[1:], MAX_STORED_DEPTH)
+            return self.form.codec.decode(text, MAX_STORED_DEPTH)
         except Unreadable:
             pass  # another release may have written it, or a person
+        shape = (self._marked if text[:1] == _MARKED else self.form).shape
         try:
-            return read_fitted(form.shape, parsed(text), MAX_STORED_DEPTH, takes_enum_values=True)
+            return read_fitted(shape, parsed(text.removeprefix(_MARKED)), MAX_STORED_DEPTH, takes_enum_values=True)
         except Unreadable as error:
             raise Unreadable(f"the stored value {error}") from None
 
@@ -72,6 +77,12 @@ class Values:
             return self._key.write(value)
         except ValueError:  # perhaps only a later level can store it
             return self.form.write(value)
+
+
+def _checked(form: Form, value: Any) -> str:
+    text = form.write(value)
+    form.check(value)
+    return text
 
 
 def values_of(hint: Any) -> Values:
