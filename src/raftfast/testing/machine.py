@@ -128,6 +128,10 @@ class WatchedMachine(LeveledMachine):
             self.compare_state()
         return result
 
+    def makes_room(self, command: bytes) -> bool:
+        """Returns whether the machine under test lets the command use the disk's reserve."""
+        return self.inner.makes_room(split_command(command)[1])
+
     def compare_state(self) -> bytes:
         """Compares the machine's state with that of other nodes, and returns it."""
         state = self._state(self.inner)
