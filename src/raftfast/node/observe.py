@@ -138,7 +138,8 @@ def digest_steps(member: Member) -> Iterator[str]:
 
     Yields an empty text after each piece of state, and the digest last: 40 hex digits.
     """
-    digest = hashlib.sha1(node_lines(member.state), usedforsecurity=False)
+    lines = node_lines(member.state, with_stamps=False)  # an election changes no data
+    digest = hashlib.sha1(lines, usedforsecurity=False)
     pieces = iter(member.state_machine.snapshot() if member.state_machine is not None else ())
 
     def steps() -> Iterator[str]:

@@ -39,14 +39,14 @@ UNNAMED_LEVEL: Final = 3
 _FORBIDDEN_FLAGS: Final = ("myself", "handshake", "meet")
 
 
-def node_lines(state: ClusterState) -> bytes:
+def node_lines(state: ClusterState, *, with_stamps: bool = True) -> bytes:
     """Returns the state's node lines in ascending order of id, each with a final LF and none flagged `myself`.
 
     Above level 1, the line `level <level>` comes first. `stamps <lineage>` follows it if there are any. Equal states
     give equal bytes.
     """
     level = b"level %d\n" % state.level if state.level > 1 else b""
-    stamps = b"stamps %s\n" % state.lineage.text.encode() if state.lineage.stamps else b""
+    stamps = b"stamps %s\n" % state.lineage.text.encode() if with_stamps and state.lineage.stamps else b""
     return level + stamps + b"".join(nodesconf.format_node_line(record) + b"\n" for record in state.records())
 
 
