@@ -107,7 +107,7 @@ class _Shared:
         """The table, for a read without a barrier. Raises NodeClosed if this process has no copy of its own."""
         if not self._gate.is_open[0]:
             self._gate.on_closed()
-        return self._tables.table(self._name)
+        return self._tables._tables.get(self._name) or {}  # `table` written out, which pays for the check above
 
 
 class Typed(_Shared, Generic[T]):
