@@ -419,9 +419,10 @@ class Node(MembershipCalls, Shared[S]):
         meets = self._run.meets
         future = meets.get((host, bus_port))
         if future is None:  # a second link to the same node would replace the first one
-            future = meets[host, bus_port] = engine.loop.create_future()
+            future = engine.loop.create_future()
+            engine.member.meet(future, (host, bus_port), engine.loop.time())  # raises on a client
+            meets[host, bus_port] = future
             future.add_done_callback(lambda done: (meets.pop((host, bus_port)), done.exception()))
-            engine.member.meet(future, (host, bus_port), engine.loop.time())
             engine.schedule()
         await asyncio.shield(future)
 
