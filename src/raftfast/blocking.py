@@ -294,8 +294,9 @@ class SharedQueue(_Wrapper[queues.SharedQueue[T]]):
 
     def get(self) -> T:
         """Removes the next due item and returns it, like `raftfast.SharedQueue.get`. Waits until there is one."""
-        workers = self._inner._workers
-        offer, item = self._thread.run(self._inner._next(None), TimedOut, lambda late: workers.give_back([late[0]]))
+        offer, item = self._thread.run(
+            queues.next_item(self._inner), TimedOut, lambda late: late[0].fetch.give_back([late[0]])
+        )
         offer.is_open = False
         return item
 
@@ -335,7 +336,7 @@ class _Taking(Generic[T]):
         return Job(self._thread, await self._claim())
 
     def __enter__(self) -> Job[T]:
-        job = self._thread.run(self._take(), TimedOut, lambda late: late._inner._give_back())
+        job = self._thread.run(self._take(), TimedOut, lambda late: queues.give_back(late._inner))
         self._job = job._inner
         return job
 
@@ -348,7 +349,7 @@ class _Taking(Generic[T]):
             if error is None:  # else closing has given the job back, and the body's error says more
                 raise
         except BaseException:
-            self._thread.call_soon(functools.partial(self._job._ensure_finish, error))
+            self._thread.call_soon(functools.partial(queues.ensure_finish, self._job, error))
             raise
 
 
@@ -365,7 +366,7 @@ class Lease(_Wrapper[locks.Lease]):
         try:
             self._thread.run(self._inner.release(), ProposalTimeout)
         except BaseException:
-            self._thread.call_soon(self._inner._abandon)
+            self._abandon()
             raise
 
     @property
@@ -381,13 +382,18 @@ class Lease(_Wrapper[locks.Lease]):
     ) -> None:
         """Releases the lock. Raises LeaseLost if the lease was lost before the body ended."""
         try:
-            is_lost = error is None and not self._inner._is_valid()
-            self._thread.run(self._inner.release())
+            try:
+                if error is None:
+                    self.check()
+            finally:
+                self._thread.run(self._inner.release())
         except BaseException:
-            self._thread.call_soon(self._inner._abandon)
+            self._abandon()
             raise
-        if is_lost:
-            raise self._inner._lost()
+
+    def _abandon(self) -> None:
+        """Has the node release the lock, because an interrupt or a timeout may have kept this thread from it."""
+        self._thread.call_soon(functools.partial(locks.abandon, self._inner))
 
 
 def _lease_from(thread: LoopThread, acquire: Callable[[], Coroutine[Any, Any, Any]], late: type[TimedOut]) -> Any:
@@ -399,7 +405,7 @@ def _lease_from(thread: LoopThread, acquire: Callable[[], Coroutine[Any, Any, An
 
     def undo(lease: Lease | None) -> None:
         if lease is not None:
-            lease._inner._abandon()
+            locks.abandon(lease._inner)
 
     return thread.run(acquired(), late, undo)
 
@@ -435,7 +441,7 @@ class Lock(_Wrapper[locks.Lock]):
         try:
             lease.__exit__(kind, error, trace)
         except BaseException:
-            self._thread.call_soon(lease._inner._abandon)  # an interrupt may have come before the release
+            lease._abandon()
             raise
 
 
@@ -632,16 +638,20 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
         record = locks.Once(lock._inner, once)
         has_returned = False
         while not record.is_done:
-            with (
-                contextlib.suppress(LeaseLost),
-                _lease_from(self._thread, lock._inner._acquire_patiently, TimedOut) as lease,
-            ):
-                if not (has_returned or record.is_done):
-                    work(lease)
-                    has_returned = True
-                if not record.is_done:
-                    self._thread.run(record.record())
-                return
+            lease = _lease_from(self._thread, functools.partial(locks.acquire_patiently, lock._inner), TimedOut)
+            try:
+                with lease:
+                    if not (has_returned or record.is_done):
+                        work(lease)
+                        has_returned = True
+                    if not record.is_done:
+                        self._thread.run(record.record())
+                    return
+            except LeaseLost:
+                continue
+            except BaseException:
+                lease._abandon()
+                raise
 
     # ------------------------------------------------------------------ commands
 

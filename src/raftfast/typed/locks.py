@@ -27,7 +27,7 @@ from raftfast.runtime.engine import Engine
 from .containers import TableAccess
 from .queue_tables import JobTables
 
-__all__ = ["Held", "Lease", "Lock", "Once", "singleton"]
+__all__ = ["Held", "Lease", "Lock", "Once", "abandon", "acquire_patiently", "singleton"]
 
 _SAFE_PART = 0.9
 """The part of the time to live that a holder relies on.
@@ -217,21 +217,10 @@ class Lease(Held):
             async with asyncio.timeout(self._ttl):
                 await self._access.tables.write(self._name, {}, {self._key: None}, 0.0)
         except (RaftError, TimeoutError):
-            self._abandon()
+            abandon(self)
         except asyncio.CancelledError:
-            self._abandon()
+            abandon(self)
             raise
-
-    def _abandon(self) -> None:
-        """Releases the lock, or leaves its queue, without waiting for the cluster."""
-        if self._is_inherited or not self._key:
-            return
-        self._until = 0.0
-        self._stop_renewing()
-        tables = self._access.tables
-        tables.left_entries.setdefault(self._name, {})[self._key] = None
-        # One task for all, because callers may give up many times during an outage.
-        tables.errands.start("release a lock", partial(_remove_left_entries, tables), key=_remove_left_entries)
 
     async def _propose_renewal(self) -> bool:
         return await self._access.tables.renew(self._name, self._key)
@@ -262,7 +251,7 @@ class Lease(Held):
         try:
             is_first = await self._until_first(wait)
         except (Exception, asyncio.CancelledError):
-            self._abandon()
+            abandon(self)
             raise
         finally:
             del waiting[self]
@@ -308,6 +297,18 @@ class Lease(Held):
         self._keep(sent)
 
 
+def abandon(lease: Lease) -> None:
+    """Releases a lock, or leaves its queue, without waiting for the cluster."""
+    if lease._is_inherited or not lease._key:
+        return
+    lease._until = 0.0
+    lease._stop_renewing()
+    tables = lease._access.tables
+    tables.left_entries.setdefault(lease._name, {})[lease._key] = None
+    # One task for all, because callers may give up many times during an outage.
+    tables.errands.start("release a lock", partial(_remove_left_entries, tables), key=_remove_left_entries)
+
+
 async def _remove_left_entries(tables: JobTables) -> None:
     left = tables.left_entries
     while left:
@@ -343,11 +344,6 @@ class Lock:
         await lease._take_lock(wait=True)
         return lease
 
-    async def _acquire_patiently(self) -> Lease:
-        """Does `acquire`, and goes on waiting through outages."""
-        what = f"wait for the lock {self._name.partition(':')[2]!r}"
-        return await until_done(what, self.acquire, self._access.tables.errands.log)
-
     async def try_acquire(self) -> Lease | None:
         """Returns the lock's lease, or None if another task holds the lock."""
         lease = Lease(self._access, self._name, self._ttl)
@@ -365,6 +361,12 @@ class Lock:
         if mine not in self._held:  # a test fixture, for example, is closed by another task
             mine = next(iter(self._held))
         await self._held.pop(mine).__aexit__(kind, error, trace)
+
+
+async def acquire_patiently(lock: Lock) -> Lease:
+    """Does `acquire`, and goes on waiting through outages."""
+    what = f"wait for the lock {lock._name.partition(':')[2]!r}"
+    return await until_done(what, lock.acquire, lock._access.tables.errands.log)
 
 
 class Once:
@@ -405,7 +407,7 @@ async def singleton(lock: Lock, work: Callable[[Lease], Awaitable[None]], label:
     once = Once(lock, label)
     has_returned = False
     while not once.is_done:
-        lease = await lock._acquire_patiently()
+        lease = await acquire_patiently(lock)
         with suppress(LeaseLost):
             async with lease:
                 if not (has_returned or once.is_done):

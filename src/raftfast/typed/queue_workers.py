@@ -14,6 +14,7 @@ from raftfast.errors import NodeClosed, RaftError
 from raftfast.runtime.background import Failures
 
 from .containers import TableAccess
+from .locks import abandon
 from .queue_compat import ReleasedJobs
 from .queue_fetches import Fetch, Offer
 from .queue_retries import RetryPolicy
@@ -288,7 +289,7 @@ async def hand_back(tables: JobTables, timeout: float) -> None:
     """
     tables.is_closing = True
     for lease in tables.waiting_leases:
-        lease._abandon()
+        abandon(lease)
     all_workers: list[Workers] = list(tables.workers.values())
     for workers in all_workers:
         for job in list(workers.jobs.values()):

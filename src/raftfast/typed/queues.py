@@ -6,14 +6,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
 from traceback import format_exception_only
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import LeaseLost, NodeClosed, RaftError, Rejected
@@ -30,7 +30,7 @@ from .tables import Write
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-__all__ = ["FailedJob", "Job", "SharedQueue"]
+__all__ = ["FailedJob", "Job", "SharedQueue", "ensure_finish", "give_back", "next_item"]
 
 T = TypeVar("T")
 
@@ -135,7 +135,7 @@ class SharedQueue(Typed[T]):
             job = Job(self._workers, offer, item, policy)
             if job._is_valid() and not self._tables.is_closing:
                 return job
-            job._give_back()  # the answer came too late: another worker may have the job
+            give_back(job)  # the answer came too late: another worker may have the job
 
     async def get(self) -> T:
         """Removes the next due item and returns it. Waits until there is one.
@@ -257,11 +257,6 @@ class Job(Held, Generic[T]):
         self._stop_renewing()
         self._workers.jobs.pop((self._offer.key, self.token), None)
 
-    def _give_back(self) -> None:
-        """Returns the job, which no worker has begun."""
-        self._end_lease()
-        self._workers.give_back([self._offer])
-
     @property
     def _pause_if_stopped(self) -> str:
         """The pause if the worker is stopped: none. Only the first attempt keeps its place, since a job may hang."""
@@ -304,11 +299,6 @@ class Job(Held, Generic[T]):
         self._end_lease()
         send = self._send_confirmation if error is None else self._failure_report(error)
         self._access.tables.errands.start("finish a job", send)
-
-    def _ensure_finish(self, error: BaseException | None) -> None:
-        """Finishes the job if a thread was interrupted before its call of `finish` began."""
-        if not (self._is_finishing or self._is_inherited):
-            self._finish_later(error)
 
     async def _confirm(self) -> None:
         """Removes the job. Tries again while no other worker can have it."""
@@ -361,3 +351,23 @@ class Job(Held, Generic[T]):
             await self._fail(lost)
             raise
         await self.finish(error)
+
+
+# ---------------------------------------------------------------------- for threads, which may leave a call at any time
+
+
+def next_item(queue: SharedQueue[T]) -> Coroutine[Any, Any, tuple[Offer, T]]:
+    """Waits as `get` does. The caller must clear the offer's `is_open` once it has the item, or give the offer back."""
+    return queue._next(None)
+
+
+def give_back(job: Job[Any]) -> None:
+    """Returns a job that no worker has begun."""
+    job._end_lease()
+    job._workers.give_back([job._offer])
+
+
+def ensure_finish(job: Job[Any], error: BaseException | None) -> None:
+    """Finishes a job if its thread was interrupted before `finish` began."""
+    if not (job._is_finishing or job._is_inherited):
+        job._finish_later(error)
