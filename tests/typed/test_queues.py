@@ -18,9 +18,9 @@ class Nothing(State):
     """An empty state: these tests only need queues."""
 
 
-@pytest.fixture(params=[2, 3], ids="level {}".format)
+@pytest.fixture(params=[2, 3, 4], ids="level {}".format)
 def config(request: pytest.FixtureRequest) -> Config:
-    """Queues use other commands below level 3."""
+    """Queues use other commands at each level."""
     return replace(CONFIG, max_level=request.param)
 
 
