@@ -130,7 +130,7 @@ def test_receiver_that_is_killed_during_a_snapshot_begins_again(run, tmp_path: P
             await cluster.until(lambda: newcomer.status().standing == "member", "a member at last")
             await cluster.converge()
         left = sorted(path.name for path in (tmp_path / "node-2").iterdir() if path.name != "reserve")
-        assert [name.split("-")[0] for name in left] == ["app", "nodes.conf", "raftfast.lock"], left
+        assert [name.split("-")[0] for name in left] == ["app", "nodes.conf", "raftfast.lock", "raftfast.member"], left
 
     run(main())
 

@@ -104,4 +104,4 @@ def test_valkey_server_cannot_use_the_folder_of_a_running_node(node: ServedNode,
     assert "already used by a different Cluster node" in done.stdout + done.stderr
     assert node.call("SET", "still", "there") == "OK"
     assert node.stop(within=PATIENCE) == 0
-    assert sorted(os.listdir(node.directory))[-2:] == ["nodes.conf", "raftfast.lock"]
+    assert sorted(os.listdir(node.directory))[-3:] == ["nodes.conf", "raftfast.lock", "raftfast.member"]
