@@ -12,9 +12,12 @@ at other ports, and two processes get the same name. Folders are lost, copied, r
 process, and used twice. Only a minority of the folders is ever lost at the same time, but the next one may be lost as
 soon as the process before it votes again.
 
+Three clients use queues and locks from threads, with very short timeouts. All are paused, and one is also killed.
+
 In the end all processes run. They must form one cluster and be ready. Each acknowledged command must be there exactly
-once, and no refused command may be there. Otherwise the program prints a line for each fault, the exit code is 1, and
-the output of the processes is kept.
+once, and no refused command may be there. Each item and job must have reached a thread. No lock may have had two
+holders, or be left to nobody. Otherwise the program prints a line for each fault, the exit code is 1, and the output of
+the processes is kept.
 """
 
 from __future__ import annotations
@@ -30,15 +33,18 @@ import sys
 import tempfile
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 
 from raftfast.cli.node_process import HOST, ProcessFailed, poll, unused_ports
 from raftfast.cli.secret import make_secret
 
 SERVICE = Path(__file__).resolve().parent.parent / "tests" / "processes" / "named_service.py"
+CLIENT = SERVICE.with_name("impatient_client.py")
 COPIED = "is a copy of a node's folder"
 IN_USE = "is in use by another process"
 REPLACED = ("was replaced by", "was replaced or forgotten")
@@ -193,6 +199,72 @@ class Name:
         return Path(tempfile.mkdtemp(prefix=f"{self.folder.name}.{what}-", dir=self.folder.parent)) / "folder"
 
 
+class Clients:
+    """The clients of a service, and the accounts of their items, jobs and locks. The last one may be killed."""
+
+    def __init__(self, folder: Path, peers: list[str], environment: dict[str, str]) -> None:
+        self.every: list[Life] = []
+        self._folder = folder
+        self._peers = peers
+        self._environment = environment
+        self._resume_at: dict[Life, float] = {}
+        self.lives = [self._start(role) for role in ("lasting", "lasting", "mortal")]
+
+    def _start(self, role: str) -> Life:
+        command = [sys.executable, str(CLIENT), role, *self._peers]
+        self.every.append(Life(f"{self._folder}/client.{len(self.every)}", command, self._environment))
+        return self.every[-1]
+
+    def pause(self, life: Life, seconds: float) -> None:
+        life.send(signal.SIGSTOP)
+        self._resume_at[life] = time.monotonic() + seconds
+
+    def resume(self, now: float) -> None:
+        for life in [life for life, at in self._resume_at.items() if at <= now]:
+            life.send(signal.SIGCONT)
+            del self._resume_at[life]
+
+    def replace_mortal(self) -> None:
+        if self.lives[-1].runs:  # else the final check reports it
+            self.lives[-1].kill()
+            self.lives[-1] = self._start("mortal")
+
+    def _said(self, word: str) -> Counter[str]:
+        return Counter(rest for life in self.every for rest in life.said(word))
+
+    def _ask(self, word: str, answer: str) -> None:
+        for life in self.lives:
+            life.tell(word)
+        poll(lambda: all(life.said(answer) or not life.runs for life in self.lives), within=90, what=f"clients: {word}")
+
+    def account(self) -> Iterator[str]:
+        """Lets the clients finish their work, and yields the faults. Raises ProcessFailed if one does not answer."""
+        self.resume(float("inf"))
+        self._ask("stop", "stopped")
+        put = self._said("put").keys()
+        with suppress(ProcessFailed):
+            poll(lambda: put <= self._said("got").keys(), within=90, what="all items arrive")
+        self._ask("tell", "stuck")
+        got = self._said("got")
+        for what, wrong in (
+            ("lost, or have failed without a start", put - got.keys()),
+            ("refused, but delivered", self._said("refused").keys() & got.keys()),
+            ("delivered twice", {item for item in got if got[item] > 1 and not item.startswith("retried ")}),
+        ):
+            if wrong:
+                yield f"{len(wrong)} items are {what}: {sorted(wrong)[:5]}"
+        yield from (f"these locks belong to nobody: {names}" for names in self._said("stuck") if names)
+        yield from (f"{life.log}: the client has ended by itself" for life in self.lives if not life.runs)
+        held = sorted(
+            (lock, int(token), float(a), float(b)) for lock, token, a, b in map(str.split, self._said("held"))
+        )
+        for before, after in pairwise(held):
+            if before[0] == after[0] and after[2] < before[3]:
+                yield f"a lock had two holders, or their tokens are out of order: {before}, {after}"
+        timeouts = 100 * self._said("timeout").total()
+        print(f"  {len(got)} items and jobs, {len(held)} locks, about {timeouts} timeouts", flush=True)
+
+
 class Upheaval:
     """One run: a service, from its first start to its last command."""
 
@@ -219,6 +291,7 @@ class Upheaval:
         moves = rng.random() < 0.5
         self.new_name = partial(Name, folder, self.peers, environment, moves)
         self.names = [self.new_name() for _ in range(size)]
+        self.clients = Clients(folder, self.peers, environment)
         self.gone: list[Name] = []
         self.lost: set[Name] = set()
         """Names that have lost their folder and do not vote again yet."""
@@ -232,6 +305,7 @@ class Upheaval:
             *(self.lose, self.lose, self.lose, self.copy, self.bring_copy_back, self.bring_lost_back, self.use_twice),
             *((self.cut_off, self.cut_off, self.mistake_name) if moves else ()),
             *(self.remove_folder, self.grow, self.shrink),
+            *(self.pause_client, self.pause_client, self.crash_client),
         ]
         self.pace = rng.choice((2, 8, 30)) * self.timeout
         """Maximum time between two actions of the operator, in seconds."""
@@ -270,6 +344,16 @@ class Upheaval:
         """Pauses all processes, like a suspended machine."""
         for each in self.names:
             self.pause(each)
+
+    def pause_client(self, name: Name) -> None:
+        life = self.rng.choice(self.clients.lives)
+        seconds = self.rng.choice((0.5, 4, 20)) * self.timeout
+        self.note(f"{life.log.stem}: paused for {seconds:.1f} s")
+        self.clients.pause(life, seconds)
+
+    def crash_client(self, name: Name) -> None:
+        self.note(f"{self.clients.lives[-1].log.stem}: killed")
+        self.clients.replace_mortal()
 
     def cut_off(self, name: Name) -> None:
         """Blocks all data to this process for a while. The process can still reach the others."""
@@ -409,6 +493,7 @@ class Upheaval:
     def look(self) -> None:
         """Starts and resumes the processes that are due, and handles those that have ended."""
         now = time.monotonic()
+        self.clients.resume(now)
         for name in self.names:
             life = name.life
             if name.proxy is not None and now >= name.opens_at:
@@ -480,6 +565,7 @@ class Upheaval:
                 for life in lives:
                     life.tell(word)
                 self.until_all(lives, partial(Life.said, word=answer), answer)
+            yield from self.clients.account()
         except ProcessFailed as error:
             yield str(error)
             yield from (
@@ -513,6 +599,8 @@ class Upheaval:
         for name in (*self.names, *self.gone):
             for life in (*name.lives, *([name.double] if name.double else [])):
                 life.kill()
+        for life in self.clients.every:
+            life.kill()
         self.journal.close()
 
 
