@@ -121,6 +121,12 @@ class LeveledMachine(StateMachine):
     the work itself.
     """
 
+    announce: Callable[[], None] = staticmethod(lambda: None)
+    """Tells the node that another process waits for the command that is being applied, as for a lock that it gets.
+
+    Members and clients then learn of the commit at once. That costs a message for each, so don't call it by default.
+    """
+
     def needs_pause(self) -> bool:
         """Returns whether `snapshot` would return a `LiveSnapshot` now."""
         return False

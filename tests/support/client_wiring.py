@@ -42,6 +42,7 @@ class ClientHost(Host):
         )
         self.driver = ClientDriver(self.member, self)
         self.member.proposals.intake.serve(lambda: None, self.driver.request_turn)
+        self.member.barriers.intake.serve(lambda: None, self.driver.request_reads)
         self.up = True
 
     def clock(self) -> float:

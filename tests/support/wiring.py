@@ -136,6 +136,7 @@ class Host:
         self.take_offload_entries = self.thread.take_offload_entries
         self.driver = Driver(self.member, storage, DiskSpace(storage, 0), self)
         self.member.proposals.intake.serve(Token, self.driver.request_turn)
+        self.member.barriers.intake.serve(Token, self.driver.request_reads)
         self.up = True
 
     def crash(self) -> None:
@@ -298,7 +299,6 @@ class Host:
     def barrier(self) -> Token:
         token = Token()
         self.member.barriers.intake.submit(b"", token)
-        self.driver.schedule()
         return token
 
 

@@ -5,10 +5,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Protocol
 
+from raftfast.core.consensus.leading import LATE_NOTICE
 from raftfast.core.older_clients import ClientLevel
 from raftfast.core.replication.feed_messages import BYE, POLL, REFUSAL, FeedOffer, FeedPoll, module
 from raftfast.core.replication.links import TOOLS
@@ -62,7 +64,8 @@ class Feeds:
         self._requests = Requests(driver)
         self._seen_commit = 0
         self._send_at = 0.0
-        self._is_send_due = False
+        self._due_at = math.inf
+        """When to send the entries that some clients lack."""
         self._check_at = 0.0
         self._snapshots = driver.member.outgoing_snapshots
         self._snapshots.senders.append(lambda: (feed.stream.snapshot for feed in self.by_link.values()))
@@ -207,7 +210,8 @@ class Feeds:
     def on_commit(self) -> None:
         """Sends newly committed entries: at once to the clients that proposed them, and soon to the others.
 
-        Call it before they are applied, so that the member and its clients apply them at the same time.
+        The others get them when no further commit follows, and at least once in `_SEND_PAUSE`. Call it before the
+        entries are applied, so that the member and its clients apply them at the same time.
         """
         raft = self._member.raft
         first = max(self._seen_commit, raft.last_applied, raft.log.boundary_index) + 1
@@ -217,13 +221,14 @@ class Feeds:
         self._requests.send_to_proposers(first, raft.commit_index + 1)
         now = self._clock()
         if now >= self._send_at:
-            self._send_to_all(now)
-        elif not self._is_send_due:
-            self._is_send_due = True
-            self._wake(self._send_at)
+            self.send_to_all(now)
+        else:
+            self._due_at = now + LATE_NOTICE
+            self._wake(self._due_at)
 
-    def _send_to_all(self, now: float) -> None:
-        self._is_send_due = False
+    def send_to_all(self, now: float) -> None:
+        """Sends each client the committed entries that it lacks."""
+        self._due_at = math.inf
         sent = [feed.stream.send() for feed in list(self.by_link.values())]
         if any(sent):
             self._send_at = now + min(_SEND_PAUSE, self._config.trim_keep_time / 4)  # before entries are trimmed
@@ -237,11 +242,13 @@ class Feeds:
 
     def tick(self, now: float) -> None:
         """Sends the entries that are due, and drops silent clients."""
-        if self._is_send_due:
-            if now >= self._send_at:
-                self._send_to_all(now)
-            else:
-                self._wake(self._send_at)
+        raft = self._member.raft
+        if now >= self._due_at and raft.commit_index < raft.log.last_index:
+            self._due_at = self._send_at  # the next commit is on its way
+        if now >= self._due_at:
+            self.send_to_all(now)
+        elif self._due_at < math.inf:
+            self._wake(self._due_at)
         timeout = self._config.node_timeout
         if now >= self._check_at and self.by_link:
             was_paused = now > self._check_at + timeout

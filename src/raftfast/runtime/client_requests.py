@@ -58,6 +58,7 @@ class RequestsOwner(Protocol):
 
     def schedule(self) -> None: ...
     def request_turn(self) -> None: ...
+    def request_reads(self) -> None: ...
 
 
 class Requests:
@@ -113,7 +114,7 @@ class Requests:
 
         request = _Request(caller, confirm, lambda _: send(ReadIndexNo(number)))
         self._member.barriers.add_forwarded(request, now)
-        self._driver.schedule()
+        self._driver.request_reads()
 
     def send_to_proposers(self, first: int, end: int) -> None:
         """Sends entries to the clients that have proposed one of the committed entries from `first` to before `end`."""

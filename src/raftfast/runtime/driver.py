@@ -17,6 +17,7 @@ from raftfast.core.member import (
     LeaderPath,
     Member,
     Orders,
+    Path,
     PathOrders,
     StoreJob,
     steady_path,
@@ -46,6 +47,12 @@ _MAX_APPLY_DELAY = 0.005
 waits for them. Applying several together takes less time.
 
 It applies them at once if its log has no entry above them. Otherwise the leader's next message comes soon.
+"""
+
+_NOTICE_PAUSE = 0.01
+"""A leader tells all members of a commit at once, unless it has done so within this many seconds.
+
+Otherwise the next entries tell them, or a late notice. A message to each member for each commit would slow a writer.
 """
 
 _SLOW_DISK = "the disk was slow to store log entries"
@@ -88,12 +95,17 @@ class Driver:
         self._jobs: deque[StoreJob | Rewrite] = deque()
         self._jobs_taken = 0
         self._scheduled = False
+        self._has_reads = False
+        """Whether reads or notices wait for the next turn."""
+        self._is_awaited = False
+        """Whether another process waits for one of the commands that are being applied."""
+        self._notify_at = 0.0
         self._is_due = False
         """Whether the next turn must be a whole one."""
         self._unsent: dict[int, list[Message]] = {}
         """Messages that the last turn had no time to send, by link."""
-        self._path: LeaderPath | FollowerPath | None = None
-        """The steady path, while the node does nothing but replicate commands."""
+        self._path: Path | None = None
+        """The steady path, while the node does nothing but replicate commands and confirm reads."""
         self._offload: Offload | None = None
         """Receives the leader's commands while the disk's thread has the leader's link. Otherwise None."""
         self._apply_at = 0.0
@@ -103,6 +115,7 @@ class Driver:
         self._run_in_command_context = new_command_context().run
         if isinstance(member.state_machine, LeveledMachine):
             member.state_machine.defer = member.applier.deferred.append
+            member.state_machine.announce = self._announce
         self._storing_since = 0.0
         """When the write in progress began."""
         self.disk = DiskMonitor(self, member, space, world, self._on_disk_checked)
@@ -118,6 +131,11 @@ class Driver:
             self._scheduled = True
             self.world.soon(self._turn)
 
+    def request_reads(self) -> None:
+        """Schedules a turn because reads or notices are waiting to be sent."""
+        self._has_reads = True
+        self.request_turn()
+
     def _turn(self) -> None:
         self.end_offload()
         self._scheduled = False
@@ -128,12 +146,12 @@ class Driver:
         path = self._path
         now = world.clock()
         try:
-            if path is not None and now <= path.valid_until and self._run_step(path, path.on_commands(now), now):
+            if path is not None and now <= path.valid_until and self._turn_on_path(path, now):
                 if member.proposals.unsent:  # entries of clients, which the path has left
                     self.schedule()
                 return
             self._path = None
-            self._is_due = False
+            self._is_due = self._has_reads = False
             orders = member.take_orders(now)
             self._carry_out(orders)
             more = self._apply(now)
@@ -146,7 +164,22 @@ class Driver:
         if not (world.turn_is_over() or self._is_due or member.closed):
             self._path = steady_path(member)
 
-    def _run_step(self, path: LeaderPath | FollowerPath | None, step: PathOrders | None, now: float) -> bool:
+    def _turn_on_path(self, path: Path, now: float) -> bool:
+        """Sends the commands and reads that wait. Returns False if that needs a whole turn."""
+        if not self._has_reads:
+            return self._run_step(path, path.on_commands(now), now)
+        self._has_reads = False
+        if self.member.proposals.has_unsent and not self._run_step(path, path.on_commands(now), now):
+            return False
+        return self._path is path and self._send_reads(path, now)
+
+    def _send_reads(self, path: Path, now: float) -> bool:
+        is_sent = self._run_step(path, path.on_reads(now), now)
+        if is_sent and path.notice_at < self._wakes_at:
+            self._wake(path.notice_at)
+        return is_sent
+
+    def _run_step(self, path: Path | None, step: PathOrders | None, now: float) -> bool:
         """Carries out what an event on the steady path has caused.
 
         Returns False if there is no `step`: a whole turn must handle the event, and nothing has changed.
@@ -162,11 +195,14 @@ class Driver:
                 link.send(message)
         member = self.member
         raft = member.raft
+        if member.answers:
+            self.world.answer(member.answers)
         if raft.commit_index != raft.last_applied and not (
             path.may_apply_late
             and now < self._apply_at
             and raft.commit_index < raft.log.last_index
             and not member.proposals.intake.count
+            and not member.barriers.confirmed_reads
         ):
             self._apply_at = now + _MAX_APPLY_DELAY
             if self._apply(raft.now):
@@ -205,7 +241,7 @@ class Driver:
         now = self.world.clock()
         self.jobs_done = self._jobs_taken
         self.count_writes(nbytes, [now - self._storing_since])
-        path = self._path
+        path = cast("LeaderPath | FollowerPath | None", self._path)  # a client stores nothing
         disk = self.disk
         try:
             if path is not None and now <= path.valid_until and disk.unchecked_bytes <= disk.max_unchecked_bytes:
@@ -243,6 +279,12 @@ class Driver:
                 return
             self.guard(self.member.on_messages, link.id, messages[at:], now)
             return
+        path = self._path
+        try:
+            if path is not None and path.has_round and not self._send_reads(path, now):
+                self.schedule()
+        except BaseException as error:
+            self.fail(error)
 
     # ------------------------------------------------------------------ the leader's link in the disk's thread
 
@@ -317,12 +359,31 @@ class Driver:
         if member.answers:
             world.answer(member.answers)
         if member.raft.last_applied > first:
+            if self._is_awaited or now >= self._notify_at:
+                self._notify_others(now)
             seconds = world.clock() - now
             self.apply_times.add(seconds)
             self.compaction.replay_seconds += seconds
             if seconds > _LONG_STEP or member.proposals.intake.max_entry_commands < batch.MAX_ENTRY_COMMANDS:
                 self._resize_entries(member.raft.last_applied - first, seconds, world.processor_clock() - began, now)
         return more
+
+    def _announce(self) -> None:
+        self._is_awaited = True
+
+    def _notify_others(self, now: float) -> None:
+        """Has the other processes told of the commit now.
+
+        The members are told in the next turn. The callers here run before it, and their next entry may tell the same.
+        """
+        if self._is_awaited and self.feeds.by_link:
+            self.feeds.send_to_all(now)
+        self._is_awaited = False
+        self._notify_at = now + _NOTICE_PAUSE
+        leadership = self.member.raft.leadership
+        if leadership is not None and leadership.notice_at < float("inf"):
+            leadership.notice_at = now
+            self.request_reads()
 
     def _run_paused(self, work: Callable[[], None]) -> None:
         """Runs work of the state machine in a thread, and applies nothing meanwhile."""
@@ -387,8 +448,11 @@ class Driver:
         self._node_log.tick(now)
         self._wakes_at = float("inf")
         self.feeds.tick(now)
-        if self._path is not None and now < min(self._path.wake_at, self.disk.check_at):
-            self._wake(self._path.wake_at)
+        path = self._path
+        if path is not None and now < min(path.wake_at, self.disk.check_at):
+            if now >= path.notice_at:
+                self.request_reads()
+            self._wake(min(path.wake_at, path.notice_at) if now < path.notice_at else path.wake_at)
             return
         if now >= self.disk.check_at:  # also if this node writes nothing, since other processes use the disk too
             self.disk.start_check()

@@ -106,7 +106,7 @@ class Engine:
         self.driver.feeds.on_publish = self._on_publish
         new_future = batch.future_factory(self.loop)
         self.member.proposals.intake.serve(new_future, self.driver.request_turn)
-        self.member.barriers.intake.serve(new_future, self.schedule)
+        self.member.barriers.intake.serve(new_future, self.driver.request_reads)
 
     # ------------------------------------------------------------------ a client
 

@@ -71,6 +71,7 @@ class SimulatedClient(_Process):
         self._readiness = ClientReadinessCheck(self.number, client, self._rate, self._checks.readiness)
         self.driver = ClientDriver(client, self)
         client.proposals.intake.serve(lambda: None, self.driver.request_turn)
+        client.barriers.intake.serve(lambda: None, self.driver.request_reads)
         self.note("start", "client")
         self.driver.schedule()
 

@@ -281,6 +281,7 @@ class SimulatedNode:
         self.member = member
         self.driver = _Driver(self, member, storage, space)
         member.proposals.intake.serve(lambda: None, self.driver.request_turn)
+        member.barriers.intake.serve(lambda: None, self.driver.request_reads)
         self.note("start", (origin.standing.value, origin.hard_state.current_term, self.node_id[:8]))
         self._checks.started(self)
         if successor is not None and client is not None:

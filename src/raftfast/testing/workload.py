@@ -317,7 +317,7 @@ class Workload:
         barrier = Barrier(self, b"r%d" % self.simulation.rng.randrange(5))
         barrier.node = node
         self.open[barrier] = None
-        node.now(self._ask, barrier, node)
+        node.submit(self._ask, barrier, node)
         return barrier
 
     def _ask(self, barrier: Barrier, node: SimulatedNode) -> None:

@@ -15,7 +15,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.fixture(autouse=True)
 def commits_are_reported_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets leaders report commits without a delay, which keeps stories short. tests/core/member tests the delay."""
-    monkeypatch.setattr(leading, "_LATE_NOTICE", 0.0)
+    monkeypatch.setattr(leading, "LATE_NOTICE", 0.0)
 
 
 @pytest.fixture(params=IMPLEMENTATIONS)

@@ -153,22 +153,25 @@ def test_member_that_forwarded_a_command_learns_of_the_commit_first() -> None:
     world.until(lambda: world["a"].wakes_at > world.now + 0.05)
     world.flow()
     leader, path = world["a"], world["a"].driver._path
+    world["b"].propose(b"first")  # all members learn at once of the first commit after a quiet time
+    world.flow()
     token = world["b"].propose(b"x")
     world.flow()
     assert token.ok
-    assert world["c"].machine.applied[-1] == b"warm"
+    assert world["c"].machine.applied[-1] == b"first"
     assert leader.driver._path is path
-    assert leader.wakes_at <= world.now + 0.0201
+    assert leader.wakes_at <= world.now + 0.002
     world.run(0.04)
     assert world["c"].machine.applied[-1] == b"x"
 
 
 def test_read_at_a_follower_does_not_wait_for_a_commit_notice() -> None:
-    """The AppendEntries that begins its round has the commit index of that round."""
+    """The leader sends the commit index along with its answer."""
     world = steady()
-    world["a"].propose(b"x")
-    world.flow()
-    assert world["b"].machine.applied[-1] == b"warm"
+    for command in (b"first", b"x"):
+        world["a"].propose(command)
+        world.flow()
+    assert world["b"].machine.applied[-1] == b"first"
     read = world["b"].barrier()
     world.flow()
     assert read.ok
@@ -206,18 +209,6 @@ def transfer(world: Wiring) -> Host:
     world.held = lambda sender, to, message: sender.name != "a"
     world["a"].member.transfer(None, world.now)
     return world["a"]
-
-
-def read_without_answers(world: Wiring) -> Host:
-    world.held = lambda sender, to, message: sender.name != "a"
-    world["a"].barrier()
-    return world["a"]
-
-
-def read_of_a_follower(world: Wiring) -> Host:
-    world.held = lambda sender, to, message: sender.name == "b"
-    world["b"].barrier()
-    return world["b"]
 
 
 def unsent_proposal(world: Wiring) -> Host:
@@ -260,8 +251,6 @@ def foreign_member(world: Wiring) -> Host:
     "unusual",
     [
         transfer,
-        read_without_answers,
-        read_of_a_follower,
         unsent_proposal,
         change_that_is_not_committed,
         change_that_a_follower_does_not_know_as_committed,

@@ -258,7 +258,7 @@ def test_failover_that_arrives_after_the_pause_is_refused() -> None:
 
 def test_failover_is_not_sent_to_a_leader_that_appears_too_late() -> None:
     world, _, entry = paused_shard()
-    world["a"].crash()
+    world["a"].lose(unnoticed=True)
     late = Token()
     world["q"].member.propose_entry(entry, late, world.now, send_by=world.now + 0.5)
     world.until(lambda: late.answered)

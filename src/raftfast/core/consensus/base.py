@@ -96,6 +96,12 @@ class Core:
         """The time of the newest input."""
         self._leader_contact_at = now
         self._old_leader: tuple[str, float] | None = None
+        self._closed_leader: tuple[str, float] | None = None
+        """The last leader whose links have both ended, and when."""
+        self._suspect: str | None = None
+        """The leader, while this node assumes that its process has ended; see `on_leader_closed`."""
+        self._trusts_closes_at = now
+        """Before this time, the end of the leader's links is no reason to suspect it."""
         self._may_campaign_until = 0.0
         """Until when this learner may campaign; see `_allow_campaign`."""
         self._term_leader: str | None = None  # the leader seen in this term; kept while we campaign ourselves
@@ -229,11 +235,13 @@ class Core:
     def lease_is_live(self, now: float) -> bool:
         """Returns whether this node leads, or has heard from the current leader within T (dissertation 4.2.3).
 
-        T is exactly `node_timeout`, never the randomised election timeout. **(stricter)**
+        T is exactly `node_timeout`, never the randomised election timeout. **(stricter)** A suspected leader has no
+        lease.
         """
         if self.leadership is not None:
             return True
-        return self.leader_id is not None and now - self._leader_contact_at < self.config.node_timeout
+        has_leader = self.leader_id is not None and self.leader_id != self._suspect
+        return has_leader and now - self._leader_contact_at < self.config.node_timeout
 
     def silent_for(self, now: float) -> float:
         return now - self._leader_contact_at

@@ -17,6 +17,18 @@ __all__ = ["MAX_TERM_JUMP", "Elections"]
 MAX_TERM_JUMP = 1 << 32
 """The largest step by which a message may raise our term. A larger step is well-formed but refused (PROTOCOL 3)."""
 
+_FIRST_WAIT = 0.1
+"""Heartbeats for which the first voter waits after its leader's links have ended. Other links may be about to end."""
+
+_RANK_WAIT = 0.4
+"""Heartbeats by which each further voter waits longer, so that the votes don't split."""
+
+_MAX_REDIAL_SECONDS = 0.2
+"""A link that is back within this time was cut. A process takes longer to start again."""
+
+_DISTRUST_TIMEOUTS = 20
+"""Node timeouts after such a cut in which only silence leads to an election."""
+
 
 class Elections(Core):
     """The part of Raft that decides whom a node follows, how it votes, and when it campaigns and leads."""
@@ -51,6 +63,42 @@ class Elections(Core):
             f"refused a message with term {term}, implausibly far above our term {self.current_term}"
         )
         return False
+
+    def on_leader_closed(self) -> None:
+        """Suspects the leader, because both links with it have ended. The kernel closes those of a dead process.
+
+        This node then grants pre-votes, and soon asks for them. A leader that still reaches a majority stays, because
+        those voters refuse (PROTOCOL 4).
+        """
+        leader = self.leader_id
+        if leader is None or leader == self._suspect:
+            return
+        self._closed_leader = (leader, self.now)
+        if self.now >= self._trusts_closes_at and self._reaches_majority:
+            self._suspect = leader
+            rank = sum(voter < self.node_id for voter in self.voters - {leader})
+            wait = self.config.heartbeat_interval * (_FIRST_WAIT + _RANK_WAIT * rank)
+            self._election_deadline = min(self._election_deadline, self.now + wait)
+
+    @property
+    def _reaches_majority(self) -> bool:
+        return is_majority(self.voters, self._linked | {self.node_id})
+
+    @property
+    def _suspects_leader(self) -> bool:
+        return self._suspect is not None and self._suspect == self.leader_id
+
+    def _review_suspicion(self) -> None:
+        """Gives the leader its full time again if the links show that the network is at fault."""
+        leader, closed_at = self._closed_leader or ("", 0.0)
+        is_back = leader in self._linked
+        if is_back:
+            self._closed_leader = None
+            if self.now - closed_at < _MAX_REDIAL_SECONDS:
+                self._trusts_closes_at = self.now + _DISTRUST_TIMEOUTS * self.config.node_timeout
+        if self._suspects_leader and (is_back or not self._reaches_majority):
+            self._suspect = None
+            self._election_deadline = self._leader_contact_at + self._election_timeout()
 
     def _on_election_timeout(self) -> None:
         if self.role is Role.PRE_CANDIDATE:
@@ -125,6 +173,8 @@ class Elections(Core):
         granted = is_free and not is_behind
         if is_free and is_behind:
             self._allow_campaign()
+        if granted and self._suspects_leader:  # gives the sender time to win
+            self._election_deadline = max(self._election_deadline, self.now + self.config.heartbeat_interval)
         self._send_when_durable(sender, PreVote(message.term if granted else self.current_term, granted), link)
 
     def _allow_campaign(self) -> None:

@@ -123,6 +123,7 @@ class FollowerRules(Elections):
             self.lag.clear()
         self.role = Role.FOLLOWER
         self.leader_id = self._term_leader = sender
+        self._suspect = None
         self._granted.clear()
         self._on_leader_contact(sender, confirmation_round)
         return True

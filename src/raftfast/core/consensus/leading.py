@@ -16,16 +16,20 @@ from raftfast.messages import AppendEntries, AppendEntriesAck, TimeoutNow
 
 from .reads import ReadRounds
 from .update import RaftUpdate, Send
+from .voters import is_majority
 
 if TYPE_CHECKING:
     from raftfast.hot import RaftLog
 
-__all__ = ["Leadership", "Progress", "ProgressState"]
+__all__ = ["LATE_NOTICE", "Leadership", "Progress", "ProgressState"]
 
 ProgressState = lead.ProgressState
 
-_LATE_NOTICE = 0.020
-"""Seconds after which members learn that commands are committed, if no later entries have told them by then."""
+LATE_NOTICE = 0.0019
+"""Seconds after which members learn that commands are committed, if no later entries have told them by then.
+
+The clock of uvloop counts whole milliseconds. With exactly 2 ms, a rounding error would make its timer seem early.
+"""
 
 _MAX_PROBE_BYTES = 16 << 10
 """A probe leaves out entries that are longer than this. The member may refuse them, and over a slow link it would not
@@ -141,7 +145,7 @@ class Leadership(lead.LeadershipBase):
     ) -> None:
         """Begins the leadership of `term`. `old_leader` is the previous leader's id and when it was last heard."""
         window = config.max_inflight, config.max_inflight_bytes
-        super().__init__(node_id, term, log, *window, _LATE_NOTICE, now)
+        super().__init__(node_id, term, log, *window, LATE_NOTICE, now)
         self._config = config
         self._old_leader = old_leader
         self.reads = ReadRounds()
@@ -211,26 +215,17 @@ class Leadership(lead.LeadershipBase):
         if progress is not None:
             progress.awaited_index = self.newest_awaited = index
 
-    def notices(self, commit_index: int) -> list[Send]:
-        """Returns the notices for streamed members whose forwarded entry is now committed."""
-        sends: list[Send] = []
-        for peer, progress in self.peers.items():
-            if progress.sent_commit < progress.awaited_index <= commit_index and progress.is_streamed:
-                self._send(sends, peer, progress, self._log.last_index, commit_index)
-        self._messages.clear()
-        return sends
+    def announce(self, commit_index: int) -> None:
+        """Has the next turn notify all members that do not know `commit_index`."""
+        self._announced_index = commit_index
+        self.notice_at = float("inf")
 
     def is_steady(self, commit_index: int) -> bool:
         """Returns whether only new commands remain to be sent, and all members that can take them get one message."""
         reads = self.reads
         last = self._log.last_index
-        if (
-            self.transferring
-            or self._round_is_due
-            or reads.is_in_flight
-            or reads.wants_round
-            or self.newest_change > commit_index
-        ):
+        is_round_due = self._round_is_due or reads.is_unsent or reads.wants_round
+        if self.transferring or is_round_due or self.newest_change > commit_index:
             return False
         return all(progress.is_steady(last) for progress in self.peers.values() if self._may_send(progress))
 
@@ -251,11 +246,10 @@ class Leadership(lead.LeadershipBase):
         Each member gets the entries that fit its window. If there are none, it gets an empty AppendEntries when a
         heartbeat is due or when it must learn the commit index.
         """
-        due = self._round_is_due
-        self._round_is_due = False
+        due = self._round_is_due or self.reads.is_unsent
+        self._round_is_due = self.reads.is_unsent = False
         if now >= self.notice_at:
-            self._announced_index = commit_index
-            self.notice_at = float("inf")
+            self.announce(commit_index)
         boundary = self._log.boundary_index
         last = self._log.last_index
         for peer, progress in self.peers.items():
@@ -341,6 +335,12 @@ class Leadership(lead.LeadershipBase):
         """Returns the members that have answered this round or a later one."""
         return frozenset(
             peer for peer, progress in self.peers.items() if progress.acked_round >= number and not progress.lost_log
+        )
+
+    def confirms_reads(self, voters: Set[str]) -> bool:
+        """Returns whether a round of reads runs, and a majority of `voters` has answered it."""
+        return self.reads.is_in_flight and is_majority(
+            voters, self.peers_that_acked(self.reads.round) | {self._node_id}
         )
 
     def heartbeat(self, number: int, now: float, commit_index: int) -> None:

@@ -215,9 +215,30 @@ class Raft(FollowerRules):
         else:
             self.leadership.reads.add(token)
 
+    def confirms_read_of(self, peer: str) -> bool:
+        """Returns whether the commit index answers a READ_INDEX that `peer` has just sent, without a round.
+
+        The peer has sent it after its reads began, in a term in which this node led. So it had not voted in a later
+        term, which is all that its answer to a round would say (PROTOCOL 5.6). The two must be a majority.
+        """
+        leadership = self.leadership
+        if leadership is None or leadership.transferring or self.commit_index < leadership.first_index:
+            return False
+        progress = leadership.peers.get(peer)
+        if progress is None or progress.lost_log or not progress.answered_link:  # the first answer shows a lost log
+            return False
+        return is_majority(self._voters.current, {peer, self.node_id})
+
+    def begin_read_round(self, leadership: Leadership) -> None:
+        """Starts a round for the reads that wait. The caller sends it."""
+        self._round += 1
+        leadership.enter_round(self._round, self.now, self.commit_index, self.now - 2 * self.config.node_timeout)
+        leadership.reads.begin(self._round, self.commit_index)
+
     def on_link_up(self, peer: str, now: float) -> None:
         self.set_time(now)
         self._linked.add(peer)
+        self._review_suspicion()
         if self.leadership is not None:
             self.leadership.on_link_up(peer)
         elif self._may_request_votes and peer in self._voters and peer not in self._granted:
@@ -225,6 +246,7 @@ class Raft(FollowerRules):
 
     def on_link_down(self, peer: str) -> None:
         self._linked.discard(peer)
+        self._review_suspicion()
         if peer == self.leader_id:
             self.lag.clear()
         if self.leadership is not None:
@@ -356,10 +378,9 @@ class Raft(FollowerRules):
         it out."""
         leadership = self.leadership
         if leadership is not None:
+            self._confirm_reads(leadership)  # the steady path may have counted the last answer
             if leadership.reads.wants_round and self.commit_index >= leadership.first_index:
-                self._round += 1
-                leadership.begin_round(self._round, self.now, self.commit_index)
-                leadership.reads.begin(self._round, self.commit_index)
+                self.begin_read_round(leadership)
                 self._confirm_reads(leadership)
             if self.now >= self.lag.next_sample_at and self.has_established_leader:
                 self.lag.add(self.commit_index, self.now)
@@ -440,13 +461,11 @@ class Raft(FollowerRules):
             report = self.leadership.on_ack(sender, message, self.now)
             if report is not None:
                 self._update.critical.append(report)
-            if self.leadership.reads.is_in_flight:
-                self._confirm_reads(self.leadership)
+            self._confirm_reads(self.leadership)
             self._advance_commit()
 
     def _confirm_reads(self, leadership: Leadership) -> None:
-        confirmed = leadership.peers_that_acked(leadership.reads.round) | {self.node_id}
-        if is_majority(self.voters, confirmed):
+        if leadership.confirms_reads(self.voters):
             self._update.reads.extend(leadership.reads.confirm())
 
     def _hand_over_as_removed(self) -> None:

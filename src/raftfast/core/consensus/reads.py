@@ -14,13 +14,15 @@ __all__ = ["ReadRounds"]
 class ReadRounds:
     """The reads that wait for the next round, and those that the running round will confirm."""
 
-    __slots__ = ("_in_flight", "_waiting", "index", "is_in_flight", "round")
+    __slots__ = ("_in_flight", "_waiting", "index", "is_in_flight", "is_unsent", "round")
 
     def __init__(self) -> None:
         self._waiting: list[Any] = []
         self._in_flight: list[Any] = []
         self.is_in_flight = False
         """Whether a round is waiting for its confirmation."""
+        self.is_unsent = False
+        """Whether the running round has not been sent to all members."""
         self.round = 0
         """The number of the running round; only meaningful while `is_in_flight` is true."""
         self.index = 0
@@ -38,7 +40,7 @@ class ReadRounds:
         """Starts round `number` for all reads that are waiting."""
         self._in_flight = self._waiting
         self._waiting = []
-        self.is_in_flight = bool(self._in_flight)
+        self.is_in_flight = self.is_unsent = bool(self._in_flight)
         self.round = number
         self.index = commit_index
 
@@ -46,13 +48,13 @@ class ReadRounds:
         """Returns the reads of the confirmed round, each with the index that must be applied first."""
         confirmed = [(token, self.index) for token in self._in_flight]
         self._in_flight = []
-        self.is_in_flight = False
+        self.is_in_flight = self.is_unsent = False
         return confirmed
 
     def fail_all(self) -> list[Any]:
         """Drops all reads and returns their tokens, because leadership is ending."""
         failed = self._in_flight + self._waiting
         self._in_flight = []
-        self.is_in_flight = False
+        self.is_in_flight = self.is_unsent = False
         self._waiting = []
         return failed

@@ -7,10 +7,11 @@ from raftfast.core.phase import Phase
 
 from .client import FeedClient
 from .member import Member
-from .steady import FollowerPath, LeaderPath, PathOrders, steady_path
+from .steady import ClientPath, FollowerPath, LeaderPath, Path, PathOrders, steady_path
 
 __all__ = [
     "Capture",
+    "ClientPath",
     "DataPlane",
     "Event",
     "FeedClient",
@@ -20,6 +21,7 @@ __all__ = [
     "Member",
     "Orders",
     "Origin",
+    "Path",
     "PathOrders",
     "PeerNames",
     "Phase",

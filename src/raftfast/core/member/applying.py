@@ -133,7 +133,7 @@ class Applier:
             self._lifecycle.join_if_listed(now)
             more_may_follow = True
         if self._barriers.confirmed_reads:
-            self._barriers.serve(last)
+            self._barriers.serve(last, raft.commit_index)
         if proposals.waiting and proposals.admit_waiting(now):  # answers make room for waiting callers
             more_may_follow = True
         if raft.log.boundary_index != boundary and raft.leadership is not None:

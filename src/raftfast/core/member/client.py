@@ -83,6 +83,10 @@ class _Upstream:
     def serves(self) -> bool:
         return self.offer is not None and not self.offer.waits_for
 
+    def uses_window(self, more_bytes: int = 0) -> bool:
+        """Returns whether so much has arrived, with `more_bytes`, that a poll should acknowledge it."""
+        return self.received + more_bytes - self.acknowledged >= WINDOW_BYTES // 4
+
 
 class FeedClient(Member):
     """Follows the committed entries of a cluster without belonging to it.
@@ -307,6 +311,27 @@ class FeedClient(Member):
             elif source is self._source:
                 self._on_feed(source, message)
 
+    def try_take(self, message: m.Message, now: float) -> bool:
+        """Takes entries or the answer to a read from the client's member, if they need no whole turn.
+
+        Otherwise returns False and changes nothing.
+        """
+        source = self._source
+        if source is None:
+            return False
+        if type(message) is m.ReadIndexOk and message.number:
+            self._on_read_confirmed(message)
+        elif type(message) is m.AppendEntries and not source.uses_window(sum(map(len, message.lines))):
+            self._on_entries(source, message)
+        else:
+            return False
+        source.heard_at = self.raft.now = now
+        return True
+
+    def _on_read_confirmed(self, message: m.ReadIndexOk) -> None:
+        self._history.on_read_confirmed(message.number, message.index)
+        self.barriers.on_confirmed(message.number, message.index)
+
     def _on_feed(self, source: _Upstream, message: m.Message) -> None:
         match message:
             case m.AppendEntries():
@@ -319,8 +344,7 @@ class FeedClient(Member):
             case m.ReadIndexOk(number=0):
                 self._index_after_fork = min(self._index_after_fork, message.index)
             case m.ReadIndexOk():
-                self._history.on_read_confirmed(message.number, message.index)
-                self.barriers.on_confirmed(message.number, message.index)
+                self._on_read_confirmed(message)
             case m.ReadIndexNo():
                 self.barriers.on_refused(message.number, self.now + self.config.heartbeat_interval)
             case m.Reject():
@@ -432,13 +456,12 @@ class FeedClient(Member):
                 raft.reread_voters(raft.last_applied, self.state.voters())
         self.proposals.admit_waiting(now)
         self.barriers.gather(now)
-        if self._source is not None and self._has_caught_up(self._source):
-            self._send_requests(self._source, now)
+        if (link := self.request_link) is not None:
+            self._send_requests(link, now)
         elif raft.last_applied < raft.commit_index and not (self.installing or self.pause.readers):
             self.orders.busy = True  # this turn may apply what is missing
         for source in self._sources.values():
-            is_window_used = source.received - source.acknowledged >= WINDOW_BYTES // 4
-            if now >= source.poll_at or (is_window_used and self._has_capacity):
+            if now >= source.poll_at or (source.uses_window() and self._has_capacity):
                 self._poll(source)
         orders = self.orders
         self.orders = Orders()
@@ -455,26 +478,31 @@ class FeedClient(Member):
             self._installs += 1
         self.installing = self._needs_state or self._installs > 0 or self._is_stopped
 
-    def _has_caught_up(self, source: _Upstream) -> bool:
-        """Returns whether requests may leave.
+    @property
+    def request_link(self) -> int | None:
+        """The link on which requests may leave. None until the client has caught up with its member.
 
         The session of a client that was away may be closed. If a command was sent before a snapshot shows that, nobody
         can tell whether it was applied. A command that has waited moves to a new session.
         """
-        if source.applied_then is None or self.installing or self._is_inherited:
-            return False
-        return self.raft.last_applied >= source.applied_then
+        source = self._source
+        if source is None or source.applied_then is None or self.installing or self._is_inherited:
+            return None
+        return source.info.link if self.raft.last_applied >= source.applied_then else None
 
-    def _send_requests(self, source: _Upstream, now: float) -> None:
+    def _send_requests(self, link: int, now: float) -> None:
         sends = self.orders.sends
-        link = source.info.link
         if self.proposals.has_unsent:
             sends += [(link, m.Propose(entry)) for entry in self.proposals.take_unsent(0, now)]
             self.orders.busy |= self.proposals.has_unsent
         if self.barriers.may_ask(now):
-            number = self.barriers.begin_request()
-            self._history.on_read_asked(number)
-            sends.append((link, m.ReadIndex(number)))
+            sends.append((link, self.ask_for_reads()))
+
+    def ask_for_reads(self) -> m.ReadIndex:
+        """Returns the request for all reads that wait. The caller sends it."""
+        number = self.barriers.begin_request()
+        self._history.on_read_asked(number)
+        return m.ReadIndex(number)
 
     @property
     def _has_capacity(self) -> bool:

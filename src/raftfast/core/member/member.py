@@ -187,7 +187,14 @@ class Member(Context):
     def on_link_closed(self, link: int, reason: str, now: float) -> None:
         """Removes a connection that has ended."""
         self.set_time(now)
-        self.links.on_closed(link, reason)
+        links = self.links
+        info = links.infos.get(link)
+        links.on_closed(link, reason)
+        leader = self.raft.leader_id
+        if info is None or info.node_id != leader or leader in links.outbound or leader in links.inbound:
+            return
+        if self.state_machine is not None:  # a control plane keeps Valkey's timing
+            self.raft.on_leader_closed()
 
     def on_link_bound(self, info: LinkInfo) -> None:
         """Handles the greeting that identifies a link's peer."""
@@ -303,10 +310,15 @@ class Member(Context):
             self.changes.on_unchanged(message.entry, message.index)
 
     def _on_read_index(self, info: LinkInfo, message: m.ReadIndex) -> None:
-        if info.node_id in self.state.nodes and message.number:  # number 0 only tests the link
-            self.raft.barrier(RemoteRead(info.node_id or "", message.number, info.link), self.now)
-        else:
+        raft = self.raft
+        peer = info.node_id or ""
+        if peer not in self.state.nodes or not message.number:  # number 0 only tests the link
             self.links.send(info, m.ReadIndexNo(message.number), self.now)
+        elif raft.leadership is not None and raft.confirms_read_of(peer):
+            raft.leadership.announce(raft.commit_index)
+            self.links.send(info, m.ReadIndexOk(message.number, raft.commit_index), self.now)
+        else:
+            raft.barrier(RemoteRead(peer, message.number, info.link), self.now)
 
     def _on_read_index_ok(self, info: LinkInfo, message: m.ReadIndexOk) -> None:
         if info.node_id != self.raft.leader_id:
