@@ -91,7 +91,7 @@ def test_nobody_is_ready_after_a_restart_of_all_before_it_has_applied_the_old_lo
     members = [host.member for host in world.hosts.values()]
     for _ in range(round(5 * T / 0.02)):
         world.run(0.02)
-        assert not any(member.raft.keeps_up for member in members)
+        assert not any(member.raft.keeps_up(member.now) for member in members)
     assert all(member.raft.has_established_leader for member in members)
 
 
@@ -106,7 +106,7 @@ def test_refused_append_entries_tell_the_commit_index_too() -> None:
     heartbeat = AppendEntries(world["a"].id, term, raft.log.last_index + 1, term, raft.commit_index)
     for _ in range(20):
         raft.receive(world["a"].id, heartbeat, raft.now + T / 10)
-        assert raft.keeps_up
+        assert raft.keeps_up(raft.now)
 
 
 def test_new_leader_is_ready_only_with_all_that_earlier_leaders_committed() -> None:

@@ -73,7 +73,7 @@ def slow_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
 def ready_by_own_commit_index(monkeypatch: pytest.MonkeyPatch) -> None:
     """A member is ready while it has applied all that it knows to be committed."""
     monkeypatch.setattr(
-        Core, "keeps_up", property(lambda raft: raft.has_established_leader and raft.last_applied == raft.commit_index)
+        Core, "keeps_up", lambda raft, now: raft.has_established_leader and raft.last_applied == raft.commit_index
     )
 
 
@@ -122,7 +122,7 @@ def test_member_that_stores_a_large_state_stays_ready_and_keeps_its_calls() -> N
 
 
 def test_simulator_detects_a_call_that_expires_during_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ApplyPause, "excuses", lambda pause, now: False)
+    monkeypatch.setattr(ApplyPause, "holds_calls", lambda pause, now, is_behind: False)
     with pytest.raises(SimulationFailure, match="expired while the node paused"):
         write_during_pause()
 

@@ -133,17 +133,14 @@ class Context:
         """The phase of this node's membership in its cluster."""
         return phase_of(self.raft, self.sessions, has_peers=bool(self.names.listed))
 
-    @property
-    def keeps_up(self) -> bool:
-        """Whether this node keeps up with its leader (PROTOCOL 5.7). Its own pause does not count against it."""
+    def keeps_up(self, now: float) -> bool:
+        """Returns whether this node keeps up with its leader (PROTOCOL 5.7). Its own pause is excused."""
         raft = self.raft
-        if raft.keeps_up:
+        if raft.keeps_up(now):
             return True
-        is_excused = self.pause.kept_up and self.pause.excuses(raft.now)
+        is_excused = self.pause.kept_up and self.pause.excuses(now)
         return (
-            is_excused
-            and raft.has_established_leader
-            and (raft.is_leader or raft.lag.keeps_up(raft.commit_index, raft.now))
+            is_excused and raft.has_established_leader and (raft.is_leader or raft.lag.keeps_up(raft.commit_index, now))
         )
 
     @property

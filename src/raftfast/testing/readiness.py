@@ -131,13 +131,13 @@ class ReadinessCheck:
             self._check_behind(node, member, following)
 
     def _check_earlier_terms(self, node: SimulatedNode, member: Member, committed_in: list[int]) -> None:
-        lacking = _reached(member) + 1
+        lacking = _reached(node, member) + 1
         if lacking < len(committed_in) and committed_in[lacking] < member.raft.current_term:
             raise BrokenInvariant(f"node {node.number} is ready, but has not applied entry {lacking} of a former term")
 
     def _check_applied(self, node: SimulatedNode, member: Member, following: _Following) -> None:
         since = node.clock() - (1 + MARGIN) * member.config.node_timeout
-        applied = _reached(member)
+        applied = _reached(node, member)
         if not any(each.committed <= applied and each.at >= since for each in reversed(following.contacts)):
             committed = min((each.committed for each in following.contacts if each.at >= since), default=None)
             truth = "has sent it no AppendEntries within T" if committed is None else f"had committed {committed}"
@@ -145,14 +145,14 @@ class ReadinessCheck:
 
     def _check_behind(self, node: SimulatedNode, member: Member, following: _Following) -> None:
         since = node.clock() - (1 - MARGIN) * member.config.node_timeout
-        applied = _reached(member)
+        applied = _reached(node, member)
         if applied < following.overdue:
             return
         if any(each.told is not None and each.told <= applied and each.at >= since for each in following.contacts):
             raise BrokenInvariant(f"node {node.number} is no longer ready, although it is less than T behind")
 
 
-def _reached(member: Member) -> int:
+def _reached(node: SimulatedNode, member: Member) -> int:
     """Returns the index that counts as applied."""
     raft = member.raft
-    return raft.commit_index if member.pause.kept_up and member.pause.excuses(raft.now) else raft.last_applied
+    return raft.commit_index if member.pause.kept_up and member.pause.excuses(node.clock()) else raft.last_applied

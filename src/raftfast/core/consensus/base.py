@@ -162,12 +162,11 @@ class Core:
             return self.commit_index >= self.leadership.first_index
         return self.leader_id is not None and self.log.term_at(self.commit_index) == self.current_term
 
-    @property
-    def keeps_up(self) -> bool:
-        """Whether this node has applied what its leader had committed at most T ago (PROTOCOL 5.7)."""
+    def keeps_up(self, now: float) -> bool:
+        """Returns whether this node has applied what its leader had committed at most T ago (PROTOCOL 5.7)."""
         if self.leadership is not None and self.last_applied == self.commit_index:
             return self.has_established_leader
-        return self.has_established_leader and self.lag.keeps_up(self.last_applied, self.now)
+        return self.has_established_leader and self.lag.keeps_up(self.last_applied, now)
 
     @property
     def leader_counts_rounds(self) -> bool:

@@ -159,11 +159,7 @@ class FeedClient(Member):
     def own_level(self) -> int:
         return max(super().own_level, since.CLIENTS)
 
-    @property
-    def keeps_up(self) -> bool:
-        return self._keeps_up_at(self.now)
-
-    def _keeps_up_at(self, now: float) -> bool:
+    def keeps_up(self, now: float) -> bool:
         is_excused = self.pause.kept_up and self.pause.excuses(now)
         return self._lag.keeps_up(self.raft.commit_index if is_excused else self.raft.last_applied, now)
 
@@ -175,7 +171,7 @@ class FeedClient(Member):
             return f"waiting for a member that serves clients: {', '.join(troubles) or 'none is known'}"
         if self.installing:
             return f"loading the state from {source.info.target}"
-        if self._is_inherited or not self._keeps_up_at(now):
+        if self._is_inherited or not self.keeps_up(now):
             if self.raft.last_applied < self._lag.committed:
                 return f"catching up: {self.raft.last_applied} of {self._lag.committed} entries are applied"
             return f"catching up: waiting for entries from {source.info.target}"

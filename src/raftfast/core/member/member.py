@@ -410,7 +410,7 @@ class Member(Context):
     def begin_pause(self, now: float) -> None:
         """Applies nothing until `end_pause`, because another thread reads the live state."""
         self.set_time(now)
-        self.pause.begin(now, keeps_up=self.keeps_up)
+        self.pause.begin(now, keeps_up=self.keeps_up(now))
         self._announce_pause(now)
 
     def end_pause(self, now: float) -> None:
