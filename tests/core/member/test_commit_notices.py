@@ -1,0 +1,76 @@
+"""When the processes that have not proposed a command learn of its commit (PROTOCOL 5.4 and 17.2)."""
+
+from __future__ import annotations
+
+import pytest
+
+from client_wiring import cluster_with_client
+from raftfast.core.consensus.leading import LATE_NOTICE
+from raftfast.messages import AppendEntries
+from wiring import Wiring
+
+
+def step(world: Wiring, seconds: float) -> None:
+    """Moves the clock once, and runs the timers that are due."""
+    world.now += seconds
+    for host in world.hosts.values():
+        if world.now >= host.wakes_at:
+            host.driver.tick()
+    world.flow()
+
+
+def quiet_cluster() -> Wiring:
+    """Returns a cluster with a client of `c`, in which each process has a session."""
+    world, _ = cluster_with_client("c")
+    for host in world.hosts.values():
+        world.done(host.propose(b"warm"))
+    world.run(0.1)
+    world.until(lambda: world["a"].member.raft.wake_at() > world.now + 0.05)  # no heartbeat tells anything
+    return world
+
+
+def informed(world: Wiring, command: bytes) -> str:
+    return "".join(name for name, host in world.hosts.items() if command in host.machine.applied)
+
+
+@pytest.mark.parametrize("writer", "abx")
+def test_all_processes_learn_at_once_of_a_write_after_a_quiet_time(writer: str) -> None:
+    world = quiet_cluster()
+    world[writer].propose(b"x")
+    world.flow()
+    assert informed(world, b"x") == "abcx"
+
+
+def test_last_write_of_a_burst_takes_one_short_wait_for_each_hop() -> None:
+    world = quiet_cluster()
+    for command in (b"x", b"y", b"z"):
+        world["a"].propose(command)
+        world.flow()
+    assert informed(world, b"z") == "a"
+    step(world, LATE_NOTICE)
+    assert informed(world, b"z") == "abc"
+    step(world, LATE_NOTICE)
+    assert informed(world, b"z") == "abcx"
+
+
+def test_all_processes_learn_at_once_of_a_command_that_the_state_machine_announces() -> None:
+    world = quiet_cluster()
+    world["a"].propose(b"x")
+    world.flow()
+    for host in world.hosts.values():
+        apply, announce = host.machine.apply, host.driver._announce
+        host.machine.apply = lambda index, command, apply=apply, announce=announce: announce() or apply(index, command)
+    world["a"].propose(b"awaited")
+    world.flow()
+    assert informed(world, b"awaited") == "abcx"
+
+
+def test_steady_writer_causes_few_messages_to_idle_processes() -> None:
+    world = quiet_cluster()
+    world.passed.clear()
+    for _ in range(100):
+        world["b"].propose(b"x")
+        step(world, 0.0005)
+    appends = [(to, message) for _, to, message in world.passed if isinstance(message, AppendEntries)]
+    assert 4 <= sum(to == "x" for to, _ in appends) <= 8
+    assert sum(to == "c" and not message.lines for to, message in appends) <= 8
