@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-
 from read_model import RULES, Bounds, Model
 
 _SMALLEST = {"majority": Bounds(5, 5, 2, 0), "voter": Bounds(4, 3, 2, 0)}
