@@ -188,7 +188,7 @@ class _Author:
             if each.kind == "record":
                 yield partial(self.add_field, place, each)
                 yield partial(self.change_library, place, each)
-                yield from (partial(self.change_default, each, at) for at in each.defaults)
+                yield from (partial(self.change_default, each, at) for at in each.defaults if not each.was_dict)
             is_named = each.kind != "record" and (is_in_union or each.kind == "Sequence")
             for inner in each.places:
                 yield from self.updates(inner, is_in_union=is_named)

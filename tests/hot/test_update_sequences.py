@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from drawn_updates import Release, described, releases
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, Phase, given, settings
 
 import raftfast
 from raftfast import blocking, hot
@@ -22,7 +22,10 @@ from twins import IMPLEMENTATIONS, load_twin
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("codec")]
 EXAMPLES = settings().max_examples
-drawing = settings(suppress_health_check=list(HealthCheck), max_examples=EXAMPLES // 2)
+drawing = settings(
+    suppress_health_check=list(HealthCheck), max_examples=EXAMPLES // 2, phases=[Phase.reuse, Phase.generate]
+)
+"""Shrinking an example with several releases takes minutes."""
 
 
 @pytest.fixture(params=IMPLEMENTATIONS)
@@ -90,10 +93,10 @@ def test_state_of_each_release_is_read_by_all_later_ones_from_the_log_and_from_a
             outlines.append(before.outlines[0])
             spec = new.own._inner.plan.specs(common(program, old.agreed, as_other=True), Unwritten.UNKNOWN)[b"put"]
             sent = OWN + spec.encode((release.place.value(release.place.completed(before.outlines[0])),), {})
-            assert described(member(before, [sent], old).own.values[-1]) == described(
-                member(before, late, old).own.values[-1]
+            back = member(before, [sent, *late], new)  # a member that goes back, and reads the new one's command
+            assert described(member(release, [], back).own.values) == described(
+                member(release, late * 2, old).own.values
             )
-            assert described(member(before, [], new).own.values) == described(old.own.values)  # it can go back
             program = with_recorded_defaults(program, old.agreed)
         step = [TABLES + Tables.write.encode(PROGRAM, {}, {AGREED: program.text()}, 0.0), *late]
         step += [OWN + type(new.own).put.encode(release.place.value(each)) for each in release.outlines]

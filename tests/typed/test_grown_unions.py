@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import random
 import sys
@@ -233,3 +234,15 @@ def test_default_from_a_clock_or_from_chance_is_not_given_to_old_values(
 def test_fixed_default_from_a_factory_is_given_to_old_values() -> None:
     assert with_factory(date, lambda: datetime.strptime("2001", "%Y").date()) == date(2001, 1, 1)
     assert with_factory(list[Image], lambda: [Image("a")]) == [Image("a")]
+
+
+def test_clock_of_the_garbage_collector_is_not_taken_for_that_of_a_factory() -> None:
+    def timed(*_: Any) -> None:
+        time.perf_counter()
+
+    gc.callbacks.append(timed)
+    try:
+        assert with_factory(int, lambda: len([[] for _ in range(20_000)])) == 20_000
+    finally:
+        gc.callbacks.remove(timed)
+    assert gc.isenabled()

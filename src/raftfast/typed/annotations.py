@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Iterable
-from typing import Any, get_type_hints
+from typing import Any, get_origin, get_type_hints
 
 __all__ = ["UndefinedHint", "hints_of", "own_annotations"]
 
@@ -43,9 +43,16 @@ def hints_of(kind: Any, fields: Iterable[str], others: tuple[type, ...], *, extr
         base, hint = declared[name]
         alone = type(base.__name__, (), {"__annotations__": {name: hint}, "__module__": base.__module__})
         inner = {key: value for key, value in vars(base).items() if key not in declared}
-        parameters = {each.__name__: each for each in getattr(base, "__type_params__", ())}
         try:
-            hints |= get_type_hints(alone, localns=inner | names | parameters, include_extras=extras)
+            hints |= get_type_hints(alone, localns=inner | names | _parameters(base), include_extras=extras)
         except NameError as error:
             raise UndefinedHint(f"{kind.__name__}.{name}", error) from None
     return hints
+
+
+def _parameters(kind: Any) -> dict[str, Any]:
+    """Returns the `T` of `class Box[T]` by its name. A `TypedDict` has the hints of its bases, and so needs theirs."""
+    found = {}
+    for base in getattr(kind, "__orig_bases__", ()) if hasattr(kind, "__optional_keys__") else ():
+        found.update(_parameters(get_origin(base) or base))
+    return found | {each.__name__: each for each in getattr(kind, "__type_params__", ())}

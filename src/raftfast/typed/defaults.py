@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 import time
 from collections import deque
@@ -55,21 +56,25 @@ def _sample(factory: Callable[[], Any]) -> Sample:
     if factory in CONSTANT_FACTORIES:
         return Sample(factory(), factory())
     try:
-        first = Context().run(factory)
+        first, was_local = _watched(factory)
         time.sleep(_CLOCK_STEP)
-        if sys.getprofile() is None:
-            second, is_local = _watched(factory)
-        else:  # a profiler can't always be put back, but each thread has its own
-            with ThreadPoolExecutor(1) as thread:
-                second, is_local = thread.submit(_watched, factory).result()
+        second, is_local = _watched(factory)
     except Exception:  # the field then has no default that raftfast can use
         return Sample(ABSENT, ABSENT)
+    is_local &= was_local  # a signal handler may have run during one call
     # Calls from built-in code can't be watched, as in `partial(date.today)`.
     return Sample(first, second, is_local or (type(first) is date and not isinstance(factory, FunctionType)))
 
 
 def _watched(factory: Callable[[], Any]) -> tuple[Any, bool]:
     """Returns a result of a factory, and whether it has called one of `_SOURCES`."""
+    if sys.getprofile() is None:
+        return _profiled(factory)
+    with ThreadPoolExecutor(1) as thread:  # a profiler can't always be put back, but each thread has its own
+        return thread.submit(_profiled, factory).result()
+
+
+def _profiled(factory: Callable[[], Any]) -> tuple[Any, bool]:
     is_local = False
 
     def on_event(frame: FrameType, event: str, function: Any) -> None:
@@ -81,10 +86,14 @@ def _watched(factory: Callable[[], Any]) -> tuple[Any, bool]:
             is_local |= any(function.__name__ in _SOURCES.get(each, ()) for each in owners)
 
     def call() -> Any:
+        collects = gc.isenabled()
+        gc.disable()  # the calls of a finalizer would count as those of the factory
         sys.setprofile(on_event)
         try:
             return factory()
         finally:
             sys.setprofile(None)
+            if collects:
+                gc.enable()
 
     return Context().run(call), is_local
