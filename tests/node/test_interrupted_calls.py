@@ -182,10 +182,13 @@ class Site:
 
     async def account(self) -> int:
         """Waits until the nodes have nothing left to do, and checks all trials. Returns how many were interrupted."""
-        for _ in range(2):
-            await until(self._is_at_rest)
-            await asyncio.gather(*(node.barrier() for node in self._nodes))
         faults = []
+        try:
+            for _ in range(2):
+                await until(self._is_at_rest)
+                await asyncio.gather(*(node.barrier() for node in self._nodes))
+        except TimeoutError:
+            faults.append("the nodes do not come to rest")
 
         async def check_one(label: str, trial: Trial, check: Callable[[], Any]) -> None:
             try:
@@ -550,8 +553,10 @@ def test_outage_that_begins_at_any_step_loses_nothing(run_site: Any, api: str, l
         site.set_patience(PATIENCE)
         for proxy in site.proxies:
             proxy.open()
-        await asyncio.gather(*callers)
+        await asyncio.wait(callers, timeout=PATIENCE)
         assert await site.account() > len(site.rows)
+        for caller in callers:
+            caller.result()
 
     run_site(api, test, has_clients=True)
 

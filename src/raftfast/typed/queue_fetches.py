@@ -6,6 +6,7 @@ whose answer it never saw, after any time and as often as necessary. Below that 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
@@ -110,4 +111,5 @@ class Fetch:
         except RaftError as error:
             if not error.may_take_effect:
                 raise
-            raise RaftError(f"item {offer.key} may be lost, because the cluster is below level 4") from error
+            what = f"item {offer.key} of the queue {self._queue!r}"
+            tables.errands.log(logging.WARNING, f"{what} may be lost, because the cluster is below level 4: {error}")
