@@ -62,7 +62,7 @@ async def prefer_member(engine: Engine, client: FeedClient, directory: str) -> N
     """Makes a client prefer the member of a folder. Returns that member's note, if there is one."""
     note = await asyncio.wrap_future(engine.workers["disk"].submit(read_note, directory))
     if note is not None:
-        client.set_home(note.node_id, (note.host, note.port))
+        client.upstreams.set_home(note.node_id, (note.host, note.port))
         engine.schedule()
     return note
 

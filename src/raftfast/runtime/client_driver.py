@@ -73,7 +73,7 @@ class ClientDriver(Driver):
         super()._turn()
 
     def dial_failed(self, key: str, reason: str) -> None:
-        self.member.on_dial_failed(key, reason)
+        self.member.upstreams.on_dial_failed(key, reason)
 
     def _tick_member(self, now: float) -> None:
         self.member.on_partial_frames(self._partial_frames(), now)

@@ -67,7 +67,7 @@ class SimulatedClient(_Process):
         )
         client.cluster_id = simulation.cluster_id  # a node that was wiped may be a cluster of its own for a while
         if self.home is not None:
-            client.set_home(self.home.node_id, (self.home.ip, 17000))
+            client.upstreams.set_home(self.home.node_id, (self.home.ip, 17000))
         self._readiness = ClientReadinessCheck(self.number, client, self._rate, self._checks.readiness)
         self.driver = ClientDriver(client, self)
         client.proposals.intake.serve(lambda: None, self.driver.request_turn)

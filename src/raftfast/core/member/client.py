@@ -1,7 +1,7 @@
 """A client: a member's proposals, reads and applied state, without its vote, folder and port (PROTOCOL 17).
 
-One member at a time feeds it with committed entries and forwards its requests. This file chooses that member and speaks
-with it. Everything else is inherited.
+One member at a time feeds it with committed entries and forwards its requests. `Upstreams` chooses that member, and
+this file speaks with it. Everything else is inherited.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import NoReturn
 
 from raftfast import messages as m
@@ -20,19 +19,9 @@ from raftfast.core.metadata.lineage import Lineage
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.state import ClusterState
 from raftfast.core.orders import Orders
-from raftfast.core.origin import Identity, Origin, PeerNames, place_of
+from raftfast.core.origin import Identity, Origin, PeerNames
 from raftfast.core.phase import Phase
-from raftfast.core.replication.feed_messages import (
-    BEGIN,
-    BYE,
-    OFFER,
-    PIECE,
-    REFUSAL,
-    WINDOW_BYTES,
-    FeedOffer,
-    FeedPoll,
-    module,
-)
+from raftfast.core.replication.feed_messages import BEGIN, BYE, OFFER, PIECE, REFUSAL, FeedOffer, FeedPoll, module
 from raftfast.core.replication.links import LinkInfo
 from raftfast.errors import Rejected, StorageError
 from raftfast.records import Address, HardState
@@ -42,11 +31,9 @@ from raftfast.version import since
 from .client_lag import ClientLag
 from .history_check import HistoryCheck
 from .member import Member
+from .upstreams import Upstream, Upstreams
 
-__all__ = ["HOME", "FeedClient"]
-
-HOME = "the member in this folder"
-"""The key of the link to the process that has the client's folder."""
+__all__ = ["FeedClient"]
 
 _MAX_POLL_PAUSE = 0.25
 """Seconds between two polls at most, because the member may have a shorter node timeout than its client."""
@@ -56,36 +43,6 @@ _MAX_BACKLOG_BYTES = 8 << 20
 
 _SLEEP_TIMEOUTS = 2
 """Node timeouts of standing still after which a client doubts that its member still knows it."""
-
-_AVOID_TIMEOUTS = 4
-"""Node timeouts for which a client does not follow a member whose snapshot was damaged."""
-
-
-@dataclass(slots=True, eq=False)
-class _Upstream:
-    """A link to a member.
-
-    - `received`, `acknowledged`: bytes of entries and pieces.
-    - `polled_at`: when the polls left that are not answered yet.
-    - `applied_then`: what the member had applied when the client chose it or woke up. None until it has told that.
-    """
-
-    info: LinkInfo
-    heard_at: float
-    poll_at: float = 0.0
-    offer: FeedOffer | None = None
-    received: int = 0
-    acknowledged: int = 0
-    polled_at: deque[float] = field(default_factory=deque)
-    applied_then: int | None = None
-
-    @property
-    def serves(self) -> bool:
-        return self.offer is not None and not self.offer.waits_for
-
-    def uses_window(self, more_bytes: int = 0) -> bool:
-        """Returns whether so much has arrived, with `more_bytes`, that a poll should acknowledge it."""
-        return self.received + more_bytes - self.acknowledged >= WINDOW_BYTES // 4
 
 
 class FeedClient(Member):
@@ -114,21 +71,10 @@ class FeedClient(Member):
         self.gives_up = False
         """Whether the client ends if members refuse it. Otherwise it keeps asking."""
         self.installing = True  # nothing is applied before the first snapshot
-        self._targets = names.targets() | ({} if parent is None else _places_in(parent.state))
         self._is_inherited = parent is not None
         """Whether this is a forked child whose copy may be older than that of its parent."""
         self._index_after_fork = math.inf
         """An index that was confirmed after the fork. No index that the parent had applied is higher."""
-        self._home: tuple[str, int] | None = None
-        self._home_id = ""
-        self._dialled: dict[str, tuple[str, int]] = {}
-        self._sources: dict[int, _Upstream] = {}
-        self._source: _Upstream | None = None
-        """The member that feeds this client."""
-        self._unserved_reasons: dict[str, str] = {}
-        """Why each target does not serve."""
-        self._refusals: dict[str, str] = {}
-        self._refused_at = 0.0
         self._needs_state = True
         self.to_restore: tuple[int, deque[bytes]] | None = None
         """The index and the pieces of a snapshot that has arrived. The driver takes it after each turn."""
@@ -138,14 +84,14 @@ class FeedClient(Member):
         self._installs = 0
         """The number of snapshots that have arrived and are not installed yet."""
         self._snapshot_sender = ""
-        self._avoided: dict[str, float] = {}
-        """Until when not to follow a member, by its id."""
         self._lag = ClientLag(config)
         self._woke_at = -math.inf
         self._offered_level = since.CLIENTS
         """The level of the next command, as the member has told it. The entry that raises the level may still come."""
-        self._is_stopped = False
         self._history = HistoryCheck(self)
+        self.upstreams = Upstreams(self, self.links, self._history)
+        if parent is not None:
+            self.upstreams.learn_members(parent.state)
 
     @property
     def phase(self) -> Phase:
@@ -165,10 +111,9 @@ class FeedClient(Member):
 
     def waits_for(self, now: float) -> str:
         """Returns why the client is not ready, as text for people. Empty if it is ready."""
-        source = self._source
-        if source is None or not source.serves:
-            troubles = [f"{key} ({self._unserved_reasons.get(key, 'no answer')})" for key in sorted(self._wanted())]
-            return f"waiting for a member that serves clients: {', '.join(troubles) or 'none is known'}"
+        source = self.upstreams.serving
+        if source is None:
+            return f"waiting for a member that serves clients: {self.upstreams.troubles() or 'none is known'}"
         if self.installing:
             return f"loading the state from {source.info.target}"
         if self._is_inherited or not self.keeps_up(now):
@@ -177,72 +122,22 @@ class FeedClient(Member):
             return f"catching up: waiting for entries from {source.info.target}"
         return ""
 
-    # ------------------------------------------------------------------ choosing a member
-
-    def set_home(self, node_id: str, address: tuple[str, int]) -> None:
-        """Prefers this member to all others."""
-        self._home_id = node_id
-        self._home = address
-
-    def _wanted(self) -> dict[str, tuple[str, int]]:
-        """Returns what to dial: all members while none serves, and else the one that does and the preferred one."""
-        targets = self._targets if self._home is None else {**self._targets, HOME: self._home}
-        source = self._source
-        if self._is_stopped:
-            return {}
-        if source is None or not source.serves:
-            return targets
-        keys = {source.info.target} if source.info.node_id == self._home_id else {source.info.target, HOME}
-        return {key: address for key, address in targets.items() if key in keys}
+    # ------------------------------------------------------------------ links and offers
 
     def on_link_opened(self, link: int, target: str | None, peer_ip: str, local_ip: str, now: float) -> None:
         self.set_time(now)
-        self._sources[link] = _Upstream(LinkInfo(link, target, True, peer_ip, now), now)
+        self.upstreams.by_link[link] = Upstream(LinkInfo(link, target, True, peer_ip, now), now)
 
     def on_link_closed(self, link: int, reason: str, now: float) -> None:
         self.set_time(now)
-        source = self._sources.pop(link, None)
-        if source is None:
-            return
-        self.on_dial_failed(source.info.target or "", reason)
-        if source is self._source:
-            self._source = None
-            self.links.outbound = {}
-            self.raft.leader_id = None
+        self.upstreams.on_closed(link, reason)
 
-    def on_dial_failed(self, key: str, reason: str) -> None:
-        """Notes why a dial or a link has failed."""
-        self._unserved_reasons[key] = self._refusals.get(key, reason)
-
-    def _close(self, source: _Upstream, reason: str) -> None:
-        self.orders.closes.append((source.info.link, reason))
-        self.on_link_closed(source.info.link, reason, self.now)
-
-    def _on_offer(self, source: _Upstream, offer: FeedOffer) -> None:
-        key = source.info.target or ""
+    def _on_offer(self, source: Upstream, offer: FeedOffer) -> None:
         polled_at = source.polled_at.popleft() if source.polled_at else -math.inf
-        if self.now < self._avoided.get(offer.node_id, -math.inf):
-            offer = offer._replace(waits_for="its snapshot is damaged")
-        if key == HOME and offer.node_id != self._home_id:
-            self._close(source, "another node has its port")
-            return
-        current = self._source
-        is_served = current is not None and current.serves
-        is_new = not offer.waits_for and source is not current
         is_loading = self._installs > 0 or (bool(self._pieces) and not self._needs_state)  # its stamps are unknown
-        if is_new and not is_loading and (reason := self._history.refusal(key, offer, is_served)):
-            self._on_refusal(source, reason)
-            return
-        source.offer = offer
-        source.info.node_id = offer.node_id
-        self._refusals.pop(key, None)
-        self._unserved_reasons[key] = offer.waits_for or "connected"
-        self.orders.identified.append(source.info.link)
-        if is_new and not is_loading:
-            is_nearer = key == HOME and not self.installing
-            if current is None or not current.serves or (is_nearer and current.info.node_id != offer.node_id):
-                self._follow(source, offer)
-        if source is self._source:
+        if self.upstreams.on_offer(source, offer, may_change=not is_loading):
+            self._follow(source, offer)
+        if source is self.upstreams.current:
             if offer.leader_id not in (None, self.raft.leader_id):
                 self.event("leader", offer.leader_id)
             if source.serves:
@@ -255,16 +150,10 @@ class FeedClient(Member):
             if polled_at >= self._woke_at and source.serves:
                 self._lag.add(offer, polled_at, self.now)
 
-    def _follow(self, source: _Upstream, offer: FeedOffer) -> None:
-        """Changes to another member, and sends all open requests again. Sessions drop the second copies."""
-        if self._source is not None:
-            self._close(self._source, "another member serves this client")
-        self._source = source
-        self.links.outbound = {offer.node_id: source.info}
+    def _follow(self, source: Upstream, offer: FeedOffer) -> None:
+        """Begins with a new member, and sends all open requests again. Sessions drop the second copies."""
         self.cluster_id = offer.cluster_id
         self.config.change_session_limits(*offer.limits)
-        self._refusals.clear()
-        self._history.on_served()
         if self._needs_state or (self.raft.last_applied and not self._history.can_compare(offer)):
             self._on_snapshot_begin(self.raft.last_applied, 0)  # drops what came of another one, and all after it
         self._poll(source)
@@ -272,25 +161,12 @@ class FeedClient(Member):
         self.barriers.resend_all()
         self.log(f"this client follows {source.info.target}")
 
-    def _on_refusal(self, source: _Upstream, reason: str) -> None:
-        if not self._refusals:
-            self._refused_at = self.now
-        self._refusals[source.info.target or ""] = reason
-        self._close(source, reason)
-
-    def _give_up_if_refused(self, now: float) -> None:
-        """Raises Rejected once all members have refused this client, or some have and the others had their time."""
-        is_over = self._refusals.keys() >= self._wanted().keys() or now > self._refused_at + self.config.node_timeout
-        if self._refusals and is_over and self._source is None:
-            key, reason = min(self._refusals.items())
-            raise Rejected(f"{key} refuses this client: {reason}")
-
     # ------------------------------------------------------------------ messages of a member
 
     def on_messages(self, link: int, messages: Sequence[m.Message], now: float) -> None:
         self.set_time(now)
         for message in messages:
-            source = self._sources.get(link)
+            source = self.upstreams.by_link.get(link)
             if source is None:
                 return
             source.heard_at = now
@@ -299,12 +175,12 @@ class FeedClient(Member):
                     offer = FeedOffer.decode(message.data)
                     Lineage.parse(offer.stamps or "")
                 except ValueError:
-                    self._close(source, "its offer is malformed")
+                    self.upstreams.close(source, "its offer is malformed")
                 else:
                     self._on_offer(source, offer)
             elif type(message) is m.Module and message.type == REFUSAL:
-                self._on_refusal(source, message.data.decode(errors="replace"))
-            elif source is self._source:
+                self.upstreams.on_refusal(source, message.data.decode(errors="replace"))
+            elif source is self.upstreams.current:
                 self._on_feed(source, message)
 
     def try_take(self, message: m.Message, now: float) -> bool:
@@ -312,7 +188,7 @@ class FeedClient(Member):
 
         Otherwise returns False and changes nothing.
         """
-        source = self._source
+        source = self.upstreams.current
         if source is None:
             return False
         if type(message) is m.ReadIndexOk and message.number:
@@ -328,7 +204,7 @@ class FeedClient(Member):
         self._history.on_read_confirmed(message.number, message.index)
         self.barriers.on_confirmed(message.number, message.index)
 
-    def _on_feed(self, source: _Upstream, message: m.Message) -> None:
+    def _on_feed(self, source: Upstream, message: m.Message) -> None:
         match message:
             case m.AppendEntries():
                 self._on_entries(source, message)
@@ -348,7 +224,7 @@ class FeedClient(Member):
             case m.Publish():
                 self.on_publish(message)
 
-    def _on_entries(self, source: _Upstream, message: m.AppendEntries) -> None:
+    def _on_entries(self, source: Upstream, message: m.AppendEntries) -> None:
         log = self.raft.log
         if (message.prev_log_index, message.prev_log_term) != (log.last_index, log.last_term):
             raise restored(f"{source.info.target} has another log than this client has applied")
@@ -365,7 +241,7 @@ class FeedClient(Member):
         self.raft.log.reset(index, term)
         self.raft.commit_index = index
 
-    def _on_piece(self, source: _Upstream, data: bytes) -> None:
+    def _on_piece(self, source: Upstream, data: bytes) -> None:
         if data:
             self._pieces.append(data)
             source.received += len(data)
@@ -394,15 +270,13 @@ class FeedClient(Member):
         self.report(f"a snapshot has arrived damaged, so this client asks for another one: {reason}")
         if not (self._installs or self._needs_state):  # otherwise the next one is on its way
             self._needs_state = True
-            self._avoided[self._snapshot_sender] = self.now + _AVOID_TIMEOUTS * self.config.node_timeout
-            if self._source is not None:
-                self._close(self._source, "its snapshot is damaged")
+            self.upstreams.avoid(self._snapshot_sender)
 
     # ------------------------------------------------------------------ time
 
     def set_time(self, now: float) -> None:
         if now - self.now > self.config.node_timeout / 2:  # this process was paused: answers may wait unread
-            for source in self._sources.values():
+            for source in self.upstreams.by_link.values():
                 source.heard_at = now
         self.on_stood_still(now - self.now, now)
         super().set_time(now)
@@ -412,22 +286,16 @@ class FeedClient(Member):
         if seconds > _SLEEP_TIMEOUTS * self.config.node_timeout:
             self._woke_at = now
             self._lag.clear()
-            for source in self._sources.values():
+            for source in self.upstreams.by_link.values():
                 source.applied_then = None
                 source.poll_at = now
 
     def on_partial_frames(self, partial_bytes: Mapping[int, int], now: float) -> None:
-        for link, source in self._sources.items():
-            size = partial_bytes.get(link, 0)
-            if size != source.info.partial_bytes:
-                source.info.partial_bytes = size
-                source.heard_at = now
+        self.upstreams.on_partial_frames(partial_bytes, now)
 
     def tick(self, now: float) -> None:
         self.set_time(now)
-        for source in list(self._sources.values()):
-            if now - source.heard_at > self.config.node_timeout:
-                self._close(source, "no answer within the node timeout")
+        self.upstreams.close_silent(now)
         if not self.pause_holds_calls:
             self.proposals.expire(now)
             self.barriers.expire(now)
@@ -438,7 +306,7 @@ class FeedClient(Member):
         self.set_time(now)
         raft = self.raft
         if self.gives_up:
-            self._give_up_if_refused(now)
+            self.upstreams.give_up_if_refused(now)
         self._install_if_due()
         if not self.installing:
             raft.log.trim_to(raft.last_applied)
@@ -448,7 +316,7 @@ class FeedClient(Member):
                 self.event("snapshot-installed", None)  # from now on the program may read the copy
             if self.peers.members_changed and not self._is_inherited:
                 self.peers.members_changed = False
-                self._targets = self.names.targets() | _places_in(self.state)
+                self.upstreams.learn_members(self.state)
                 raft.reread_voters(raft.last_applied, self.state.voters())
         self.proposals.admit_waiting(now)
         self.barriers.gather(now)
@@ -456,23 +324,21 @@ class FeedClient(Member):
             self._send_requests(link, now)
         elif raft.last_applied < raft.commit_index and not (self.installing or self.pause.readers):
             self.orders.busy = True  # this turn may apply what is missing
-        for source in self._sources.values():
+        for source in self.upstreams.by_link.values():
             if now >= source.poll_at or (source.uses_window() and self._has_capacity):
                 self._poll(source)
+        self.upstreams.order_dials()
         orders = self.orders
         self.orders = Orders()
-        wanted = self._wanted()
-        if wanted != self._dialled:
-            orders.dial = self._dialled = wanted
         orders.wake_at = now + min(self.config.heartbeat_interval, _MAX_POLL_PAUSE)
         return orders
 
     def _install_if_due(self) -> None:
-        if self._pieces and not (self._needs_state or self._is_stopped):
+        if self._pieces and not (self._needs_state or self.upstreams.is_stopped):
             self.to_restore = (self._snapshot[0], self._pieces)
             self._pieces = deque()
             self._installs += 1
-        self.installing = self._needs_state or self._installs > 0 or self._is_stopped
+        self.installing = self._needs_state or self._installs > 0 or self.upstreams.is_stopped
 
     @property
     def request_link(self) -> int | None:
@@ -481,7 +347,7 @@ class FeedClient(Member):
         The session of a client that was away may be closed. If a command was sent before a snapshot shows that, nobody
         can tell whether it was applied. A command that has waited moves to a new session.
         """
-        source = self._source
+        source = self.upstreams.current
         if source is None or source.applied_then is None or self.installing or self._is_inherited:
             return None
         return source.info.link if self.raft.last_applied >= source.applied_then else None
@@ -504,15 +370,15 @@ class FeedClient(Member):
     def _has_capacity(self) -> bool:
         return self.installing or self.raft.log.nbytes <= _MAX_BACKLOG_BYTES
 
-    def _poll(self, source: _Upstream) -> None:
+    def _poll(self, source: Upstream) -> None:
         if self._has_capacity:
             source.acknowledged = source.received
         after = self._snapshot[0] if self._needs_state else self.raft.log.last_index
-        place = after if source is self._source else None
+        place = after if source is self.upstreams.current else None
         poll = FeedPoll(self.program, place, self._needs_state, source.acknowledged, self.own_level)
         self.orders.sends.append((source.info.link, poll.encode()))
         source.polled_at.append(self.now)
-        if source is self._source and self._is_inherited and self._index_after_fork == math.inf:
+        if source is self.upstreams.current and self._is_inherited and self._index_after_fork == math.inf:
             self.orders.sends.append((source.info.link, m.ReadIndex(0)))  # no read has this number
         pause = self.config.node_timeout / 4 if source.serves else self.config.heartbeat_interval
         source.poll_at = self.now + min(pause, _MAX_POLL_PAUSE)
@@ -528,8 +394,8 @@ class FeedClient(Member):
 
     def say_goodbye(self) -> None:
         """Tells the member that the sessions of this client can be closed."""
-        if self._source is not None:
-            self.orders.sends.append((self._source.info.link, module(BYE)))
+        if self.upstreams.current is not None:
+            self.orders.sends.append((self.upstreams.current.info.link, module(BYE)))
 
     def is_ahead_of(self, origin: Origin) -> bool:
         """Returns whether this client's copy is at least as new as the state that a folder has stored.
@@ -547,14 +413,5 @@ class FeedClient(Member):
 
     def stop_following(self) -> None:
         """Closes all links, and applies nothing more. Calls are still accepted, for the member that takes over."""
-        self._is_stopped = True
         self.installing = True
-        for source in list(self._sources.values()):
-            self._close(source, "this process becomes a member")
-
-
-def _places_in(state: ClusterState) -> dict[str, tuple[str, int]]:
-    """Returns where to dial the members of a state: by their names, or else at their addresses."""
-    addresses = [node.address for node in state.nodes.values()]
-    names = [each.name or f"{each.ip}:{each.cport}" for each in addresses if each.name or each.ip]
-    return {name: place_of(name) for name in names}
+        self.upstreams.stop("this process becomes a member")
