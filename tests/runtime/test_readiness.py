@@ -121,3 +121,16 @@ def test_new_leader_is_ready_only_with_all_that_earlier_leaders_committed() -> N
     world["a"].driver.schedule()
     world.until(lambda: b.raft.is_leader and b.raft.has_established_leader, T / 2)
     assert not is_ready(b)
+
+
+@pytest.mark.parametrize(("names", "stays_ready"), [("abc", False), ("a", True)])
+def test_leader_that_wakes_up_is_ready_only_if_nobody_can_have_replaced_it(names: str, stays_ready: bool) -> None:
+    """A client's poll or the program may ask before the leader's next tick."""
+    world = Wiring(names)
+    world.form(names)
+    write(world, 1)
+    world.run(0.2)
+    leader = world.leader.member
+    assert is_ready(leader, world.now + T / 2)
+    assert is_ready(leader, world.now + 2 * T) is stays_ready
+    assert waits_for(leader, world.now + 2 * T) == ("" if stays_ready else "waiting for a majority to follow this node")

@@ -23,7 +23,7 @@ def is_ready(member: Member, now: float | None = None) -> bool:
     now = member.now if now is None else now
     if isinstance(member, FeedClient):
         return not member.waits_for(now)
-    is_current = member.keeps_up(now) and _reaches_leader(member)
+    is_current = member.keeps_up(now) and _reaches_leader(member) and not member.raft.has_lost_quorum(now)
     votes = member.is_voter(member.node_id) or len(member.state.voters()) >= member.config.max_voters
     return member.phase.is_inside and is_current and votes and member.raft.last_applied >= member.ahead.index
 
@@ -78,6 +78,8 @@ def waits_for(member: Member, now: float | None = None) -> str:
     leader = "this node" if raft.is_leader else member.display_name(raft.leader_id, heard)
     if member.phase.is_inside and not _reaches_leader(member):
         return f"waiting for a link to the leader, {leader} ({founding.why_unanswered(leader)})"
+    if raft.has_lost_quorum(now):
+        return f"waiting for a majority to follow {leader}"
     if member.keeps_up(now):
         return joining or "waiting to become a voter"
     return _catching_up(member, leader)

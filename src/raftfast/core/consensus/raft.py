@@ -215,6 +215,13 @@ class Raft(FollowerRules):
         else:
             self.leadership.reads.add(token)
 
+    def has_lost_quorum(self, now: float) -> bool:
+        """Returns whether this node leads, but no majority has answered what it sent within the last T."""
+        leadership = self.leadership
+        if leadership is None:
+            return False
+        return now - leadership.quorum_fresh_since(self.voters, now) > self.config.node_timeout
+
     def confirms_read_of(self, peer: str) -> bool:
         """Returns whether the commit index answers a READ_INDEX that `peer` has just sent, without a round.
 
@@ -484,8 +491,7 @@ class Raft(FollowerRules):
         if leadership.resign_at is not None and now >= leadership.resign_at:
             self._step_down()
             return
-        is_fresh = now - leadership.quorum_fresh_since(self.voters, now) <= self.config.node_timeout
-        if not (is_fresh or self.holds_only_founding):
+        if self.has_lost_quorum(now) and not self.holds_only_founding:
             self._step_down()
             return
         limit = self.config.node_timeout * (1 << self._stall_doublings)
