@@ -32,3 +32,11 @@ class since:
     """Members list their `agreement_delay` in a table, and all keep to the longest one."""
     SPACE_NOTICES: Final = 4
     """Voters tell each other that their disks are short of space (PROTOCOL 6.7)."""
+    INCREASE: Final = 4
+    """Dicts of numbers have the command `increase`, which keeps a time to live (`typed/tables.py`)."""
+    EXCUSED_ATTEMPTS: Final = 4
+    """An attempt at a job that a graceful stop ends does not count (`typed/queue_endings.py`)."""
+    JOB_HANDLES: Final = 4
+    """Jobs have keys, can be cancelled, and can be added by a transaction (`typed/queue_puts.py`)."""
+    JOB_TURNS: Final = 4
+    """Idle workers take turns, and one command confirms many jobs (`typed/queue_turns.py`)."""
