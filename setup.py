@@ -13,17 +13,7 @@ from pathlib import Path
 from setuptools import Extension, setup
 from setuptools.errors import CompileError
 
-MODULES = (
-    "batch_c",
-    "codec_c",
-    "disk_c",
-    "lead_c",
-    "log_c",
-    "nodesconf_c",
-    "typed_c",
-    "wire_c",
-)
-HOT = "src/raftfast/hot"
+PACKAGE = Path("src/raftfast")
 TRANSLATED = "build/cython"
 
 FAILED = "raftfast: a compiled module could not be built ({}); RAFTFAST_NO_EXTENSIONS=1 builds the pure package instead"
@@ -50,15 +40,30 @@ def can_compile():
     return True
 
 
-def is_translated(folder):
-    """Returns whether an earlier build has translated the modules in `folder` to C as they are now.
+def sources():
+    """Returns the files to compile: the twins in Cython, and each Python file that has a `.pxd` beside it."""
+    return sorted(PACKAGE.rglob("*.pyx")) + sorted(types.with_suffix(".py") for types in PACKAGE.rglob("*.pxd"))
+
+
+def c_file_of(source):
+    return Path(TRANSLATED, source).with_suffix(".c")
+
+
+def is_translated():
+    """Returns whether an earlier build has translated the modules to C as they are now.
 
     Cython would translate them again, because pip installs a new copy of Cython's own files for each build.
     """
-    built = [Path(TRANSLATED, folder, f"{module}.c") for module in MODULES]
-    sources = [*folder.glob("*.pyx"), *folder.glob("include/*.pxi")]
-    changed = max(source.stat().st_mtime for source in sources)
-    return all(file.exists() and file.stat().st_mtime > changed for file in built)
+    inputs = [*sources(), *PACKAGE.rglob("*.pxi"), *PACKAGE.rglob("*.pxd")]
+    changed = max(file.stat().st_mtime for file in inputs)
+    return all(file.exists() and file.stat().st_mtime > changed for file in map(c_file_of, sources()))
+
+
+def extension_of(source, has_c):
+    name = ".".join(source.relative_to(PACKAGE.parent).with_suffix("").parts)
+    # A Python file becomes mostly calls of the interpreter, so more optimization would only prolong the build.
+    flags = os.environ.get("RAFTFAST_CFLAGS", "-O3 -g0" if source.suffix == ".pyx" else "-O1 -g0").split()
+    return Extension(name, [str(c_file_of(source) if has_c else source)], extra_compile_args=flags)
 
 
 def extensions():
@@ -72,14 +77,12 @@ def extensions():
         return []
     from Cython.Build import cythonize
 
-    flags = os.environ.get("RAFTFAST_CFLAGS", "-O3 -g0").split()
-    has_c = is_translated(Path(HOT))
-    place = f"{TRANSLATED}/{HOT}/{{}}.c" if has_c else f"{HOT}/{{}}.pyx"
-    modules = [
-        Extension(f"raftfast.hot.{module}", [place.format(module)], extra_compile_args=flags) for module in MODULES
-    ]
+    has_c = is_translated()
+    modules = [extension_of(source, has_c) for source in sources()]
+    if has_c:
+        return modules
     try:
-        return modules if has_c else cythonize(modules, build_dir=TRANSLATED, language_level=3)
+        return cythonize(modules, build_dir=TRANSLATED, include_path=[str(PACKAGE.parent)], language_level=3)
     except Exception as error:
         raise SystemExit(FAILED.format(error)) from error
 

@@ -165,48 +165,6 @@ def _answer(batch: ModuleType) -> Call:
     return answer
 
 
-def _propose(batch: ModuleType) -> Call:
-    client = batch.ClientSession(ID)
-    pending = batch.PendingProposals(batch.Intake(lambda count, nbytes: None, 1 << 30, 1 << 40, 1 << 30), id, 1024, 5.0)
-
-    def propose() -> None:
-        for _ in range(100):
-            made = batch.Batch()
-            made.add(None, (LINE,), batch.measure(LINE))
-            pending.add(client.propose(made, 0.0, 5.0))
-        for proposal in list(pending):
-            pending.end(proposal)
-
-    return propose
-
-
-# --- lead ---------------------------------------------------------------------------------------------------------
-
-
-def _lead(lead: ModuleType) -> Call:
-    """Returns a task that sends entries to two members, and counts their answers until each entry is committed."""
-    log = importlib.import_module(lead.__name__.replace("lead", "log")).RaftLog()
-    made = lead.LeadershipBase(ID, 7, log, 8, 1 << 20, 0.0, 0.0)
-    peers = [made.peers.setdefault(peer, lead.ProgressBase(1, 0.0)) for peer in ("b2" * 20, "c3" * 20)]
-    for peer in peers:
-        peer.linked = True
-        peer.acknowledged(0)
-    voters = frozenset([ID, *made.peers])
-    entry = LINE.partition(b" ")[2]
-
-    def replicate() -> None:
-        for _ in range(100):
-            before = log.last_index
-            made.replicate([entry], before)
-            ack = messages.AppendEntriesAck(7, True, before + 1, 0, 0)
-            for peer in peers:
-                made.record_ack(peer, ack, 0.0)
-                made.maybe_commit(voters, before, before, 0.0)
-        log.trim_to(log.last_index)
-
-    return replicate
-
-
 # --- disk ---------------------------------------------------------------------------------------------------------
 
 
@@ -230,8 +188,6 @@ def _follow(disk: ModuleType) -> Call:
 
 VERBS: dict[str, tuple[str, Callable[[ModuleType], Call]]] = {
     "submit 1,000 commands and answer each": ("batch", _answer),
-    "propose 100 batches and end each": ("batch", _propose),
-    "replicate 100 entries to two members": ("lead", _lead),
     "follow a leader for 100 messages": ("disk", _follow),
     "decode an AppendEntries of 100 entries": ("wire", _decode),
     "encode an AppendEntries of 100 entries": ("wire", _encode),

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the compiled modules with AddressSanitizer and UndefinedBehaviorSanitizer in a copy of the tree, and runs
-# tests/hot on them. A read or write out of bounds, a use after free, or undefined arithmetic ends the run.
+# tests/hot and the tests of the compiled files in core on them. A read or write out of bounds, a use after free, or
+# undefined arithmetic ends the run.
 #
 #   tools/sanitize.sh [pytest arguments]     PYTHON: the interpreter (python3), with the packages of `.[test]`; CC: gcc
 #
@@ -26,8 +27,8 @@ unset RAFTFAST_NO_EXTENSIONS RAFTFAST_PURE_TESTS
 export RAFTFAST_CFLAGS='-O1 -g -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=undefined'
 CC=$compiler LDFLAGS='-fsanitize=address,undefined' "$python" setup.py -q build_ext --inplace
 
-for module in batch_c codec_c log_c wire_c nodesconf_c; do
-  grep -q __asan_report "src/raftfast/hot/$module".*.so || { echo "$module was built without the sanitizer" >&2; exit 1; }
+for module in $(find src -name '*.so'); do
+  grep -q __asan_report "$module" || { echo "$module was built without the sanitizer" >&2; exit 1; }
 done
 
 # The interpreter itself is not sanitized, so the runtime must be loaded before everything else. Leaks of the
@@ -36,5 +37,6 @@ export LD_PRELOAD="$("$compiler" -print-file-name=libasan.so) $("$compiler" -pri
 export ASAN_OPTIONS=detect_leaks=0:allocator_may_return_null=1:detect_stack_use_after_return=1:log_path=$copy/report
 export UBSAN_OPTIONS=print_stacktrace=1:halt_on_error=1:log_path=$copy/report
 export PYTHONMALLOC=malloc PYTHONPATH=src PYTHONFAULTHANDLER=1
-"$python" -m pytest -q -p no:cacheprovider -m "not processes" --timeout=600 tests/hot \
+"$python" -m pytest -q -p no:cacheprovider -m "not processes" --timeout=600 tests/hot tests/core/consensus \
+  tests/core/member/test_steady_*.py tests/core/metadata/test_sessions.py tests/core/replication/test_pending.py \
   --ignore=tests/hot/test_guard_pages.py --ignore=tests/hot/test_leaks.py "$@" </dev/null

@@ -16,8 +16,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.registry import Collector
 
 from . import blocking
+from .core.histogram import BOUNDS, Histogram
 from .errors import NodeClosed
-from .hot import batch
 from .node import Node
 from .node.internals import engine_of, tables_of
 from .typed.queue_tables import JobTables, names_of
@@ -167,7 +167,7 @@ def _of_queues(tables: JobTables) -> list[Metric]:
     return list(gauges)
 
 
-def _histogram(name: str, text: str, histogram: batch.Histogram) -> Metric:
-    ends = [*map(str, batch.BOUNDS), "+Inf"]
+def _histogram(name: str, text: str, histogram: Histogram) -> Metric:
+    ends = [*map(str, BOUNDS), "+Inf"]
     buckets = list(zip(ends, map(float, accumulate(histogram.counts)), strict=True))
     return HistogramMetricFamily(name, text, buckets, histogram.seconds)

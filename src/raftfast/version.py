@@ -18,6 +18,8 @@ LEVEL: Final = max(LEVELS)
 class since:
     """The level at which each feature begins, as in `level >= since.CLIENTS`."""
 
+    CLOSED_SESSIONS: Final = 3
+    """Entries can close sessions, and the floor of the session table keeps them closed (PROTOCOL 6.3)."""
     CLIENTS: Final = 3
     """Members feed clients (PROTOCOL 17)."""
     CLIENT_LEVELS: Final = 4

@@ -25,7 +25,7 @@ from nodesconf_cases import BAD_RECORDS, WRONG_TYPES
 from wire_cases import INVALID, VALID, message_of
 
 from raftfast import messages
-from raftfast.hot import batch_c, codec_c, disk_c, lead_c, log_c, nodesconf_c, wire_c
+from raftfast.hot import batch_c, codec_c, disk_c, log_c, nodesconf_c, wire_c
 from raftfast.records import NodeRecord, NodesConf
 from raftfast.typed.encoding import Form
 
@@ -306,7 +306,6 @@ def batch() -> Iterable[tuple[str, list[Call], int]]:
         CALLS // 4,
     )
     yield "pack_results", calling(batch_c.pack_results, [answers, [None], [], None]), CALLS
-    yield "propose", calling(_proposed, [commands, commands[:1], None]), CALLS // 4
 
 
 def _batch(commands: list[bytes], waiter: Any) -> batch_c.Batch:
@@ -334,36 +333,6 @@ def _answered(answers: list[Any] | None) -> None:
 
 def _refusing() -> batch_c.Intake:
     return batch_c.Intake(_refused, 0, 0, 0)
-
-
-def _proposed(commands: list[bytes]) -> None:
-    pending, client = batch_c.PendingProposals(_refusing(), print, 9, float), batch_c.ClientSession(ID)
-    for _ in range(3):
-        proposal = client.propose(_batch(commands, None), 0.0, 0.0)
-        pending.add(proposal)
-    pending.end(proposal)
-
-
-def lead() -> Iterable[tuple[str, list[Call], int]]:
-    leading = _leading()
-    answers = [messages.AppendEntriesAck(7, True, index, 0, index) for index in (0, 5, 9)]
-    peer = leading.peers[ID]
-    yield "a leader", [_leading], CALLS // 8
-    yield "answered", calling(lambda given: leading.record_ack(peer, given, 0.0), [*answers, None]), CALLS
-    voters = [frozenset(), frozenset([ID]), frozenset([ID, "me"]), None]
-    yield "committed", calling(lambda given: leading.maybe_commit(given, 3, 0, 0.0), voters), CALLS
-
-
-def _leading() -> lead_c.LeadershipBase:
-    """Returns a leader whose only member has more messages in flight than a fresh ring holds."""
-    made = lead_c.LeadershipBase("me", 7, log_c.RaftLog(), 100, 1 << 20, 0.0, 0.0)
-    peer = made.peers[ID] = lead_c.ProgressBase(1, 0.0)
-    peer.is_streamed = True
-    peer.acknowledged(0)
-    for _ in range(20):
-        made.replicate([b"APP - x"], 0)
-        made.enter_round(made.round + 1, 0.0, 0, 0.0)
-    return made
 
 
 def _refused(count: int, nbytes: int) -> None:
@@ -425,7 +394,7 @@ def leaks() -> Iterable[tuple[str, list[Call], int]]:
 
 
 def main() -> None:
-    leaves = {each.__name__: each for each in (batch, codec, disk, lead, leaks, log, nodesconf, wire)}
+    leaves = {each.__name__: each for each in (batch, codec, disk, leaks, log, nodesconf, wire)}
     for name, calls, count in leaves[sys.argv[1]]():
         print(json.dumps({"case": name, **measure(calls, count)}), flush=True)
 

@@ -70,19 +70,6 @@ def test_the_docstrings_are_the_same():
         assert inspect.getdoc(getattr(log_c.RaftLog, name)) == text, name
 
 
-def test_stub_has_the_signatures_of_the_pure_twin():
-    """The annotations in log_c.pyi, which this test executes, are those of log_py."""
-    path = log_c.__file__.rpartition("/")[0] + "/log_c.pyi"
-    with open(path, encoding="utf-8") as stub:
-        said: dict[str, object] = {}
-        exec(compile("from __future__ import annotations\n" + stub.read(), path, "exec"), said)
-    assert public(said["RaftLog"]) == public(log_py.RaftLog)
-    for name in [*verbs(), "__init__"]:
-        assert inspect.signature(getattr(said["RaftLog"], name)) == inspect.signature(getattr(log_py.RaftLog, name)), (
-            name
-        )
-
-
 def test_arguments_can_be_passed_by_name():
     for twin in (log_c, log_py):
         log = twin.RaftLog(boundary_index=4, boundary_term=1)

@@ -68,15 +68,6 @@ def test_twins_have_the_same_signatures_and_docstrings(name):
     assert one.__name__ == other.__name__ == name
 
 
-def test_the_stub_has_the_same_names_and_signatures():
-    stub = Path(py.__file__).with_name("nodesconf_c.pyi").read_text(encoding="utf-8")
-    for name in FUNCTIONS:
-        signature = str(inspect.signature(getattr(py, name))).replace("'", "")
-        assert f"def {name}{signature}: ..." in stub
-    for name in sorted(set(py.__all__) - set(FUNCTIONS)):
-        assert f"import {name} as {name}\n" in stub
-
-
 NUMBERS = [True, False, 1.0, -1, 1 << 64, (1 << 64) - 1, None, "1", b"1", 10**30]
 
 

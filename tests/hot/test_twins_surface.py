@@ -12,7 +12,6 @@ MODULES = (
     "batch",
     "codec",
     "disk",
-    "lead",
     "log",
     "nodesconf",
     "typed",

@@ -22,10 +22,10 @@ from pathlib import Path
 import pytest
 
 import raftfast
+from raftfast.extensions import MODULES
 
 pytestmark = pytest.mark.xdist_group("packaging")  # one process builds for all of them
 ROOT = Path(__file__).resolve().parents[2]
-MODULES = raftfast.hot._MODULES
 HOT = Path("src") / "raftfast" / "hot"
 TRANSLATED = Path("build") / "cython"
 BINARY = importlib.machinery.EXTENSION_SUFFIXES[0]
@@ -34,7 +34,7 @@ STALE = ("log_c.c", "wire_c.html", "wire_c.abi3.so", "log_c.cpython-39-x86_64-li
 """Files that old builds may have left in a tree. No interpreter that runs these tests can load the binaries."""
 
 SMOKE = """
-import json, raftfast
+import json, sys, raftfast
 from raftfast import RaftLog, nodesconf, wire
 from raftfast.messages import AppendEntries
 log = RaftLog()
@@ -47,6 +47,9 @@ node = b"a1" * 20 + b" 127.0.0.1:7000@17000, myself,master - 0 0 1 connected 0-1
 assert nodesconf.format_node_line(nodesconf.parse_node_line(node)) == node
 raftfast.hot.Writer().close()
 kinds = sorted({module.__name__[-2:] for module in (raftfast.hot.log, wire, nodesconf, raftfast.hot.disk)})
+for name in raftfast.extensions.MODULES:
+    if name.startswith("core."):
+        assert sys.modules["raftfast." + name].__file__.endswith(".so" if raftfast.COMPILED else ".py"), name
 print(json.dumps([raftfast.COMPILED, kinds, raftfast.__file__]))
 """
 """Uses each module once (a compiled module or its twin), and prints which ones these are and where the package is."""
@@ -174,11 +177,16 @@ def test_no_build_product_is_tracked():
     assert [name for name in names if name.startswith("src/") and name.endswith(".c")] == []
 
 
-def test_every_compiled_module_has_a_twin_and_a_stub():
-    folder = ROOT / "src" / "raftfast" / "hot"
-    present = {path.name for path in folder.iterdir()}
-    for module in MODULES:
-        assert {f"{module}.pyx", f"{module}.pyi", module.replace("_c", "_py") + ".py"} <= present
+def sources_of(module: str) -> set[str]:
+    """Returns the files of a compiled module: two twins, or a Python file and its C types."""
+    path = "src/raftfast/" + module.replace(".", "/")
+    return {f"{path}.pyx", f"{path[:-2]}_py.py"} if path.endswith("_c") else {f"{path}.py", f"{path}.pxd"}
+
+
+def test_the_package_lists_every_module_that_is_compiled():
+    listed = {ROOT / name for module in MODULES for name in sources_of(module)}
+    assert all(path.exists() for path in listed)
+    assert {*(ROOT / "src").rglob("*.pyx"), *(ROOT / "src").rglob("*.pxd")} <= listed
 
 
 @pytest.mark.slow
@@ -186,7 +194,7 @@ def test_sdist_has_sources_and_no_build_products(sdist):
     with tarfile.open(sdist) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
     for module in MODULES:
-        assert {f"src/raftfast/hot/{module}.pyx", f"src/raftfast/hot/{module}.pyi"} <= names
+        assert sources_of(module) <= names
     assert {str(path.relative_to(ROOT)) for path in (ROOT / HOT).glob("*.pxi")} <= names
     assert {
         "README.md",
@@ -200,17 +208,18 @@ def test_sdist_has_sources_and_no_build_products(sdist):
 
 
 @pytest.mark.slow
-def test_compiled_wheel_has_binaries_and_stubs_but_no_cython_sources(wheel, source):
+def test_compiled_wheel_has_binaries_but_no_cython_sources(wheel, source):
     names = names_in(wheel)
     for module in MODULES:
-        assert any(name.startswith(f"raftfast/hot/{module}.") and name.endswith(".so") for name in names)
-        assert f"raftfast/hot/{module}.pyi" in names
+        assert str(binary_of(Path(), module)) in names
     assert {
         "raftfast/py.typed",
         "raftfast/runtime/net/not-a-secret.pem",
         "raftfast/valkey/server/kv/sandbox.lua",
     } <= set(names)
-    assert [name for name in names if name.endswith((".pyx", ".pxi", *BUILT)) and not name.endswith(BINARY)] == []
+    assert [
+        name for name in names if name.endswith((".pyx", ".pxi", ".pxd", *BUILT)) and not name.endswith(BINARY)
+    ] == []
     assert len([name for name in names if name.endswith(BINARY)]) == len(MODULES)
     assert [path for path in (source / "src").rglob("*") if path.name.endswith(BUILT)] == []
     assert {name for name in names if name.endswith(".py")} == {
@@ -224,7 +233,7 @@ def test_pure_wheel_is_for_any_platform_and_has_no_binaries(pure_wheel):
     assert pure_wheel.name.endswith("-py3-none-any.whl")
     names = names_in(pure_wheel)
     assert {"raftfast/hot/log_py.py", "_raftfast_pytest.py"} <= set(names)
-    assert [name for name in names if name.endswith((".pyx", ".pxi", *BUILT))] == []
+    assert [name for name in names if name.endswith((".pyx", ".pxi", ".pxd", *BUILT))] == []
 
 
 @pytest.mark.slow
@@ -233,7 +242,7 @@ def test_wheel_has_no_leftovers_of_old_builds(tmp_path):
     tree = copy_tree(tmp_path / "tree")
     assert all((tree / HOT / name).exists() for name in STALE)
     made = build("wheel", tree, tmp_path / "dist", RAFTFAST_NO_EXTENSIONS="1")
-    assert [name for name in names_in(made) if name.endswith((".pyx", ".pxi", *BUILT))] == []
+    assert [name for name in names_in(made) if name.endswith((".pyx", ".pxi", ".pxd", *BUILT))] == []
 
 
 @pytest.mark.slow
@@ -280,7 +289,7 @@ FAULTS = ["no library", "empty", "its header's beginning", "its half", "its seco
 
 
 def binary_of(site: Path, module: str) -> Path:
-    return site / "raftfast" / "hot" / (module + BINARY)
+    return site / "raftfast" / (module.replace(".", "/") + BINARY)
 
 
 @pytest.mark.slow

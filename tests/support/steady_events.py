@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftfast.core.member import FollowerPath, LeaderPath
+from raftfast.core.member import FollowerPath, LeaderPath, steady
 
 __all__ = ["count_steady_events"]
 
@@ -26,7 +26,9 @@ def count_steady_events(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
         monkeypatch.setattr(path, name, counted)
 
-    for path in (LeaderPath, FollowerPath):
+    leader_path = type("LeaderPath", (LeaderPath,), {})  # a compiled class can't be patched
+    monkeypatch.setattr(steady, "LeaderPath", leader_path)
+    for path in (leader_path, FollowerPath):
         for name in ("on_commands", "on_message", "on_stored"):
             count(path, name)
     return done

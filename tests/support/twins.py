@@ -16,5 +16,5 @@ IMPLEMENTATIONS = ("py",) if os.environ.get("RAFTFAST_PURE_TESTS", "") not in ("
 
 
 def load_twin(impl: str, name: str) -> ModuleType:
-    """Returns the twin `impl` (`c` or `py`) of a module: `batch`, `lead`, `log`, `wire`, `nodesconf` or `disk`."""
+    """Returns the twin `impl` (`c` or `py`) of a module: `batch`, `log`, `wire`, `nodesconf` or `disk`."""
     return importlib.import_module(f"raftfast.hot.{name}_{impl}")

@@ -26,7 +26,8 @@ from worlds import (
 from raftfast.config import Config
 from raftfast.core.consensus.leading import Leadership
 from raftfast.core.consensus.voters import VoterHistory
-from raftfast.core.metadata.sessions import EntryStatus, Sessions
+from raftfast.core.metadata.session_table import EntryStatus
+from raftfast.core.metadata.sessions import Sessions
 from raftfast.testing import CALM, Faults, Simulation, SimulationFailure
 
 PAUSES = replace(CALM, pause=0.5, clock_drift=0.2)
@@ -69,6 +70,9 @@ def test_simulator_detects_a_missing_rule(
     owner: type, method: str, broken: Callable[..., Any], world: str, first: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`first` is a seed that detects it, which saves time until the simulator changes."""
+    if owner is Leadership:  # a compiled class can't be patched
+        owner = type("Leadership", (Leadership,), {})
+        monkeypatch.setattr("raftfast.core.consensus.elections.Leadership", owner)
     monkeypatch.setattr(owner, method, broken)
     with pytest.raises(SimulationFailure, match="BrokenInvariant"):
         run(world, first, *range(40))

@@ -12,7 +12,8 @@ import click
 from raftfast.config import Config
 from raftfast.core.member import Origin
 from raftfast.core.metadata.entries import Stamp, parse_entry
-from raftfast.core.metadata.sessions import CLOSING, CLOSING_LEVEL, Sessions
+from raftfast.core.metadata.session_table import CLOSING
+from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.snapshot_format import split_sessions
 from raftfast.errors import EntryError, ParseError, StorageError
 from raftfast.hot import batch
@@ -23,6 +24,7 @@ from raftfast.typed.encoding import parsed
 from raftfast.typed.program import Program
 from raftfast.typed.queue_tables import JobTables
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, split_snapshot
+from raftfast.version import since
 
 __all__ = ["Stored", "read_stored", "value_of"]
 
@@ -83,7 +85,7 @@ class Stored:
                 _, client_id, sequence, commands = unpacked
                 if client_id is not None and not sequence:
                     self._sessions.open(client_id, index, cluster.level)
-                elif sequence == CLOSING and cluster.level >= CLOSING_LEVEL:
+                elif sequence == CLOSING and cluster.level >= since.CLOSED_SESSIONS:
                     self._sessions.close(client_id or "")
                 elif type(self._sessions.apply(self._apply, client_id, sequence, index, commands)) is not list:
                     self._sessions.touch(client_id or "", index)

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from raftfast.version import since
+
 from .consensus import Raft
 from .metadata.entries import Level
-from .metadata.sessions import CLOSING, CLOSING_LEVEL, Sessions
+from .metadata.session_table import CLOSING
+from .metadata.sessions import Sessions
 
 __all__ = ["CommitWatch"]
 
@@ -51,7 +54,7 @@ class CommitWatch:
         sessions = self._sessions
         if sequence == "0":
             sessions.open(client_id, self._index, level)
-        elif sequence == str(CLOSING) and level >= CLOSING_LEVEL:
+        elif sequence == str(CLOSING) and level >= since.CLOSED_SESSIONS:
             sessions.close(client_id)
             self._keys.add(key)
         else:

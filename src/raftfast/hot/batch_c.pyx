@@ -2,9 +2,8 @@
 # cython: embedsignature=True, embedsignature.format=clinic, annotation_typing=False
 """Everything that runs for each command of a service, from the call to the answer. The compiled twin of `batch_py`.
 
-Commands that arrive in one turn of the event loop travel as one log entry (PROTOCOL 6.3). A proposal is such an entry
-with its identity. `SessionTable` applies each entry once. It does not know when an entry is sent, or what a command
-means.
+Commands that arrive in one turn of the event loop travel as one log entry (PROTOCOL 6.3). This module does not know
+when an entry is sent, or what a command means.
 """
 
 cimport cython
@@ -13,13 +12,11 @@ from libc.stdint cimport int32_t, uint64_t
 from libc.string cimport memchr, memcmp, memcpy
 
 import copy
-from collections import OrderedDict
 
 from raftfast.errors import CommandFailed, EntryError, InvariantViolation
 from raftfast.messages import MAX_ENTRY_BYTES
 from .batch_py import (
     _LOST,
-    BOUNDS,
     LONG_ANSWER_BYTES,
     MAX_ANSWER_BYTES,
     MAX_COMMAND_BYTES,
@@ -28,19 +25,12 @@ from .batch_py import (
 )
 
 __all__ = [
-    "BOUNDS",
     "LONG_ANSWER_BYTES",
     "MAX_ANSWER_BYTES",
     "MAX_ENTRY_COMMANDS",
     "MAX_COMMAND_BYTES",
     "Batch",
-    "ClientSession",
-    "Histogram",
     "Intake",
-    "PendingProposals",
-    "Proposal",
-    "SessionRecord",
-    "SessionTable",
     "future_factory",
     "measure",
     "pack_results",
@@ -324,10 +314,6 @@ cdef class Intake:
 
 def _nobody():
     return None
-
-
-include "include/batch_proposal.pxi"
-include "include/batch_session.pxi"
 
 
 def unpack(bytes line not None):

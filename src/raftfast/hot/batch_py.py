@@ -1,8 +1,7 @@
 """Everything that runs for each command of a service, from the call to the answer. The pure twin of `batch_c`.
 
-Commands that arrive in one turn of the event loop travel as one log entry (PROTOCOL 6.3). A proposal is such an entry
-with its identity. `SessionTable` applies each entry once. It does not know when an entry is sent, or what a command
-means.
+Commands that arrive in one turn of the event loop travel as one log entry (PROTOCOL 6.3). This module does not know
+when an entry is sent, or what a command means.
 """
 
 from __future__ import annotations
@@ -10,28 +9,19 @@ from __future__ import annotations
 import copy
 import struct
 from asyncio import Future
-from bisect import bisect_left
-from collections import OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from raftfast.errors import CommandFailed, EntryError, InvariantViolation
 from raftfast.messages import MAX_ENTRY_BYTES
 
 __all__ = [
-    "BOUNDS",
     "LONG_ANSWER_BYTES",
     "MAX_ANSWER_BYTES",
     "MAX_COMMAND_BYTES",
     "MAX_ENTRY_COMMANDS",
     "Batch",
-    "ClientSession",
-    "Histogram",
     "Intake",
-    "PendingProposals",
-    "Proposal",
-    "SessionRecord",
-    "SessionTable",
     "future_factory",
     "measure",
     "pack_results",
@@ -53,9 +43,6 @@ MAX_ENTRY_COMMANDS = 4096
 
 MAX_COMMAND_BYTES = MAX_ENTRY_BYTES - 21 - 66
 """Maximum length of a command after escaping. The rest of the line holds the term, client id and sequence number."""
-
-BOUNDS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-"""Upper ends of the buckets of a `Histogram` in seconds. One more bucket counts longer times."""
 
 _LOST = "the command was applied, but its answer was dropped: the answers of its entry were too long"
 _MAX_U64 = (1 << 64) - 1
@@ -270,298 +257,6 @@ def future_factory(loop: Any) -> Callable[[], Future[Any]]:
 
 def _nobody() -> Any:
     return None
-
-
-class ClientSession:
-    """A session of this process: its client id and the sequence numbers that are outstanding (PROTOCOL 6.3).
-
-    The span from the oldest outstanding number to the next one never exceeds the window, so none of our entries can
-    fall below it.
-    """
-
-    __slots__ = ("_name", "_oldest", "client_id", "next_sequence", "outstanding")
-
-    def __init__(self, client_id: str) -> None:
-        self.client_id = client_id
-        self.next_sequence = 1
-        self.outstanding: set[int] = set()
-        self._oldest = 1  # a lower bound of the outstanding numbers
-        self._name = client_id.encode()
-
-    def has_window(self, window: int) -> bool:
-        """Returns whether one more entry may be outstanding. The cost is constant on average."""
-        while self._oldest < self.next_sequence and self._oldest not in self.outstanding:
-            self._oldest += 1
-        return self.next_sequence - self._oldest < window
-
-    def take_sequence(self) -> int:
-        """Returns the next number and marks it as outstanding."""
-        sequence = self.next_sequence
-        self.next_sequence += 1
-        self.outstanding.add(sequence)
-        return sequence
-
-    def done(self, sequence: int) -> None:
-        """Records that the entry with this number was answered or given up."""
-        self.outstanding.discard(sequence)
-
-    def key(self, sequence: int) -> bytes:
-        """Returns the key of this client's entry with that number."""
-        return b"%b:%d" % (self._name, sequence)
-
-    def propose(self, batch: Batch, now: float, deadline: float) -> Proposal:
-        """Returns the proposal of a batch, under the next number. That freezes the bytes of the batch."""
-        sequence = self.take_sequence()
-        key = self.key(sequence)
-        proposal = Proposal(key, batch.entry(key), batch, deadline)
-        proposal.nbytes = batch.nbytes
-        proposal.count = batch.count
-        proposal.client = self
-        proposal.sequence = sequence
-        proposal.taken_at = now
-        return proposal
-
-
-class Proposal:
-    """One entry of this node. It is frozen: a repeated send carries the same bytes."""
-
-    __slots__ = (
-        "client",
-        "count",
-        "deadline",
-        "entry",
-        "is_open",
-        "key",
-        "nbytes",
-        "sent_count",
-        "sent_term",
-        "sequence",
-        "taken_at",
-        "token",
-    )
-
-    def __init__(self, key: bytes, entry: bytes, token: Any, deadline: float) -> None:
-        self.key = key
-        """Identifies the entry: client and sequence, or the bytes of a cluster entry, which may be applied twice."""
-        self.entry = entry
-        self.token = token
-        """The waiting caller; None if there is none."""
-        self.deadline = deadline
-        self.nbytes = len(entry)
-        self.count = 1
-        """The number of commands, as `max_pending` counts them."""
-        self.client: ClientSession | None = None
-        """The session of this process that `sequence` belongs to; None for a user's session or a cluster entry."""
-        self.sequence = 0
-        self.taken_at = 0.0
-        """When a batch of commands became this proposal; 0 for others."""
-        self.sent_term = 0
-        """The term in which the entry was last sent; 0 if it was never sent."""
-        self.sent_count = 0
-        self.is_open = True
-        """Whether the outcome is still open."""
-
-
-class Histogram:
-    """The number of times in each bucket, and the sum of all times. It tells `metrics` how long something took."""
-
-    __slots__ = ("counts", "seconds")
-
-    def __init__(self) -> None:
-        self.counts = [0] * (len(BOUNDS) + 1)
-        self.seconds = 0.0
-
-    def add(self, seconds: float) -> None:
-        """Counts one time."""
-        self.counts[bisect_left(BOUNDS, seconds)] += 1
-        self.seconds += seconds
-
-
-class PendingProposals:
-    """The proposals whose outcome is open, in the order in which they were made. Several may have the same key."""
-
-    __slots__ = ("_answer", "_by_key", "_intake", "_open", "_timeout", "_window", "clients", "times")
-
-    def __init__(
-        self,
-        intake: Intake,
-        answer: Callable[[tuple[Any, Any, None]], object],
-        window: int,
-        timeout: Callable[[], float],
-    ):
-        """`answer` gets (token, result, None) for each proposal that succeeds.
-
-        `window` limits the span of a client's outstanding numbers. A new proposal expires after `timeout()` seconds.
-        """
-        self.clients: list[ClientSession] = []
-        """The open sessions of this process."""
-        self.times = Histogram()
-        """How long batches of commands took until they were committed."""
-        self._intake = intake
-        self._answer = answer
-        self._window = window
-        self._timeout = timeout
-        self._open: dict[Proposal, None] = {}
-        self._by_key: dict[bytes, list[Proposal]] = {}
-
-    def __iter__(self) -> Iterator[Proposal]:
-        return iter(self._open)
-
-    def add(self, proposal: Proposal) -> None:
-        """Adds an open proposal."""
-        self._open[proposal] = None
-        self._by_key.setdefault(proposal.key, []).append(proposal)
-
-    def take_next(self, term: int, now: float) -> bytes | None:
-        """Returns the entry of all waiting commands, as sent in `term`.
-
-        Returns None, and changes nothing, if they need several entries or another client.
-        """
-        if len(self._intake) != 1 or not self.clients or not self.clients[0].has_window(self._window):
-            return None
-        proposal = self.clients[0].propose(self._intake.take_batches()[0], now, now + self._timeout())
-        proposal.sent_term = term
-        proposal.sent_count = 1
-        self.add(proposal)
-        return proposal.entry
-
-    def end(self, proposal: Proposal) -> None:
-        """Ends a proposal, because its outcome is known. Raises KeyError if it is not in the table."""
-        del self._open[proposal]
-        same = self._by_key[proposal.key]
-        same.remove(proposal)
-        if not same:
-            del self._by_key[proposal.key]
-        proposal.is_open = False
-        self._intake.count -= proposal.count
-        self._intake.nbytes -= proposal.nbytes
-        if proposal.client is not None:
-            proposal.client.done(proposal.sequence)
-
-    def succeed(self, key: bytes, result: Any, now: float) -> None:
-        """Ends the oldest proposal under `key` and answers its caller. Ignores keys of other nodes."""
-        same = self._by_key.get(key)
-        if same is None:
-            return
-        proposal = same[0]
-        self.end(proposal)
-        if proposal.taken_at:
-            self.times.add(now - proposal.taken_at)
-        if proposal.token is not None:
-            self._answer((proposal.token, result, None))
-
-    def with_key(self, key: bytes) -> Sequence[Proposal]:
-        """Returns the proposals with this key, the oldest first."""
-        return self._by_key.get(key, ())
-
-
-class SessionRecord:
-    """The session of one client.
-
-    Bit *i* of `applied` stands for the sequence `greatest - i`. `results` are in the order of the log. If `shared` is
-    true, a copy of the table uses the same `results`, which must be copied before they change.
-    """
-
-    __slots__ = ("applied", "greatest", "last_index", "result_bytes", "results", "shared")
-
-    def __init__(self, last_index: int) -> None:
-        self.last_index = last_index
-        self.greatest = 0
-        self.applied = 1
-        self.results: dict[int, bytes | None] = {}
-        self.result_bytes = 0
-        self.shared = False
-
-
-class SessionTable:
-    """The open sessions, and what each entry with commands does to them. `metadata.sessions` adds everything else."""
-
-    __slots__ = ("_mask", "_max_result_bytes", "_sessions", "_window", "revision")
-
-    def __init__(self, window: int, result_bytes: int) -> None:
-        self._window = window
-        self._mask = (1 << window) - 1
-        self._max_result_bytes = result_bytes
-        self._sessions: OrderedDict[str, SessionRecord] = OrderedDict()
-        self.revision = 0
-        """The number of the last applied command."""
-
-    def apply(
-        self,
-        apply: Callable[[int, bytes], Any],
-        client_id: str | None,
-        sequence: int,
-        index: int,
-        commands: Sequence[bytes],
-    ) -> Any:
-        """Applies the commands of an entry exactly once, as `run` does, and records their answers.
-
-        Returns the answers as a list, or what is known of an entry that must not be applied.
-        """
-        first = self.begin(client_id, sequence, index, len(commands))
-        if not isinstance(first, int):
-            return first
-        results = run(apply, first, commands)
-        if client_id is not None:
-            self.record(client_id, sequence, index, pack_results(results))
-        return results
-
-    def begin(self, client_id: str | None, sequence: int, index: int, count: int) -> Any:
-        """Returns the number of the entry's first command if it must be applied now, or else what is known of the
-        entry.
-
-        The numbers grow from one command to the next. As long as every entry has one command, they are the entries'
-        indexes. They depend only on what is applied, so they are equal on every member (PROTOCOL 6.3).
-        """
-        if client_id is not None:
-            session = self._sessions.get(client_id)
-            if session is None or sequence != session.greatest + 1:
-                known = self.skip_reason(client_id, sequence)
-                if known is not None:
-                    return known
-        first = max(self.revision, index - 1) + 1
-        self.revision = first + count - 1
-        return first
-
-    def record(self, client_id: str, sequence: int, index: int, result: bytes | None) -> None:
-        """Records that a fresh entry was applied at `index` and that its commands returned `result`, packed.
-
-        A result that is larger than `result_bytes` is not stored. Otherwise the session's oldest results make room for
-        it. Raises ValueError if the entry is not fresh. The cost is constant on average if the sequences have no gaps.
-        """
-        session = self._sessions.get(client_id)
-        if session is None or sequence < 1:
-            raise ValueError(f"entry {client_id}:{sequence} is not fresh")
-        if session.shared:
-            session.results = session.results.copy()
-            session.shared = False
-        if sequence == session.greatest + 1:
-            session.applied = (session.applied << 1 | 1) & self._mask
-            session.greatest = sequence
-            gone = session.results.pop(sequence - self._window, None)
-            session.result_bytes -= len(gone) if gone else 0
-        else:
-            self.mark(session, client_id, sequence)
-        session.last_index = index
-        self._sessions.move_to_end(client_id)
-        size = 0 if result is None else len(result)
-        if size <= self._max_result_bytes:
-            session.results[sequence] = result
-            session.result_bytes += size
-            if session.result_bytes > self._max_result_bytes:
-                self.evict_results(session)
-
-    def skip_reason(self, client_id: str, sequence: int) -> Any:
-        """Returns what is known of an entry that must not be applied; None if it must be."""
-        raise NotImplementedError
-
-    def mark(self, session: SessionRecord, client_id: str, sequence: int) -> None:
-        """Marks a sequence as applied that does not follow the greatest one."""
-        raise NotImplementedError
-
-    def evict_results(self, session: SessionRecord) -> None:
-        """Drops the oldest results until the others fit."""
-        raise NotImplementedError
 
 
 def unpack(line: bytes) -> tuple[bytes, str | None, int, list[bytes]] | None:

@@ -12,7 +12,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, cast
 
+from raftfast.core.histogram import Histogram
 from raftfast.core.member import (
+    NO_ORDERS,
     FollowerPath,
     LeaderPath,
     Member,
@@ -23,7 +25,7 @@ from raftfast.core.member import (
     steady_path,
 )
 from raftfast.errors import NodeClosed, StorageError
-from raftfast.hot import Offload, batch, lead
+from raftfast.hot import Offload, batch
 from raftfast.messages import AppendEntries, Message, Module
 from raftfast.statemachine import LeveledMachine, LiveSnapshot, Replacement
 
@@ -83,9 +85,9 @@ class Driver:
         self.storage = storage
         self.world = world
         self.links: dict[int, Link] = {}
-        self.fsync_times = batch.Histogram()
+        self.fsync_times = Histogram()
         """How long the disk took to store log entries."""
-        self.apply_times = batch.Histogram()
+        self.apply_times = Histogram()
         """How long the event loop was busy with applying entries, each time."""
         self.states_running = 0
         """Number of jobs in progress that read or replace the whole state of the state machine."""
@@ -246,7 +248,7 @@ class Driver:
         try:
             if path is not None and now <= path.valid_until and disk.unchecked_bytes <= disk.max_unchecked_bytes:
                 step = path.on_stored(job.ticket, now)
-                if (step is lead.NO_ORDERS and not self._jobs) or self._run_step(path, step, now):
+                if (step is NO_ORDERS and not self._jobs) or self._run_step(path, step, now):
                     if self.jobs_done == self.jobs_queued and isinstance(self._path, FollowerPath):
                         self._begin_offload(self._path)
                     return
@@ -272,7 +274,7 @@ class Driver:
             path = self._path
             try:
                 step = path.on_message(link.id, message, now) if path is not None and now <= path.valid_until else None
-                if step is lead.NO_ORDERS or self._run_step(path, step, now):
+                if step is NO_ORDERS or self._run_step(path, step, now):
                     continue
             except BaseException as error:
                 self.fail(error)

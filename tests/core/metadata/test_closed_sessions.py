@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftfast.core.metadata.sessions import EntryStatus, Sessions, stamped_id
+from raftfast.core.metadata.session_table import EntryStatus, stamped_id
+from raftfast.core.metadata.sessions import Sessions
 
 OLD_ID = "f" * 40
 """A random id, as raftfast 0.2 makes them."""

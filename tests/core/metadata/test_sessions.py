@@ -13,7 +13,8 @@ from cluster_cases import A, B, C, D
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftfast.core.metadata.sessions import Duplicate, EntryStatus, Sessions
+from raftfast.core.metadata.session_table import Duplicate, EntryStatus
+from raftfast.core.metadata.sessions import Sessions
 from raftfast.errors import InvariantViolation, SnapshotError
 
 

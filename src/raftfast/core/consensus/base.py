@@ -11,13 +11,12 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from raftfast.config import Config
-from raftfast.hot import lead
 from raftfast.messages import RAW_TYPES, Message, Role
 from raftfast.records import HardState
 
 from .durability import Durability
 from .lag import Lag
-from .leading import Leadership
+from .leading import Leadership, extend
 from .log_trimming import Trimming
 from .update import RaftUpdate, Send
 from .voters import VoterHistory
@@ -134,7 +133,7 @@ class Core:
         return self._durability.index
 
     @property
-    def writes(self) -> lead.Writes:
+    def writes(self) -> Durability:
         """The storage jobs in flight."""
         return self._durability
 
@@ -299,7 +298,7 @@ class Core:
 
     def _append(self, entries: Sequence[bytes]) -> int:
         first = self.log.last_index + 1
-        lead.extend(self.log, self.current_term, entries)
+        extend(self.log, self.current_term, entries)
         if self.leadership is not None and not all(entry.startswith(_COMMANDS) for entry in entries):
             self.leadership.newest_change = self.log.last_index
         voters = self.voters

@@ -1,3 +1,4 @@
+# cython: annotation_typing=False, auto_pickle=False, binding=False
 """Tracks what is durable, and holds back messages that promise more than that.
 
 A ticket stands for one storage job. Votes, refusals and acknowledgements are promises. Each waits for the job that
@@ -9,9 +10,9 @@ entries as durable.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from collections import deque
 
-from raftfast.hot import lead
+from raftfast.errors import InvariantViolation
 from raftfast.records import HardState
 
 from .update import Send
@@ -19,19 +20,21 @@ from .update import Send
 __all__ = ["Durability"]
 
 
-@dataclass(slots=True)
 class _Promised:
     """The term and vote that a storage job makes durable, and the messages that wait for it."""
 
-    hard_state: HardState | None = None
-    held: list[tuple[int, Send]] = field(default_factory=list)
-    """Messages to send, each with the term in which it was promised."""
-    owed: dict[int, str] = field(default_factory=dict)
-    """Links that are owed an acknowledgement, each with the peer's id."""
+    def __init__(self, hard_state: HardState | None, owed: dict[int, str]) -> None:
+        self.hard_state = hard_state
+        self.held: list[tuple[int, Send]] = []
+        """Messages to send, each with the term in which it was promised."""
+        self.owed = owed
+        """Links that are owed an acknowledgement, each with the peer's id."""
 
 
-class Durability(lead.Writes):
+class Durability:
     """The durable index and hard state, the storage jobs in flight, and the promises that wait for them.
+
+    Jobs end in the order of their tickets, which are numbered from 1 on.
 
     Invariants:
     1. no job in flight covers entries that were truncated after it was issued;
@@ -40,7 +43,14 @@ class Durability(lead.Writes):
     """
 
     def __init__(self, index: int, hard_state: HardState) -> None:
-        super().__init__(index)
+        self.index = index
+        self.issued_index = index
+        """The last index that was given to a job."""
+        self.last_ticket = 0
+        """The newest ticket issued, whether its job is in flight or done; 0 if none."""
+        self.progressed_at = 0.0
+        """When the disk last completed a job, or received one while it was idle."""
+        self._jobs: deque[tuple[int, float]] = deque()  # the last index of each job, and when it was issued
         self.hard_state = hard_state
         self.promised = False
         """Whether a message or an acknowledgement was promised in this turn."""
@@ -51,6 +61,43 @@ class Durability(lead.Writes):
 
     # ------------------------------------------------------------------ storage jobs
 
+    def __len__(self) -> int:
+        """Returns how many jobs are in flight."""
+        return len(self._jobs)
+
+    def begin(self, last_index: int, now: float) -> int:
+        """Returns the ticket of a new job that makes the entries up to `last_index` durable."""
+        if not self._jobs:
+            self.progressed_at = now
+        self._jobs.append((last_index, now))
+        self.issued_index = last_index
+        self.last_ticket += 1
+        return self.last_ticket
+
+    def end(self, ticket: int, now: float) -> None:
+        """Marks the job of `ticket` and all earlier ones as durable.
+
+        Raises InvariantViolation if the ticket was never issued.
+        """
+        if ticket > self.last_ticket:
+            raise InvariantViolation(f"ticket {ticket} was never issued")
+        while self._jobs and self.last_ticket - len(self._jobs) < ticket:
+            self.progressed_at = now
+            self.index = max(self.index, self._jobs.popleft()[0])
+
+    def truncate_to(self, index: int) -> None:
+        """Records that entries above `index` were dropped, so that no job in flight counts them as durable."""
+        self.index = min(self.index, index)
+        self._jobs = deque((min(last_index, index), issued_at) for last_index, issued_at in self._jobs)
+
+    def is_slow(self, now: float, limit: float) -> bool:
+        """Returns whether the oldest job in flight was issued more than `limit` seconds ago."""
+        return bool(self._jobs) and now - self._jobs[0][1] > limit
+
+    def is_stalled(self, now: float, limit: float) -> bool:
+        """Returns whether jobs are in flight and the disk has completed none for more than `limit` seconds."""
+        return bool(self._jobs) and now - self.progressed_at > limit
+
     def issue(
         self, last_index: int, hard_state: HardState | None, now: float = 0.0, owed: dict[int, str] | None = None
     ) -> int:
@@ -60,7 +107,7 @@ class Durability(lead.Writes):
         """
         ticket = self.begin(last_index, now)
         if hard_state is not None or owed:
-            self.awaited[ticket] = _Promised(hard_state, owed=owed or {})
+            self.awaited[ticket] = _Promised(hard_state, owed or {})
         return ticket
 
     def on_stored(self, ticket: int, term: int, now: float = 0.0) -> tuple[list[Send], dict[int, str]]:
@@ -111,9 +158,9 @@ class Durability(lead.Writes):
             held = []
         acks = {}
         for link, (sender, has_new) in self._owed.items():
-            promised = (
-                self.awaited.setdefault(self.last_ticket, _Promised()) if has_new and len(self) else of_hard_state
-            )
+            promised = of_hard_state
+            if has_new and len(self):
+                promised = self.awaited.setdefault(self.last_ticket, _Promised(None, {}))
             if promised is not None:
                 promised.owed[link] = sender
             if promised is None or (disk_is_slow and of_hard_state is None):

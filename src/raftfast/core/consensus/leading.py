@@ -1,17 +1,18 @@
+# cython: annotation_typing=False, auto_pickle=False, binding=False
 """The state that only a leader has: the progress of each member, heartbeat rounds, reads and a transfer.
 
 A `Leadership` lives from an election to the step-down, so nothing from an earlier term can be counted. Changes of role,
-term, commit index and log are made in `raft`. The classes here extend those of `hot/lead`, which do what each command
-needs: they send entries, count the answers, and find the commit index.
+term, commit index and log are made in `raft`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Set
-from typing import TYPE_CHECKING
+import enum
+from collections import deque
+from collections.abc import Sequence, Set
+from typing import TYPE_CHECKING, TypeVar
 
 from raftfast.config import Config
-from raftfast.hot import lead
 from raftfast.messages import AppendEntries, AppendEntriesAck, TimeoutNow
 
 from .reads import ReadRounds
@@ -21,9 +22,11 @@ from .voters import is_majority
 if TYPE_CHECKING:
     from raftfast.hot import RaftLog
 
-__all__ = ["LATE_NOTICE", "Leadership", "Progress", "ProgressState"]
+__all__ = ["LATE_NOTICE", "Leadership", "Progress", "ProgressState", "extend"]
 
-ProgressState = lead.ProgressState
+_Number = TypeVar("_Number", int, float)
+
+_NEVER = float("inf")
 
 LATE_NOTICE = 0.0019
 """Seconds after which members learn that commands are committed, if no later entries have told them by then.
@@ -36,13 +39,80 @@ _MAX_PROBE_BYTES = 16 << 10
 know its leader until they have arrived."""
 
 
-class Progress(lead.ProgressBase):
-    """The progress of one member, with what only links, snapshots and notices need."""
+class ProgressState(enum.Enum):
+    """How a leader sends entries to a member (PROTOCOL 5.2)."""
 
-    __slots__ = ("awaited_index", "begun_after", "hold_index", "snapshot_index")
+    PROBE = "probe"
+    """One AppendEntries at a time, until the member accepts one."""
+
+    REPLICATE = "replicate"
+    """A pipelined window: `next_index` advances as entries are sent."""
+
+    SNAPSHOT = "snapshot"
+    """The entry before `next_index` is compacted away: the member gets only heartbeats until it has taken a
+    snapshot."""
+
+
+# The lookup of a member of an enum is slow.
+_PROBE = ProgressState.PROBE
+_REPLICATE = ProgressState.REPLICATE
+_SNAPSHOT = ProgressState.SNAPSHOT
+
+
+class Progress:
+    """The progress of one member: how much of the log it has, which messages are in flight to it, and its answers.
+
+    Invariants:
+    1. `match_index < next_index`;
+    2. `match_index` never falls during the life of this object;
+    3. nothing is in flight above `sent_index`.
+    """
 
     def __init__(self, next_index: int, now: float) -> None:
-        super().__init__(next_index, now)
+        self.match_index = 0
+        self.next_index = next_index
+        self.state = _PROBE
+        self.linked = False
+        self.is_streamed = False
+        """Whether `Leadership.replicate` sends new entries to the peer."""
+        self.sent_index = 0
+        """The highest index that a message on this link covered, be it an AppendEntries or a snapshot."""
+        self.sent_commit = 0
+        """The highest commit index the peer can have learned on this link."""
+        self.refusals = 0
+        """Corrections in a row on this link since the peer last accepted an AppendEntries."""
+        self.unanswered = False
+        """Whether an AppendEntries went out on this link and nothing was answered since."""
+        self.answered_link = False
+        """Whether the peer has answered anything on this link."""
+        self.echoes_rounds: bool | None = None
+        """Whether the peer returns the round numbers; None until its first answer. Valkey's servers do not."""
+        self.applies_voters = False
+        """Whether the peer may take its voters from the applied entries only, as some of Valkey's servers do."""
+        self.takes_pieces = False
+        """Whether pieces of a snapshot went out on this link. Only members of our make answer them."""
+        self.sent_round = 0
+        """The round of the newest AppendEntries."""
+        self.newest_end = 0
+        """The last index that the newest message covered. Only kept for peers that get one message at a time."""
+        self.acked_round = 0
+        self.told_commit = 0
+        """The commit index that the peer has learned, as its answers show."""
+        self.knew_commit = 0
+        """`told_commit` as of the answer before the newest one. The peer knew it when it wrote the newest one."""
+        self.repl_offset = 0
+        """The peer's position in its shard's replication stream."""
+        self.fresh_at = now
+        """When the newest answered AppendEntries was sent. Quorum freshness is computed from it."""
+        self.heard_at: float | None = None
+        """When this leader last received an answer from the peer; None if never."""
+        self.silent_since = now
+        """The time since which the peer has been silent. For the previous leader, when this node last heard from it."""
+        self.lost_log = False
+        """Whether the peer lost entries that it had acknowledged. It is reported and gets no more entries (PROTOCOL
+        5.3)."""
+        self.inflight_bytes = 0
+        self._inflight: deque[tuple[int, int]] = deque()  # the last index and the size of each message with entries
         self.begun_after = next_index - 1
         """The last index of the log when this progress began."""
         self.awaited_index = 0
@@ -54,6 +124,31 @@ class Progress(lead.ProgressBase):
 
         A broken link does not reset it, so that the transfer can resume on the next link.
         """
+
+    def has_window(self, max_count: int, max_bytes: int) -> bool:
+        """Returns whether another AppendEntries with entries may be in flight."""
+        return len(self._inflight) < max_count and self.inflight_bytes < max_bytes
+
+    def sent(self, prev_index: int, count: int, nbytes: int, commit_index: int) -> None:
+        """Records that an AppendEntries went out, with the `count` entries after `prev_index`."""
+        end = prev_index + count
+        self.unanswered = True
+        self.sent_commit = max(self.sent_commit, min(commit_index, end))
+        self.sent_index = max(self.sent_index, end)
+        if self.state is _REPLICATE and count:
+            self.next_index = end + 1
+            self._inflight.append((end, nbytes))
+            self.inflight_bytes += nbytes
+
+    def acknowledged(self, index: int) -> None:
+        """Records a success for `index`, which the caller has limited to what was sent."""
+        self.match_index = max(self.match_index, index)
+        self.next_index = max(self.next_index, self.match_index + 1)
+        while self._inflight and self._inflight[0][0] <= self.match_index:
+            self.inflight_bytes -= self._inflight.popleft()[1]
+        self.refusals = 0
+        if self.state is _PROBE:
+            self.state = _REPLICATE
 
     def on_link_up(self) -> None:
         """Starts probing on a new outbound link."""
@@ -67,7 +162,7 @@ class Progress(lead.ProgressBase):
     def on_link_down(self) -> None:
         """Forgets what was in flight, because the outbound link and the answers due on it are gone."""
         self.linked = self.is_streamed = self.unanswered = False
-        if self.state is ProgressState.REPLICATE and self.match_index:
+        if self.state is _REPLICATE and self.match_index:
             self.next_index = self.match_index + 1
         self._enter_state(self.state)
 
@@ -75,16 +170,17 @@ class Progress(lead.ProgressBase):
         """Continues with one AppendEntries at a time, from `next_index`."""
         self.next_index = next_index
         self.unanswered = False
-        self._enter_state(ProgressState.PROBE)
+        self._enter_state(_PROBE)
 
     def need_snapshot(self) -> None:
         """Stops sending entries, because the one before `next_index` is compacted away."""
-        self._enter_state(ProgressState.SNAPSHOT)
+        self._enter_state(_SNAPSHOT)
 
     def _enter_state(self, state: ProgressState) -> None:
         self.state = state
         self.snapshot_index = 0
-        self.drop_inflight()
+        self.inflight_bytes = 0
+        self._inflight.clear()
 
     def on_snapshot_sent(self, last_included_index: int, *, is_whole: bool = True) -> None:
         """Records that a snapshot was sent, so that the peer may acknowledge its index.
@@ -97,9 +193,9 @@ class Progress(lead.ProgressBase):
         self.takes_pieces = self.takes_pieces or not is_whole
 
     def may_send(self, max_inflight: int, max_inflight_bytes: int) -> bool:
-        if not self.linked or self.lost_log or self.state is ProgressState.SNAPSHOT:
+        if not self.linked or self.lost_log or self.state is _SNAPSHOT:
             return False
-        if self.state is ProgressState.PROBE or not self.echoes_rounds:
+        if self.state is _PROBE or not self.echoes_rounds:
             return not self.unanswered
         return self.has_window(max_inflight, max_inflight_bytes)
 
@@ -113,13 +209,13 @@ class Progress(lead.ProgressBase):
     def is_steady(self, last_index: int) -> bool:
         """Returns whether the peer accepts entries in a pipeline and was sent the whole log."""
         is_served = bool(self.echoes_rounds) and not self.lost_log
-        return is_served and self.state is ProgressState.REPLICATE and self.next_index == last_index + 1
+        return is_served and self.state is _REPLICATE and self.next_index == last_index + 1
 
     def __repr__(self) -> str:
         return f"<Progress {self.state.value} match={self.match_index} next={self.next_index} sent={self.sent_index}>"
 
 
-def majority_value(reached: list[float], default: float) -> float:
+def majority_value(reached: list[_Number], default: _Number) -> _Number:
     """Returns the highest value that more than half of the voters have reached; `default` if there are no voters.
 
     `reached` has one value per voter. For the times of answers, the result is the moment since which a majority has
@@ -129,7 +225,7 @@ def majority_value(reached: list[float], default: float) -> float:
     return reached[(len(reached) - 1) // 2] if reached else default
 
 
-class Leadership(lead.LeadershipBase):
+class Leadership:
     """A leader's view of its members.
 
     Invariants:
@@ -138,14 +234,31 @@ class Leadership(lead.LeadershipBase):
     3. at most one transfer runs.
     """
 
-    peers: dict[str, Progress]
-
     def __init__(
         self, node_id: str, term: int, log: RaftLog, config: Config, now: float, old_leader: tuple[str, float] | None
     ) -> None:
         """Begins the leadership of `term`. `old_leader` is the previous leader's id and when it was last heard."""
-        window = config.max_inflight, config.max_inflight_bytes
-        super().__init__(node_id, term, log, *window, LATE_NOTICE, now)
+        self._node_id = node_id
+        self._term = term
+        self._log = log
+        self._max_inflight = config.max_inflight
+        self._max_inflight_bytes = config.max_inflight_bytes
+        self.first_index: int = log.last_index + 1
+        """The index of the first entry of this term."""
+        self.newest_change = self.first_index
+        """The newest entry that is not a plain command. Members are notified at once when it is committed."""
+        self.newest_awaited = 0
+        """The newest entry that a member forwarded."""
+        self.notice_at = _NEVER
+        """When to notify members that do not know the commit index."""
+        self.committed_at = now
+        """When the commit index last advanced."""
+        self.peers: dict[str, Progress] = {}
+        """A `Progress` for each member except the leader itself."""
+        self.round = 0
+        """The number of the newest round, which each AppendEntries has."""
+        self.elected_at = now
+        self._rounds: deque[tuple[int, float, int]] = deque()  # the recent rounds; see `enter_round`
         self._config = config
         self._old_leader = old_leader
         self.reads = ReadRounds()
@@ -168,6 +281,95 @@ class Leadership(lead.LeadershipBase):
         """
 
     # ------------------------------------------------------------------ the path of a command
+
+    def has_window(self) -> bool:
+        """Returns whether the window of every streamed member has room for another AppendEntries."""
+        for peer in self.peers.values():
+            if peer.is_streamed and not peer.has_window(self._max_inflight, self._max_inflight_bytes):
+                return False
+        return True
+
+    def replicate(self, entries: Sequence[bytes], commit_index: int) -> AppendEntries:
+        """Appends entries to the log, and returns the AppendEntries that brings them to all streamed members.
+
+        That message has the commit index, so no notice is due any more.
+        """
+        log = self._log
+        prev = log.last_index
+        prev_term = log.last_term
+        terms, lines = extend(log, self._term, entries)
+        nbytes = 0
+        for line in lines:
+            nbytes += len(line)
+        for peer in self.peers.values():
+            if peer.is_streamed:
+                peer.sent(prev, len(lines), nbytes, commit_index)
+        self.notice_at = _NEVER
+        return self.message(prev, prev_term, commit_index, terms, lines)
+
+    def message(
+        self, prev: int, prev_term: int, commit_index: int, terms: tuple[int, ...], lines: tuple[bytes, ...]
+    ) -> AppendEntries:
+        """Returns an AppendEntries of this leader in the current round."""
+        return AppendEntries(self._node_id, self._term, prev, prev_term, commit_index, terms, lines, self.round)
+
+    def record_ack(self, peer: Progress, ack: AppendEntriesAck, now: float) -> None:
+        """Counts what an answer of this term says about a member's log, and when the member was reached."""
+        answered = ack.round
+        has_round = answered is not None
+        covered = peer.sent_index
+        if not has_round and not (peer.echoes_rounds or peer.takes_pieces):
+            # This peer gets one message at a time, so it answers the newest one. Older Valkey servers answer with the
+            # end of their own log, which may differ from ours after that message.
+            covered = peer.newest_end
+            answered = peer.sent_round if peer.unanswered else None
+        peer.answered_link = True
+        peer.unanswered = False
+        peer.heard_at = peer.silent_since = now
+        peer.echoes_rounds = has_round
+        peer.applies_voters = not has_round
+        peer.repl_offset = ack.repl_offset
+        if ack.success:
+            # The peer cannot vouch for what was not sent on this link **(stricter)**
+            peer.acknowledged(min(ack.index, covered))
+        if answered is not None and peer.acked_round < answered <= self.round:
+            # If the round is not known any more, the time of the election and 0 are safe bounds.
+            began_at = self.elected_at
+            told = 0
+            for number, time, commit_index in reversed(self._rounds):
+                if number <= answered:
+                    began_at = time
+                    told = commit_index
+                    break
+            peer.acked_round = answered
+            peer.fresh_at = max(peer.fresh_at, began_at)
+            if peer.state is not _SNAPSHOT:  # its heartbeats tell no commit index
+                peer.knew_commit = peer.told_commit
+                peer.told_commit = max(peer.told_commit, min(told, peer.match_index))
+
+    def maybe_commit(self, voters: Set[str], own_durable: int, commit_index: int, now: float) -> int:
+        """Returns the new commit index. This is Raft's commit rule (figure 3.1, "Leaders", last rule; 3.6.2).
+
+        The result is the highest index that is durable on a majority of `voters`, this node's own disk included, if
+        the entry is of the leader's own term. Otherwise it is `commit_index`, which never falls.
+
+        If the index has advanced, a notice to the members is due. Plain commands may be announced a little later than
+        other entries (PROTOCOL 5.4).
+        """
+        reached = []
+        for voter in voters:
+            peer = self.peers.get(voter)
+            if peer is not None:
+                reached.append(0 if peer.lost_log else peer.match_index)
+            else:
+                reached.append(own_durable if voter == self._node_id else 0)
+        index = majority_value(reached, 0)
+        # the leader appended all entries from `first_index` on in its own term
+        if index <= commit_index or index < self.first_index:
+            return commit_index
+        self.committed_at = now
+        self.notice_at = min(self.notice_at, now + LATE_NOTICE if self.newest_change <= commit_index else now)
+        return index
 
     def on_ack(self, sender: str, ack: AppendEntriesAck, now: float) -> str | None:
         """Takes an answer of this term. Returns a report for the operator, or None."""
@@ -196,7 +398,7 @@ class Leadership(lead.LeadershipBase):
         doubles from the second refusal in a row, but stays within the log. This resends at most as many entries as
         differ.
         """
-        if progress.state is ProgressState.SNAPSHOT:
+        if progress.state is _SNAPSHOT:
             return True
         if hint + 1 < progress.next_index:
             leap = max(progress.next_index - (1 << min(progress.refusals, 62)), self._log.boundary_index + 1)
@@ -218,7 +420,7 @@ class Leadership(lead.LeadershipBase):
     def announce(self, commit_index: int) -> None:
         """Has the next turn notify all members that do not know `commit_index`."""
         self._announced_index = commit_index
-        self.notice_at = float("inf")
+        self.notice_at = _NEVER
 
     def is_steady(self, commit_index: int) -> bool:
         """Returns whether only new commands remain to be sent, and all members that can take them get one message."""
@@ -236,7 +438,7 @@ class Leadership(lead.LeadershipBase):
         return [peer for peer, progress in self.peers.items() if progress.is_streamed]
 
     def _may_send(self, progress: Progress) -> bool:
-        return progress.may_send(self._config.max_inflight, self._config.max_inflight_bytes)
+        return progress.may_send(self._max_inflight, self._max_inflight_bytes)
 
     # ------------------------------------------------------------------ messages of a whole turn
 
@@ -264,7 +466,7 @@ class Leadership(lead.LeadershipBase):
                     self._send(update.send, peer, progress, 0, 0)
                 continue
             progress.hold_index = 0
-            if progress.state is ProgressState.SNAPSHOT:
+            if progress.state is _SNAPSHOT:
                 progress.probe_from(progress.next_index)
             if progress.next_index <= last and self._send_entries(update.send, peer, progress, commit_index):
                 continue
@@ -282,7 +484,7 @@ class Leadership(lead.LeadershipBase):
 
     def _needs_snapshot(self, progress: Progress, last_applied: int) -> bool:
         """Holds back entries, because the next one is compacted away. Returns whether a transfer must be started."""
-        if progress.state is not ProgressState.SNAPSHOT:
+        if progress.state is not _SNAPSHOT:
             progress.need_snapshot()
         if progress.snapshot_index:
             return False
@@ -316,7 +518,7 @@ class Leadership(lead.LeadershipBase):
             message = self.message(prev, log.term_at(prev) if prev else 0, commit_index, terms, lines)
             made = self._messages[prev, with_entries] = message, sum(map(len, lines))
         message, nbytes = made
-        if progress.state is ProgressState.PROBE and nbytes > _MAX_PROBE_BYTES:
+        if progress.state is _PROBE and nbytes > _MAX_PROBE_BYTES:
             self._send(sends, peer, progress, prev, commit_index)
             return
         sends.append(Send(peer, message))
@@ -325,6 +527,16 @@ class Leadership(lead.LeadershipBase):
         progress.sent(prev, len(message.lines), nbytes, commit_index)
 
     # ------------------------------------------------------------------ rounds
+
+    def enter_round(self, number: int, now: float, commit_index: int, oldest: float) -> None:
+        """Gives later messages this round number. Remembers when the round began, and the commit index at that time.
+
+        Forgets all rounds from before `oldest`.
+        """
+        self.round = number
+        self._rounds.append((number, now, commit_index))
+        while self._rounds[0][1] < oldest:
+            self._rounds.popleft()
 
     def begin_round(self, number: int, now: float, commit_index: int) -> None:
         """Numbers the next AppendEntries with `number`, and has the next turn send one to every member."""
@@ -449,7 +661,7 @@ class Leadership(lead.LeadershipBase):
     def on_snapshot_began(self, peer: str, last_included_index: int) -> None:
         """Records that a snapshot transfer to `peer` runs, so that the entries after the snapshot stay in the log."""
         progress = self.peers.get(peer)
-        if progress is not None and progress.state is ProgressState.SNAPSHOT:
+        if progress is not None and progress.state is _SNAPSHOT:
             progress.snapshot_index = progress.hold_index = last_included_index
 
     def min_needed_index(self, now: float) -> int:
@@ -496,3 +708,12 @@ class Leadership(lead.LeadershipBase):
         """Resumes normal leadership if the transfer has passed its deadline."""
         if self._transfer is not None and now >= self._transfer[1]:
             self._transfer = None
+
+
+def extend(log: RaftLog, term: int, entries: Sequence[bytes]) -> tuple[tuple[int, ...], tuple[bytes, ...]]:
+    """Appends entries of a leader to its log. Returns their terms and lines."""
+    prefix = b"%d " % term
+    terms = (term,) * len(entries)
+    lines = tuple([prefix + entry for entry in entries])
+    log.extend(terms, lines)
+    return terms, lines

@@ -6,10 +6,13 @@ from raftfast.core.origin import Identity, Origin, PeerNames
 from raftfast.core.phase import Phase
 
 from .client import FeedClient
+from .leader_path import LeaderPath
 from .member import Member
-from .steady import ClientPath, FollowerPath, LeaderPath, Path, PathOrders, steady_path
+from .path_orders import NO_ORDERS, PathOrders
+from .steady import ClientPath, FollowerPath, Path, steady_path
 
 __all__ = [
+    "NO_ORDERS",
     "Capture",
     "ClientPath",
     "DataPlane",

@@ -16,12 +16,13 @@ from raftfast.core.context import Context
 from raftfast.core.membership.lifecycle import Lifecycle
 from raftfast.core.membership.peers import Peers
 from raftfast.core.metadata.entries import Level, Stamp, parse_entry
-from raftfast.core.metadata.sessions import CLOSING, CLOSING_LEVEL, Duplicate, EntryStatus
+from raftfast.core.metadata.session_table import CLOSING, Duplicate, EntryStatus
 from raftfast.core.replication.cluster_changes import PendingChanges
 from raftfast.core.replication.proposals import Proposals
 from raftfast.core.replication.read_barriers import Barriers
 from raftfast.errors import EntryError, InvariantViolation, UnknownOutcome
 from raftfast.hot import batch as hot_batch
+from raftfast.version import since
 
 __all__ = ["Applier"]
 
@@ -111,7 +112,7 @@ class Applier:
                 sessions.open(client_id, index, context.state.level)
                 proposals.complete(key, None, None)
                 continue
-            if sequence == CLOSING and context.state.level >= CLOSING_LEVEL:
+            if sequence == CLOSING and context.state.level >= since.CLOSED_SESSIONS:
                 sessions.close(client_id or "")
                 proposals.complete(key, None, None)
                 continue
@@ -144,7 +145,7 @@ class Applier:
         """Answers the caller of a batch that was applied before, or that no open session covers (PROTOCOL 6.3)."""
         if isinstance(known, Duplicate):
             self._proposals.complete_duplicate(key, known)
-        elif is_session_over and self._context.state.level >= CLOSING_LEVEL:
+        elif is_session_over and self._context.state.level >= since.CLOSED_SESSIONS:
             self._proposals.on_session_over(key)
         else:
             self._proposals.complete(key, None, UnknownOutcome("the session was closed meanwhile"))

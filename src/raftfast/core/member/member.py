@@ -27,7 +27,8 @@ from raftfast.core.membership.peers import Peers
 from raftfast.core.membership.roles import Roles
 from raftfast.core.membership.shortage import SPACE_NOTICE, Shortage
 from raftfast.core.metadata.entries import Entry, NodeForget, carries_commands
-from raftfast.core.metadata.sessions import Sessions, stamped_id
+from raftfast.core.metadata.session_table import stamped_id
+from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.state import ClusterState
 from raftfast.core.older_clients import OLDER_CLIENTS
 from raftfast.core.orders import Orders, SnapshotName, StoreJob

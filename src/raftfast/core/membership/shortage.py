@@ -11,7 +11,7 @@ from collections.abc import Callable
 from enum import IntEnum
 
 from raftfast.core.context import Context
-from raftfast.core.metadata.sessions import CLOSING
+from raftfast.core.metadata.session_table import CLOSING
 from raftfast.core.replication.links import Links
 from raftfast.core.replication.proposals import Proposals
 from raftfast.core.severity import WARNING

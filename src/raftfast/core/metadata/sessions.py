@@ -1,46 +1,22 @@
-"""The session table, which makes commands take effect exactly once.
+"""The session table as snapshots store it: its copies, and its bytes. `session_table.py` has its rules.
 
-It records which entries of each client were applied and what their commands returned. Only applied entries change it,
-in the order of the log, so it is equal on every member (PROTOCOL 6.3). Sessions are not closed by time, and this file
-does not know what a command does.
+This file is not compiled, because another thread encodes large tables, and compiled code would keep the GIL meanwhile.
 """
 
 from __future__ import annotations
 
-import enum
 import re
-from collections import OrderedDict
-from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Final
 
 from raftfast.config import Config
 from raftfast.errors import InvariantViolation, SnapshotError
-from raftfast.hot import batch as hot_batch
 
-__all__ = [
-    "CLOSING",
-    "CLOSING_LEVEL",
-    "Duplicate",
-    "EntryStatus",
-    "Sessions",
-    "revision_in",
-    "stamped_id",
-    "with_revision",
-]
+from .session_table import MAX_WINDOW, SessionRecord, SessionTable
 
-SessionRecord = hot_batch.SessionRecord
+__all__ = ["Sessions", "revision_in", "with_revision"]
+
 
 _MAX_U64: Final = (1 << 64) - 1
-_MAX_WINDOW: Final = 1 << 20
-
-CLOSING: Final = _MAX_U64
-"""The sequence number of the entry that closes a session."""
-
-CLOSING_LEVEL: Final = 3
-"""The level from which entries can close sessions, and `Sessions.floor` keeps them closed."""
-
-_STAMP_DIGITS: Final = 16
 _ROW = re.compile(
     rb"([0-9a-f]{40}) (0|[1-9][0-9]{0,19}) (0|[1-9][0-9]{0,19}) ([1-9a-f][0-9a-f]{0,262143}) (0|[1-9][0-9]{0,6})"
 )
@@ -48,17 +24,6 @@ _RESULT = re.compile(rb"(0|[1-9][0-9]{0,19}) (-|0|[1-9][0-9]{0,19})")
 _HEAD = re.compile(rb"v3 (0|[1-9][0-9]{0,19}) (0|[1-9][0-9]{0,8}) (0|[1-9][0-9]{0,8})(?: ([1-9][0-9]{0,19}))?")
 _CLOSED = re.compile(rb"[0-9a-f]{40}")
 _MAX_ROW_BYTES: Final = 1 << 19
-
-
-def stamped_id(random_id: str, commit_index: int) -> str:
-    """Returns the id for a new session. It begins with the last index that its process knows to be committed."""
-    return f"{commit_index:0{_STAMP_DIGITS}x}{random_id[_STAMP_DIGITS:]}"
-
-
-def _stamp_of(client_id: str, index: int) -> int:
-    """Returns the stamp in the id of the entry at `index`. The random ids of older releases count as 0."""
-    stamp = int(client_id[:_STAMP_DIGITS], 16)
-    return stamp if stamp < index else 0
 
 
 def revision_in(table: bytes) -> int:
@@ -72,191 +37,21 @@ def with_revision(table: bytes, revision: int) -> bytes:
     return b"%b%d%b" % (table[: head.start(1)], revision, table[head.end(1) :])
 
 
-class EntryStatus(enum.Enum):
-    """The status of an entry that the table has not recorded as applied."""
+class Sessions(SessionTable):
+    """A session table that can be copied, encoded and decoded."""
 
-    FRESH = "fresh"
-    """The entry must be applied now."""
-    TOO_OLD = "too old"
-    """The entry is below the window: the table no longer knows whether it was applied, so it is not applied again."""
-    NOT_OPEN = "not open"
-    """The client has no open session, so none of its entries are applied."""
-
-
-@dataclass(frozen=True, slots=True)
-class Duplicate:
-    """The entry was applied before.
-
-    If `kept` is true, `result` is what its commands returned, packed. Otherwise the result is no longer available.
-    """
-
-    result: bytes | None
-    kept: bool
-
-
-_ALREADY_OPEN: Final = Duplicate(None, kept=True)
-_RESULT_DROPPED: Final = Duplicate(None, kept=False)
-
-
-class Sessions(hot_batch.SessionTable):
-    """The open sessions, ordered by their last entry in the log, oldest first.
-
-    A session remembers the last `window` sequence numbers. Its stored results take at most `result_bytes`. At most
-    `max_sessions` sessions are open. All three limits must be the same on every member.
-
-    Invariants:
-    1. `last_index` grows from the first session to the last;
-    2. there are at most `max_sessions` sessions;
-    3. each session's `applied` has bit 0, and no bit at or above `window` or below sequence 0;
-    4. only applied sequences have a stored result, and a session's results fit in `result_bytes`;
-    5. at most `max_sessions` closed sessions are remembered, and none of them is open.
-    """
-
-    __slots__ = ("_closed", "_max_sessions", "floor")
-
-    def __init__(self, window: int = 1024, result_bytes: int = 1 << 20, max_sessions: int = 10_000) -> None:
-        if not 1 <= window <= _MAX_WINDOW or result_bytes < 0 or max_sessions < 1:
-            raise ValueError(
-                f"invalid session limits: {max_sessions} sessions, window {window}, {result_bytes} result bytes"
-            )
-        super().__init__(window, result_bytes)
-        self._max_sessions = max_sessions
-        self._closed: OrderedDict[str, None] = OrderedDict()
-        self.floor = 0
-        """No session is opened whose id has a lower stamp. From level 3 it is above the stamps of all closed ones."""
+    __slots__ = ()
 
     @classmethod
     def of(cls, config: Config) -> Sessions:
         """Returns an empty table with the limits of `config`."""
         return cls(config.session_window, config.session_result_bytes, config.max_sessions)
 
-    @property
-    def has_applied_commands(self) -> bool:
-        """Whether a command was ever applied, or a session opened for one."""
-        return self.revision > 0 or len(self._sessions) > 0 or self.floor > 0
-
-    def __len__(self) -> int:
-        return len(self._sessions)
-
-    def __contains__(self, client_id: object) -> bool:
-        return client_id in self._sessions
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._sessions)
-
     def __eq__(self, other: object) -> bool:
         """Returns whether both tables hold the same sessions in the same order. The limits are not compared."""
         return self.encode() == other.encode() if isinstance(other, Sessions) else NotImplemented
 
     __hash__ = None  # type: ignore[assignment]
-
-    def revision_after(self, index: int) -> int:
-        """Returns the revision of the state after `index`, the last applied entry. Later commands get greater
-        numbers."""
-        return max(self.revision, index)
-
-    def status_of(self, client_id: str, sequence: int) -> EntryStatus | Duplicate:
-        """Returns what is known of an entry, without changing anything. Sequence 0 is the opening of the session."""
-        session = self._sessions.get(client_id)
-        if sequence == 0:
-            return EntryStatus.FRESH if session is None else _ALREADY_OPEN
-        if session is None:
-            return EntryStatus.NOT_OPEN
-        age = session.greatest - sequence
-        if age < 0:
-            return EntryStatus.FRESH
-        if age >= self._window:
-            return EntryStatus.TOO_OLD
-        if not session.applied >> age & 1:
-            return EntryStatus.FRESH
-        return Duplicate(session.results[sequence], kept=True) if sequence in session.results else _RESULT_DROPPED
-
-    def skip_reason(self, client_id: str, sequence: int) -> EntryStatus | Duplicate | None:
-        known = self.status_of(client_id, sequence)
-        return None if known is EntryStatus.FRESH else known
-
-    def last_index(self, client_id: str) -> int | None:
-        """Returns the index of a session's last entry, or None if the session is not open."""
-        session = self._sessions.get(client_id)
-        return None if session is None else session.last_index
-
-    def is_closed_for_good(self, client_id: str, index: int) -> bool:
-        """Returns whether a session is not open, and can't be opened by an entry at `index` or later."""
-        if client_id in self._sessions:
-            return False
-        return client_id in self._closed or (self.floor > 0 and _stamp_of(client_id, index) < self.floor)
-
-    def open(self, client_id: str, index: int, level: int = 1) -> bool:
-        """Applies `<client-id>:0` and returns whether it opened a session. If there are too many then, the oldest is
-        closed.
-
-        A closed session is not opened again: the entry may be a copy of the original opening, and commands that were
-        already applied would then be applied again. Below level 3, the table remembers as many closed sessions as may
-        be open.
-        """
-        if client_id in self._sessions:
-            self.touch(client_id, index)
-            return False
-        if level >= CLOSING_LEVEL and self._closed:
-            self._closed.clear()
-            self.floor = index
-        if self.is_closed_for_good(client_id, index):
-            return False
-        self._sessions[client_id] = SessionRecord(index)
-        if len(self._sessions) > self._max_sessions and level >= CLOSING_LEVEL:
-            self.close(next(iter(self._sessions)))
-        elif len(self._sessions) > self._max_sessions:
-            self._close_oldest()
-        return True
-
-    def close(self, client_id: str) -> None:
-        """Closes a session for good, if it is open. Needs level 3."""
-        session = self._sessions.pop(client_id, None)
-        if session is not None:
-            self.floor = max(self.floor, _stamp_of(client_id, session.last_index) + 1)
-
-    def _close_oldest(self) -> None:
-        self._closed[self._sessions.popitem(last=False)[0]] = None
-        if len(self._closed) > self._max_sessions:
-            self._closed.popitem(last=False)
-
-    def touch(self, client_id: str, index: int) -> None:
-        """Marks the client's session as used by the entry at `index`, which applies nothing. Ignores unknown
-        clients."""
-        session = self._sessions.get(client_id)
-        if session is not None:
-            session.last_index = index
-            self._sessions.move_to_end(client_id)
-
-    def mark(self, session: SessionRecord, client_id: str, sequence: int) -> None:
-        ahead = sequence - session.greatest
-        if ahead > 0:
-            self._advance(session, ahead)
-        elif -ahead >= self._window or session.applied >> -ahead & 1:
-            raise ValueError(f"entry {client_id}:{sequence} is not fresh")
-        else:
-            session.applied |= 1 << -ahead
-
-    def _advance(self, session: SessionRecord, ahead: int) -> None:
-        """Moves the window up by `ahead` and drops the results that leave it."""
-        window = self._window
-        results = session.results
-        if ahead >= window:
-            session.applied = 1
-            results.clear()
-            session.result_bytes = 0
-        else:
-            session.applied = (session.applied << ahead | 1) & self._mask
-            floor = session.greatest - window
-            for sequence in range(floor + 1, floor + ahead + 1):
-                session.result_bytes -= len(results.pop(sequence, None) or b"")
-        session.greatest += ahead
-
-    def evict_results(self, session: SessionRecord) -> None:
-        results = session.results
-        while session.result_bytes > self._max_result_bytes:
-            oldest = next(iter(results))
-            session.result_bytes -= len(results.pop(oldest) or b"")
 
     def copy_without_results(self) -> Sessions:
         """Returns a table that opens and closes the same sessions as this one, but knows nothing of their commands."""
@@ -349,7 +144,7 @@ class Sessions(hot_batch.SessionTable):
         for sequence, result in list(session.results.items()):
             if session.greatest - sequence >= self._window or len(result or b"") > self._max_result_bytes:
                 session.result_bytes -= len(session.results.pop(sequence) or b"")
-        self.evict_results(session)
+        self._evict_results(session)
 
     def verify(self) -> None:
         """Raises InvariantViolation for the first numbered invariant that is broken. Tests call it."""
@@ -414,7 +209,7 @@ def _read_session(cursor: _Cursor) -> tuple[str, SessionRecord]:
     session = SessionRecord(last_index)
     session.greatest = greatest
     session.applied = int(row[4], 16)
-    if not session.applied & 1 or session.applied.bit_length() > min(session.greatest + 1, _MAX_WINDOW):
+    if not session.applied & 1 or session.applied.bit_length() > min(session.greatest + 1, MAX_WINDOW):
         raise SnapshotError(f"session {client_id} has an invalid set of applied sequences")
     for _ in range(int(row[5])):
         match = cursor.line(_RESULT)

@@ -12,11 +12,14 @@ from functools import cache
 from typing import Any
 
 from raftfast.config import Config
-from raftfast.core.metadata.sessions import CLOSING, Duplicate, EntryStatus, Sessions
+from raftfast.core.metadata.session_table import CLOSING, Duplicate, EntryStatus
+from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.orders import Answer
 from raftfast.errors import Busy, Dropped, Expired, RaftError, Rejected, StorageError, UnknownOutcome
 from raftfast.hot import batch as hot_batch
 from raftfast.messages import Reject
+
+from .pending import ClientSession, PendingProposals, Proposal
 
 __all__ = ["NO_SPACE", "ClientSession", "Proposal", "Proposals", "SessionOver"]
 
@@ -25,10 +28,6 @@ _MAX_ENTRY_BYTES = (1 << 20) - 128
 
 NO_SPACE = "the leader refused the proposal: its disk is nearly full, or those of too many voters are"
 """The text of the error after a REJECT with the reason `full`."""
-
-
-ClientSession = hot_batch.ClientSession
-Proposal = hot_batch.Proposal
 
 
 class SessionOver(UnknownOutcome):
@@ -79,9 +78,7 @@ class Proposals:
             min(_MAX_ENTRY_BYTES, config.max_append_bytes - 128),
         )
         self.intake.is_held = True
-        self.pending = hot_batch.PendingProposals(
-            self.intake, answer, config.session_window, lambda: config.proposal_timeout
-        )
+        self.pending = PendingProposals(self.intake, answer, config.session_window, lambda: config.proposal_timeout)
 
     @property
     def has_unsent(self) -> bool:

@@ -1,12 +1,16 @@
-"""Tests of the proposals in the `batch` module, with both twins."""
+"""The proposals of a node, from their numbers to their answers."""
 
 from __future__ import annotations
 
 import random
-from types import ModuleType
 from typing import Any
 
 import pytest
+
+from raftfast.core.histogram import BOUNDS, Histogram
+from raftfast.core.metadata.session_table import Duplicate, EntryStatus, SessionTable
+from raftfast.core.replication.pending import ClientSession, PendingProposals, Proposal
+from raftfast.hot import batch
 
 ID = "a" * 40
 
@@ -16,8 +20,8 @@ def state_of(proposal: Any) -> tuple[Any, ...]:
     return tuple(getattr(proposal, name) for name in names)
 
 
-def test_batch_becomes_a_proposal_with_the_next_sequence_number(batch: ModuleType) -> None:
-    client = batch.ClientSession(ID)
+def test_batch_becomes_a_proposal_with_the_next_sequence_number() -> None:
+    client = ClientSession(ID)
     client.take_sequence()
     made = batch.Batch()
     made.add(None, [b"x", b"yy"], 19)
@@ -30,25 +34,25 @@ def test_batch_becomes_a_proposal_with_the_next_sequence_number(batch: ModuleTyp
     assert client.outstanding == {1, 2}
 
 
-def test_proposal_of_a_single_entry_counts_as_one_command(batch: ModuleType) -> None:
+def test_proposal_of_a_single_entry_counts_as_one_command() -> None:
     token = object()
-    proposal = batch.Proposal(b"key", b"NOOP of some bytes", token, 4.0)
+    proposal = Proposal(b"key", b"NOOP of some bytes", token, 4.0)
     assert state_of(proposal) == (b"key", b"NOOP of some bytes", 4.0, 18, 1, 0, 0.0, 0, 0)
     assert proposal.token is token
     assert proposal.client is None
 
 
-def pending_of(batch: ModuleType, window: int = 4) -> tuple[Any, Any, list[Any]]:
+def pending_of(window: int = 4) -> tuple[Any, Any, list[Any]]:
     """Returns a table, its intake, and the answers that it gives."""
     answers: list[Any] = []
     intake = batch.Intake(lambda *size: None, 100, 1 << 20, 1 << 20)
-    return batch.PendingProposals(intake, answers.append, window, lambda: 5.0), intake, answers
+    return PendingProposals(intake, answers.append, window, lambda: 5.0), intake, answers
 
 
-def test_pending_proposals_keep_their_order(batch: ModuleType) -> None:
+def test_pending_proposals_keep_their_order() -> None:
     """A list of proposals is the model."""
     rng = random.Random(5)
-    table, intake, _ = pending_of(batch)
+    table, intake, _ = pending_of()
     model: list[Any] = []
     for number in range(500):
         if model and rng.random() < 0.45:
@@ -58,7 +62,7 @@ def test_pending_proposals_keep_their_order(batch: ModuleType) -> None:
             with pytest.raises(KeyError):
                 table.end(gone)
         else:
-            model.append(batch.Proposal(b"%d" % rng.randrange(5), b"%d" % number, None, 0.0))
+            model.append(Proposal(b"%d" % rng.randrange(5), b"%d" % number, None, 0.0))
             table.add(model[-1])
             intake.count += 1
             intake.nbytes += model[-1].nbytes
@@ -68,13 +72,13 @@ def test_pending_proposals_keep_their_order(batch: ModuleType) -> None:
             assert list(table.with_key(key)) == [each for each in model if each.key == key]
 
 
-def test_waiting_commands_are_proposed_while_a_client_has_room(batch: ModuleType) -> None:
-    table, intake, answers = pending_of(batch, window=2)
+def test_waiting_commands_are_proposed_while_a_client_has_room() -> None:
+    table, intake, answers = pending_of(window=2)
     futures = [object(), object()]
     assert table.take_next(7, 1.0) is None
     intake.submit(b"x", futures[0])
     assert table.take_next(7, 1.0) is None  # there is no client
-    client = batch.ClientSession(ID)
+    client = ClientSession(ID)
     table.clients.append(client)
     assert table.take_next(7, 1.0) == b"APP " + client.key(1) + b" x"
     (proposal,) = table
@@ -93,34 +97,17 @@ def test_waiting_commands_are_proposed_while_a_client_has_room(batch: ModuleType
     assert table.times.seconds == pytest.approx(0.003)
 
 
-def test_a_time_counts_in_the_first_bucket_that_holds_it(batch: ModuleType) -> None:
-    histogram = batch.Histogram()
+def test_a_time_counts_in_the_first_bucket_that_holds_it() -> None:
+    histogram = Histogram()
     for seconds in (0.0, 0.0001, 0.00011, 10.0, 11.0):
         histogram.add(seconds)
-    assert histogram.counts == [2, 1, *[0] * (len(batch.BOUNDS) - 3), 1, 1]
+    assert histogram.counts == [2, 1, *[0] * (len(BOUNDS) - 3), 1, 1]
     assert histogram.seconds == pytest.approx(21.00021)
 
 
-def table_of(batch: ModuleType, window: int, result_bytes: int) -> Any:
-    """Returns a session table that refuses every entry which is not the next one of an open session."""
-
-    class Table(batch.SessionTable):  # type: ignore[misc, name-defined]
-        def skip_reason(self, client_id: str, sequence: int) -> Any:
-            return client_id, sequence
-
-        def mark(self, session: Any, client_id: str, sequence: int) -> None:
-            raise ValueError(sequence)
-
-        def evict_results(self, session: Any) -> None:
-            session.result_bytes = 0
-
-    table = Table(window, result_bytes)
-    table._sessions[ID] = batch.SessionRecord(1)
-    return table
-
-
-def test_the_next_entry_of_a_session_is_applied_and_recorded(batch: ModuleType) -> None:
-    table, applied = table_of(batch, 2, 20), list[Any]()
+def test_the_next_entry_of_a_session_is_applied_and_recorded() -> None:
+    table, applied = SessionTable(2, 20), list[Any]()
+    table.open(ID, 1)
 
     def apply(number: int, command: bytes) -> bytes | None:
         applied.append((number, command))
@@ -131,8 +118,8 @@ def test_the_next_entry_of_a_session_is_applied_and_recorded(batch: ModuleType) 
     session.shared = True
     assert table.apply(apply, ID, 1, 5, [b"x", b"yy"]) == [b"x", b"yy"]
     assert table.apply(apply, None, 0, 6, [b""]) == [None]
-    assert table.apply(apply, ID, 3, 7, [b"z"]) == (ID, 3)
-    assert table.apply(apply, "b" * 40, 1, 7, [b"z"]) == ("b" * 40, 1)
+    assert isinstance(table.apply(apply, ID, 1, 7, [b"z"]), Duplicate)
+    assert table.apply(apply, "b" * 40, 1, 7, [b"z"]) is EntryStatus.NOT_OPEN
     assert applied == [(5, b"x"), (6, b"yy"), (7, b"")]
     assert (shared, session.shared, session.result_bytes) == ({}, False, 11)
     for sequence in (2, 3):
@@ -141,7 +128,7 @@ def test_the_next_entry_of_a_session_is_applied_and_recorded(batch: ModuleType) 
     assert (session.greatest, session.last_index, table.revision) == (3, 13, 13)
     table.apply(apply, ID, 4, 14, [b"x" * 30])
     assert session.results == {3: None}
-    with pytest.raises(ValueError, match="6"):
-        table.record(ID, 6, 15, None)
+    with pytest.raises(ValueError, match="4"):
+        table.record(ID, 4, 15, None)
     with pytest.raises(ValueError, match="not fresh"):
         table.record("b" * 40, 1, 15, None)

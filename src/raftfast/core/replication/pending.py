@@ -1,168 +1,132 @@
-# The proposals of a node and the sessions that number them. Included by batch_c.pyx.
+# cython: annotation_typing=False, auto_pickle=False, binding=False
+"""The entries of this node whose outcome is open, and the sessions that number them (PROTOCOL 6.3).
+
+A proposal is an entry with its identity. `proposals.py` decides when it is sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from raftfast.core.histogram import Histogram
+from raftfast.hot import batch as hot_batch
+
+__all__ = ["ClientSession", "PendingProposals", "Proposal"]
 
 
-@cython.final
-cdef class ClientSession:
+class ClientSession:
     """A session of this process: its client id and the sequence numbers that are outstanding (PROTOCOL 6.3).
 
     The span from the oldest outstanding number to the next one never exceeds the window, so none of our entries can
     fall below it.
     """
 
-    cdef readonly str client_id
-    cdef readonly uint64_t next_sequence
-    cdef readonly set outstanding
-    cdef uint64_t _oldest  # a lower bound of the outstanding numbers
-    cdef bytes _name
-
-    def __init__(self, str client_id not None):
+    def __init__(self, client_id: str) -> None:
         self.client_id = client_id
         self.next_sequence = 1
-        self.outstanding = set()
-        self._oldest = 1
+        self.outstanding: set[int] = set()
+        self._oldest = 1  # a lower bound of the outstanding numbers
         self._name = client_id.encode()
 
-    def has_window(self, uint64_t window):
+    def has_window(self, window: int) -> bool:
         """Returns whether one more entry may be outstanding. The cost is constant on average."""
         while self._oldest < self.next_sequence and self._oldest not in self.outstanding:
             self._oldest += 1
         return self.next_sequence - self._oldest < window
 
-    def take_sequence(self):
+    def take_sequence(self) -> int:
         """Returns the next number and marks it as outstanding."""
-        cdef object sequence = self.next_sequence
+        sequence = self.next_sequence
         self.next_sequence += 1
         self.outstanding.add(sequence)
         return sequence
 
-    def done(self, sequence):
+    def done(self, sequence: int) -> None:
         """Records that the entry with this number was answered or given up."""
         self.outstanding.discard(sequence)
 
-    def key(self, sequence):
+    def key(self, sequence: int) -> bytes:
         """Returns the key of this client's entry with that number."""
         return b"%b:%d" % (self._name, sequence)
 
-    def propose(self, Batch batch not None, now, deadline):
+    def propose(self, batch: hot_batch.Batch, now: float, deadline: float) -> Proposal:
         """Returns the proposal of a batch, under the next number. That freezes the bytes of the batch."""
-        cdef Proposal proposal = Proposal.__new__(Proposal)
-        proposal.sequence = self.take_sequence()
-        proposal.key = self.key(proposal.sequence)
-        proposal.entry = batch.entry(proposal.key)
-        proposal.token = batch
-        proposal.deadline = deadline
+        sequence = self.take_sequence()
+        key = self.key(sequence)
+        proposal = Proposal(key, batch.entry(key), batch, deadline)
         proposal.nbytes = batch.nbytes
         proposal.count = batch.count
         proposal.client = self
+        proposal.sequence = sequence
         proposal.taken_at = now
-        proposal.is_open = True
         return proposal
 
 
-@cython.final
-@cython.freelist(64)
-cdef class Proposal:
+class Proposal:
     """One entry of this node. It is frozen: a repeated send carries the same bytes."""
 
-    cdef readonly bytes key
-    cdef readonly bytes entry
-    cdef readonly object token
-    cdef readonly double deadline
-    cdef readonly Py_ssize_t nbytes
-    cdef readonly Py_ssize_t count
-    cdef public ClientSession client
-    cdef readonly uint64_t sequence
-    cdef readonly double taken_at
-    cdef public uint64_t sent_term
-    cdef public uint64_t sent_count
-    cdef readonly bint is_open
-
-    def __init__(self, bytes key not None, bytes entry not None, token, double deadline):
+    def __init__(self, key: bytes, entry: bytes, token: Any, deadline: float) -> None:
         self.key = key
+        """Identifies the entry: client and sequence, or the bytes of a cluster entry, which may be applied twice."""
         self.entry = entry
         self.token = token
+        """The waiting caller; None if there is none."""
         self.deadline = deadline
-        self.nbytes = PyBytes_GET_SIZE(entry)
+        self.nbytes = len(entry)
         self.count = 1
+        """The number of commands, as `max_pending` counts them."""
+        self.client: ClientSession | None = None
+        """The session of this process that `sequence` belongs to; None for a user's session or a cluster entry."""
+        self.sequence = 0
+        self.taken_at = 0.0
+        """When a batch of commands became this proposal; 0 for others."""
+        self.sent_term = 0
+        """The term in which the entry was last sent; 0 if it was never sent."""
+        self.sent_count = 0
         self.is_open = True
+        """Whether the outcome is still open."""
 
 
-cdef enum:
-    MAX_BOUNDS = 32
-
-cdef double[MAX_BOUNDS] _bounds
-cdef int _bound_count = len(BOUNDS)
-for _at, _bound in enumerate(BOUNDS):
-    _bounds[_at] = _bound
-
-
-@cython.final
-cdef class Histogram:
-    """The number of times in each bucket, and the sum of all times. It tells `metrics` how long something took."""
-
-    cdef uint64_t[MAX_BOUNDS + 1] _counts
-    cdef readonly double seconds
-
-    @property
-    def counts(self):
-        return [self._counts[at] for at in range(_bound_count + 1)]
-
-    def add(self, double seconds):
-        """Counts one time."""
-        cdef int at = 0
-        while at < _bound_count and _bounds[at] < seconds:
-            at += 1
-        self._counts[at] += 1
-        self.seconds += seconds
-
-
-@cython.final
-cdef class PendingProposals:
+class PendingProposals:
     """The proposals whose outcome is open, in the order in which they were made. Several may have the same key."""
 
-    cdef public list clients
-    cdef readonly Histogram times
-    cdef Intake _intake
-    cdef object _answer
-    cdef uint64_t _window
-    cdef object _timeout
-    cdef dict _open
-    cdef dict _by_key
-
-    def __init__(self, Intake intake not None, answer, uint64_t window, timeout):
+    def __init__(
+        self,
+        intake: hot_batch.Intake,
+        answer: Callable[[tuple[Any, Any, None]], object],
+        window: int,
+        timeout: Callable[[], float],
+    ):
         """`answer` gets (token, result, None) for each proposal that succeeds.
 
         `window` limits the span of a client's outstanding numbers. A new proposal expires after `timeout()` seconds.
         """
-        self.clients = []
+        self.clients: list[ClientSession] = []
+        """The open sessions of this process."""
         self.times = Histogram()
+        """How long batches of commands took until they were committed."""
         self._intake = intake
         self._answer = answer
         self._window = window
         self._timeout = timeout
-        self._open = {}
-        self._by_key = {}
+        self._open: dict[Proposal, None] = {}
+        self._by_key: dict[bytes, list[Proposal]] = {}
 
-    def __iter__(self):
+    def __iter__(self) -> Iterator[Proposal]:
         return iter(self._open)
 
-    def add(self, Proposal proposal not None):
+    def add(self, proposal: Proposal) -> None:
         """Adds an open proposal."""
-        cdef list same = self._by_key.get(proposal.key)
         self._open[proposal] = None
-        if same is None:
-            self._by_key[proposal.key] = [proposal]
-        else:
-            same.append(proposal)
+        self._by_key.setdefault(proposal.key, []).append(proposal)
 
-    def take_next(self, term, double now):
+    def take_next(self, term: int, now: float) -> bytes | None:
         """Returns the entry of all waiting commands, as sent in `term`.
 
         Returns None, and changes nothing, if they need several entries or another client.
         """
-        cdef ClientSession client
-        cdef Proposal proposal
-        if len(self._intake._batches) != 1 or not self.clients:
+        if len(self._intake) != 1 or not self.clients:
             return None
         client = self.clients[0]
         if not client.has_window(self._window):
@@ -173,9 +137,8 @@ cdef class PendingProposals:
         self.add(proposal)
         return proposal.entry
 
-    def end(self, Proposal proposal not None):
+    def end(self, proposal: Proposal) -> None:
         """Ends a proposal, because its outcome is known. Raises KeyError if it is not in the table."""
-        cdef list same
         del self._open[proposal]
         same = self._by_key[proposal.key]
         same.remove(proposal)
@@ -187,10 +150,9 @@ cdef class PendingProposals:
         if proposal.client is not None:
             proposal.client.done(proposal.sequence)
 
-    def succeed(self, bytes key not None, result, double now):
+    def succeed(self, key: bytes, result: Any, now: float) -> None:
         """Ends the oldest proposal under `key` and answers its caller. Ignores keys of other nodes."""
-        cdef Proposal proposal
-        cdef list same = self._by_key.get(key)
+        same = self._by_key.get(key)
         if same is None:
             return
         proposal = same[0]
@@ -200,6 +162,6 @@ cdef class PendingProposals:
         if proposal.token is not None:
             self._answer((proposal.token, result, None))
 
-    def with_key(self, bytes key not None):
+    def with_key(self, key: bytes) -> Sequence[Proposal]:
         """Returns the proposals with this key, the oldest first."""
         return self._by_key.get(key, ())

@@ -1,0 +1,22 @@
+# The C types of leader_path.py. Each attribute must be listed here.
+
+cimport cython
+
+from raftfast.core.consensus.durability cimport Durability
+from raftfast.core.consensus.leading cimport Leadership, Progress
+from raftfast.core.replication.pending cimport PendingProposals
+
+
+cdef class LeaderPath:
+    cdef public object has_round, valid_until
+    cdef object _member, _raft, _term, _voters, _streamed, _voting, _needed, _may_begin_round
+    cdef dict _answering, _proposing
+    cdef Leadership _leadership
+    cdef Durability _writes
+    cdef PendingProposals _pending
+
+    @cython.locals(sends=list, waits=dict)
+    cdef append(self, entries, now)
+    @cython.locals(waits=dict, peer=Progress)
+    cpdef on_message(self, link, message, now)
+    cdef _commit(self, now)

@@ -1,0 +1,299 @@
+# cython: annotation_typing=False, auto_pickle=False, binding=False
+"""The session table, which makes commands take effect exactly once.
+
+It records which entries of each client were applied and what their commands returned. Only applied entries change it,
+in the order of the log, so it is equal on every member (PROTOCOL 6.3). Sessions are not closed by time, and this file
+does not know what a command does.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from raftfast.hot import batch as hot_batch
+from raftfast.version import since
+
+__all__ = ["CLOSING", "MAX_WINDOW", "Duplicate", "EntryStatus", "SessionRecord", "SessionTable", "stamped_id"]
+
+MAX_WINDOW: Final = 1 << 20
+
+CLOSING: Final = (1 << 64) - 1
+"""The sequence number of the entry that closes a session."""
+
+_STAMP_DIGITS: Final = 16
+
+_run = hot_batch.run
+_pack_results = hot_batch.pack_results
+
+
+def stamped_id(random_id: str, commit_index: int) -> str:
+    """Returns the id for a new session. It begins with the last index that its process knows to be committed."""
+    return f"{commit_index:0{_STAMP_DIGITS}x}{random_id[_STAMP_DIGITS:]}"
+
+
+def _stamp_of(client_id: str, index: int) -> int:
+    """Returns the stamp in the id of the entry at `index`. The random ids of older releases count as 0."""
+    stamp = int(client_id[:_STAMP_DIGITS], 16)
+    return stamp if stamp < index else 0
+
+
+class EntryStatus(enum.Enum):
+    """The status of an entry that the table has not recorded as applied."""
+
+    FRESH = "fresh"
+    """The entry must be applied now."""
+    TOO_OLD = "too old"
+    """The entry is below the window: the table no longer knows whether it was applied, so it is not applied again."""
+    NOT_OPEN = "not open"
+    """The client has no open session, so none of its entries are applied."""
+
+
+@dataclass(frozen=True, slots=True)
+class Duplicate:
+    """The entry was applied before.
+
+    If `kept` is true, `result` is what its commands returned, packed. Otherwise the result is no longer available.
+    """
+
+    result: bytes | None
+    kept: bool
+
+
+_ALREADY_OPEN: Final = Duplicate(None, kept=True)
+_RESULT_DROPPED: Final = Duplicate(None, kept=False)
+
+
+class SessionRecord:
+    """The session of one client.
+
+    Bit *i* of `applied` stands for the sequence `greatest - i`. `results` are in the order of the log. If `shared` is
+    true, a copy of the table uses the same `results`, which must be copied before they change.
+    """
+
+    def __init__(self, last_index: int) -> None:
+        self.last_index = last_index
+        self.greatest = 0
+        self.applied = 1
+        self.results: dict[int, bytes | None] = {}
+        self.result_bytes = 0
+        self.shared = False
+
+
+class SessionTable:
+    """The open sessions, ordered by their last entry in the log, oldest first.
+
+    A session remembers the last `window` sequence numbers. Its stored results take at most `result_bytes`. At most
+    `max_sessions` sessions are open. All three limits must be the same on every member.
+
+    Invariants:
+    1. `last_index` grows from the first session to the last;
+    2. there are at most `max_sessions` sessions;
+    3. each session's `applied` has bit 0, and no bit at or above `window` or below sequence 0;
+    4. only applied sequences have a stored result, and a session's results fit in `result_bytes`;
+    5. at most `max_sessions` closed sessions are remembered, and none of them is open.
+    """
+
+    def __init__(self, window: int = 1024, result_bytes: int = 1 << 20, max_sessions: int = 10_000) -> None:
+        if not 1 <= window <= MAX_WINDOW or result_bytes < 0 or max_sessions < 1:
+            raise ValueError(
+                f"invalid session limits: {max_sessions} sessions, window {window}, {result_bytes} result bytes"
+            )
+        self._window = window
+        self._mask = (1 << window) - 1
+        self._max_result_bytes = result_bytes
+        self._sessions: OrderedDict[str, SessionRecord] = OrderedDict()
+        self.revision = 0
+        """The number of the last applied command."""
+        self._max_sessions = max_sessions
+        self._closed: OrderedDict[str, None] = OrderedDict()
+        self.floor = 0
+        """No session is opened whose id has a lower stamp. From level 3 it is above the stamps of all closed ones."""
+
+    @property
+    def has_applied_commands(self) -> bool:
+        """Whether a command was ever applied, or a session opened for one."""
+        return self.revision > 0 or len(self._sessions) > 0 or self.floor > 0
+
+    def __len__(self) -> int:
+        return len(self._sessions)
+
+    def __contains__(self, client_id: object) -> bool:
+        return client_id in self._sessions
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._sessions)
+
+    def apply(
+        self,
+        apply: Callable[[int, bytes], Any],
+        client_id: str | None,
+        sequence: int,
+        index: int,
+        commands: Sequence[bytes],
+    ) -> Any:
+        """Applies the commands of an entry exactly once, as `batch.run` does, and records their answers.
+
+        Returns the answers as a list, or what is known of an entry that must not be applied.
+        """
+        first = self.begin(client_id, sequence, index, len(commands))
+        if not isinstance(first, int):
+            return first
+        results = _run(apply, first, commands)
+        if client_id is not None:
+            self.record(client_id, sequence, index, _pack_results(results))
+        return results
+
+    def begin(self, client_id: str | None, sequence: int, index: int, count: int) -> Any:
+        """Returns the number of the entry's first command if it must be applied now, or else what is known of the
+        entry.
+
+        The numbers grow from one command to the next. As long as every entry has one command, they are the entries'
+        indexes. They depend only on what is applied, so they are equal on every member (PROTOCOL 6.3).
+        """
+        if client_id is not None:
+            session = self._sessions.get(client_id)
+            if session is None or sequence != session.greatest + 1:
+                known = self.status_of(client_id, sequence)
+                if known is not EntryStatus.FRESH:
+                    return known
+        first = max(self.revision, index - 1) + 1
+        self.revision = first + count - 1
+        return first
+
+    def record(self, client_id: str, sequence: int, index: int, result: bytes | None) -> None:
+        """Records that a fresh entry was applied at `index` and that its commands returned `result`, packed.
+
+        A result that is larger than `result_bytes` is not stored. Otherwise the session's oldest results make room for
+        it. Raises ValueError if the entry is not fresh. The cost is constant on average if the sequences have no gaps.
+        """
+        session = self._sessions.get(client_id)
+        if session is None or sequence < 1:
+            raise ValueError(f"entry {client_id}:{sequence} is not fresh")
+        if session.shared:
+            session.results = session.results.copy()
+            session.shared = False
+        if sequence == session.greatest + 1:
+            session.applied = (session.applied << 1 | 1) & self._mask
+            session.greatest = sequence
+            gone = session.results.pop(sequence - self._window, None)
+            session.result_bytes -= len(gone) if gone else 0
+        else:
+            self._mark(session, client_id, sequence)
+        session.last_index = index
+        self._sessions.move_to_end(client_id)
+        size = 0 if result is None else len(result)
+        if size <= self._max_result_bytes:
+            session.results[sequence] = result
+            session.result_bytes += size
+            if session.result_bytes > self._max_result_bytes:
+                self._evict_results(session)
+
+    def revision_after(self, index: int) -> int:
+        """Returns the revision of the state after `index`, the last applied entry. Later commands get greater
+        numbers."""
+        return max(self.revision, index)
+
+    def status_of(self, client_id: str, sequence: int) -> EntryStatus | Duplicate:
+        """Returns what is known of an entry, without changing anything. Sequence 0 is the opening of the session."""
+        session = self._sessions.get(client_id)
+        if sequence == 0:
+            return EntryStatus.FRESH if session is None else _ALREADY_OPEN
+        if session is None:
+            return EntryStatus.NOT_OPEN
+        age = session.greatest - sequence
+        if age < 0:
+            return EntryStatus.FRESH
+        if age >= self._window:
+            return EntryStatus.TOO_OLD
+        if not session.applied >> age & 1:
+            return EntryStatus.FRESH
+        return Duplicate(session.results[sequence], kept=True) if sequence in session.results else _RESULT_DROPPED
+
+    def last_index(self, client_id: str) -> int | None:
+        """Returns the index of a session's last entry, or None if the session is not open."""
+        session = self._sessions.get(client_id)
+        return None if session is None else session.last_index
+
+    def is_closed_for_good(self, client_id: str, index: int) -> bool:
+        """Returns whether a session is not open, and can't be opened by an entry at `index` or later."""
+        if client_id in self._sessions:
+            return False
+        return client_id in self._closed or (self.floor > 0 and _stamp_of(client_id, index) < self.floor)
+
+    def open(self, client_id: str, index: int, level: int = 1) -> bool:
+        """Applies `<client-id>:0` and returns whether it opened a session. If there are too many then, the oldest is
+        closed.
+
+        A closed session is not opened again: the entry may be a copy of the original opening, and commands that were
+        already applied would then be applied again. Below level 3, the table remembers as many closed sessions as may
+        be open.
+        """
+        if client_id in self._sessions:
+            self.touch(client_id, index)
+            return False
+        if level >= since.CLOSED_SESSIONS and self._closed:
+            self._closed.clear()
+            self.floor = index
+        if self.is_closed_for_good(client_id, index):
+            return False
+        self._sessions[client_id] = SessionRecord(index)
+        if len(self._sessions) > self._max_sessions and level >= since.CLOSED_SESSIONS:
+            self.close(next(iter(self._sessions)))
+        elif len(self._sessions) > self._max_sessions:
+            self._close_oldest()
+        return True
+
+    def close(self, client_id: str) -> None:
+        """Closes a session for good, if it is open. Needs level 3."""
+        session = self._sessions.pop(client_id, None)
+        if session is not None:
+            self.floor = max(self.floor, _stamp_of(client_id, session.last_index) + 1)
+
+    def _close_oldest(self) -> None:
+        self._closed[self._sessions.popitem(last=False)[0]] = None
+        if len(self._closed) > self._max_sessions:
+            self._closed.popitem(last=False)
+
+    def touch(self, client_id: str, index: int) -> None:
+        """Marks the client's session as used by the entry at `index`, which applies nothing. Ignores unknown
+        clients."""
+        session = self._sessions.get(client_id)
+        if session is not None:
+            session.last_index = index
+            self._sessions.move_to_end(client_id)
+
+    def _mark(self, session: SessionRecord, client_id: str, sequence: int) -> None:
+        """Marks a sequence as applied that does not follow the greatest one."""
+        ahead = sequence - session.greatest
+        if ahead > 0:
+            self._advance(session, ahead)
+        elif -ahead >= self._window or session.applied >> -ahead & 1:
+            raise ValueError(f"entry {client_id}:{sequence} is not fresh")
+        else:
+            session.applied |= 1 << -ahead
+
+    def _advance(self, session: SessionRecord, ahead: int) -> None:
+        """Moves the window up by `ahead` and drops the results that leave it."""
+        window = self._window
+        results = session.results
+        if ahead >= window:
+            session.applied = 1
+            results.clear()
+            session.result_bytes = 0
+        else:
+            session.applied = (session.applied << ahead | 1) & self._mask
+            floor = session.greatest - window
+            for sequence in range(floor + 1, floor + ahead + 1):
+                session.result_bytes -= len(results.pop(sequence, None) or b"")
+        session.greatest += ahead
+
+    def _evict_results(self, session: SessionRecord) -> None:
+        """Drops the oldest results until the others fit."""
+        results = session.results
+        while session.result_bytes > self._max_result_bytes:
+            oldest = next(iter(results))
+            session.result_bytes -= len(results.pop(oldest) or b"")
