@@ -7,9 +7,12 @@ does not import a fuzzer, so `python fuzz/targets.py MODULE FILE` can repeat a f
 from __future__ import annotations
 
 import json
+import math
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -19,8 +22,25 @@ sys.path[:0] = [str(ROOT / "tests" / folder) for folder in ("hot", "support")]
 from codec_cases import CASES, ODD_TEXTS  # noqa: E402
 from nodesconf_cases import resealed  # noqa: E402
 
-from raftfast.hot import batch_c, batch_py, codec_c, codec_py, log_c, log_py, nodesconf_c, nodesconf_py, wire_c, wire_py  # noqa: E402
+from raftfast.hot import (  # noqa: E402  # noqa: E402
+    batch_c,
+    batch_py,
+    codec_c,
+    codec_py,
+    log_c,
+    log_py,
+    nodesconf_c,
+    nodesconf_py,
+    typed_c,
+    typed_py,
+    wire_c,
+    wire_py,
+)
 from raftfast.typed.encoding import MAX_STORED_DEPTH, Form, Unreadable, packed  # noqa: E402
+from raftfast.typed.expiry import Lifetimes  # noqa: E402
+from raftfast.typed.fifo import Fifo  # noqa: E402
+from raftfast.typed.queue_tables import JobTables  # noqa: E402
+from raftfast.typed.router import Router  # noqa: E402
 
 TOP = (1 << 64) - 1
 
@@ -291,12 +311,104 @@ def _written_again(form: Form, read: Callable[..., Any], *arguments: Any) -> Any
     return packed(form.codec.write(value, MAX_STORED_DEPTH))
 
 
+# Tables. The compiled twin reads the usual commands and the lines of snapshots by itself, so it is compared with the
+# methods of the tables and with the codec. The first byte selects commands, divided by 0xff, or lines.
+
+ROWS = Form(list[tuple[str, str, int, str, float]])
+SECONDS = Form(float).codec
+
+
+class PlainTables(JobTables):
+    def _new_rows(self) -> Any:
+        return typed_py.TableSet(Lifetimes(0.0), self._watchers, Fifo)
+
+
+def typed(data: bytes) -> None:
+    if data[:1] == b"l":
+        _load_lines(data[1:])
+        return
+    router = Router(None, longest=math.inf)
+    plain = PlainTables()
+    changed: tuple[list[str], list[str]] = ([], [])
+    for tables, keys in zip((router.tables, plain), changed, strict=True):
+        tables.clock = lambda tables=tables: tables._inner.index / 8
+        tables._watchers.update(dict.fromkeys(("dict:a", "lock:a", "queue:a"), SimpleNamespace(changed=keys.append)))
+    for index, command in enumerate(data[1:].split(b"\xff"), 1):
+        same(_result(router.apply, index, typed_py.TABLES + command), _result(plain.apply, index, command))
+        same(_contents(router.tables._rows), _contents(plain._rows))
+        equal(*changed)
+    for name, table in router.tables._rows.tables.items():
+        lines = both((typed_c, typed_py), "item_lines", name, table.items(), SECONDS, 1 << 30)
+        rows = [(name, key, item.rev, item.text, item.ttl) for key, item in table.items()]
+        equal(lines, b"".join(ROWS.codec.encode([row], 2)[1:-1] + b"\n" for row in rows))
+        _load_lines(lines[:-1])
+        for _, key, _, text, _ in rows:
+            command = both((typed_c, typed_py), "set_command", name, key, text)
+            equal(command, JobTables.write.encode(name, {}, {key: text}, 0.0))
+
+
+def _load_lines(lines: bytes) -> None:
+    loaded, placed = (typed_c.TableSet(Lifetimes(0.0), {}, Fifo) for _ in range(2))
+
+    def place() -> None:
+        for name, key, rev, text, ttl in ROWS.decode(b"[%b]" % lines.replace(b"\n", b",")):
+            placed.place(name, key, typed_c.Item(rev, text, ttl, 5.0 + ttl if ttl else 0.0))
+
+    if same(_result(loaded.load, lines, ROWS.decode, 5.0), _result(place)) is None:
+        same(_contents(loaded), _contents(placed))
+
+
+def _result(call: Callable[..., Any], *arguments: Any) -> Any:
+    """Returns the result of a call, or the type of its error."""
+    try:
+        return call(*arguments)
+    except (ValueError, LookupError, TypeError, OverflowError, log_py.InvariantViolation) as error:
+        return type(error)
+
+
+def _contents(rows: Any) -> Any:
+    items = [
+        (name, key, item.rev, item.text, item.ttl or 0, item.end)
+        for name, table in rows.tables.items()
+        for key, item in table.items()
+    ]
+    return (
+        items,
+        sorted((step, sorted(keys)) for step, keys in rows.lifetimes.steps.items()),
+        rows.nbytes,
+        rows.newest_waiting,
+    )
+
+
+def table_commands(rng: Random, count: int) -> list[bytes]:
+    """Returns commands for a few keys, with all kinds of texts and numbers."""
+    texts = ["", "7", "-3", "07", "1.5", "9" * 18, "9" * 19, '"\\/', "\0\b\t\n\v\f\r\x1f\x7f", "é€😀\ud800", '"' * 600]
+    commands = []
+    for index in range(1, count + 1):
+        name = rng.choice(["dict:a", "dict:a", "dict:a", "lock:a", "queue:a", 'é"\n'])
+        key = rng.choice(["k", "k", "k", *texts[6:9]])
+        ttl = rng.choice([0.0, 0.0, 0, 5, 60.0, 0.1 + 0.2, 1e-7])
+        amount = rng.choice([1, 1, -8, 0, 10**18 - 1, 10**19, 0.5])
+        choices = [
+            JobTables.write.encode(name, {}, {key: rng.choice(texts)}, ttl),
+            JobTables.write.encode(name, {}, {key: None}, ttl),
+            JobTables.write.encode(name, {key: 0}, {key: "1", "other": None}, ttl),
+            JobTables.push.encode(name, rng.choice(texts)),
+            JobTables.add.encode(name, key, int(amount)),
+            *[JobTables.increase.encode(name, key, amount, ttl)] * 3,
+            JobTables.end.encode([(typed_py.TIMERS + name, key, rng.randrange(index))]),
+        ]
+        commands.append(rng.choice(choices))
+    return commands
+
+
 TARGETS: dict[str, Callable[[bytes], None]] = {
     "batch": batch,
     "codec": codec,
     "wire": wire,
     "log": log,
     "nodesconf": nodesconf,
+    "typed": typed,
 }
 
 
@@ -320,6 +432,12 @@ def seeds(module: str) -> Iterator[bytes]:
         for at, (_, value) in enumerate(CASES):
             yield bytes([at, 5]) + packed(FORMS[at][1].write(value))
             yield from (bytes([at, 40]) + text for text in ODD_TEXTS[at % 4 :: 4])
+    elif module == "typed":
+        rng = Random(0)
+        yield from (b"c" + b"\xff".join(table_commands(rng, count)) for count in [1, 2, 4, 8] * 5)
+        for row in (("t", "k", 7, '{"a":1}', 0.0), ('"', "\x01\té", 10**17, "", 60), ("queue:a", "", 1, "€", 0.25)):
+            line = packed(ROWS.write([row]))[1:-1]
+            yield from (b"l" + line, b"l" + line + b"\n" + line.replace(b'",', b'x",', 2).replace(b'x",', b'",', 1))
     elif module == "log":
         for first in range(4):
             yield bytes([first, *(1, 9, 2, 2), *(4, 3, 5, 3), *(6, 4, 0, 0), *(2, 200, 7, 4), *(9, 0, 9, 1)])

@@ -213,6 +213,12 @@ class SharedDict(_Wrapper[containers.SharedDict[T]]):
         """
         return self._thread.run(self._inner.get(key, default), TimedOut)
 
+    def add(
+        self: SharedDict[containers.N], key: str, amount: containers.N | int = 1, *, ttl: Duration | None = None
+    ) -> containers.N:
+        """Adds to a number and returns the sum, like `raftfast.SharedDict.add`."""
+        return self._thread.run(self._inner.add(key, amount, ttl=ttl), ProposalTimeout)
+
     # These read their iterable in the caller's thread, because it may block: it may be the query of a database.
 
     def get_many(self, keys: Iterable[str]) -> dict[str, T]:

@@ -97,6 +97,7 @@ def test_fatal_and_slow_commands_are_reported(impl: str) -> None:
 def test_tables_agree_with_a_model_after_random_writes(impl: str) -> None:
     typed = load_twin(impl, "typed")
     row = Form(tuple[str, str, int, str, float], twin=load_twin(impl, "codec"))
+    seconds = Form(float, twin=load_twin(impl, "codec")).codec
     rng = Random(1)
     notified: list[str] = []
     rows = typed.TableSet(Lifetimes(0.0), {"dict:a": SimpleNamespace(changed=notified.append)}, Fifo)
@@ -118,8 +119,30 @@ def test_tables_agree_with_a_model_after_random_writes(impl: str) -> None:
         expected = [(*at, *item) for at, item in model.items() if at[0] == name]
         assert typed.rev_sum(table.values()) == sum(each[2] for each in expected)
         items = iter(table.items())
-        lines = list(iter(lambda name=name, items=items: typed.item_lines(name, items, row.codec, 1), b""))
+        lines = list(iter(lambda name=name, items=items: typed.item_lines(name, items, seconds, 1), b""))
         assert lines == [f"{row.write(each)}\n".encode() for each in expected]
         loaded = typed.TableSet(Lifetimes(0.0), {}, Fifo)
-        loaded.load(expected, 100.0)
+        loaded.load(b"".join(lines)[:-1], Form(list[row.hint]).decode, 100.0)
         assert [item.end for item in loaded.tables.get(name, {}).values()] == [t and 100 + t for *_, t in expected]
+
+
+def test_long_lines_have_the_bytes_of_the_codec_for_all_characters(impl: str) -> None:
+    typed = load_twin(impl, "typed")
+    texts = ["".join(map(chr, range(0, stop, 1 + stop // 30_000))) for stop in (0x80, 0x100, 0x10000, 0x110000)]
+    rows = [("\0" * 9, text, -(2**63), text, ttl) for text in texts for ttl in (5, 5.0, 0.0, 1 / 3)]
+    items = [(key, typed.Item(rev, text, ttl)) for _, key, rev, text, ttl in rows]
+    codec = Form(tuple[str, str, int, str, float]).codec
+    lines = typed.item_lines("\0" * 9, items, Form(float).codec, 1 << 30)
+    assert lines == b"".join(codec.encode(row, 1) + b"\n" for row in rows)
+
+
+def test_keys_move_in_order_and_lose_their_time_to_live(impl: str) -> None:
+    rows = load_twin(impl, "typed").TableSet(Lifetimes(0.0), {}, Fifo)
+    rows.write("queue:a", {"x": "1", "y": "2", "z": "3"}, 1, 5.0, 5.0)
+    rows.move("queue:a", "taken:a", ["y", "x"], 2)
+    assert [rows.discard("queue:a", "z"), rows.discard("queue:a", "z")] == [True, False]
+    assert [(key, item.rev, item.text) for key, item in rows.tables["taken:a"].items()] == [
+        ("y", 2, "2"),
+        ("x", 2, "1"),
+    ]
+    assert (list(rows.tables), bool(rows.lifetimes), rows.queues) == (["taken:a"], False, 0)

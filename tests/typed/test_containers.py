@@ -66,6 +66,43 @@ def test_dict_has_the_same_values_and_revisions_on_every_member(run, tmp_path: P
     run(main())
 
 
+def test_additions_of_all_members_count_once_and_expire_although_they_go_on(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Cluster(3, directory=tmp_path, config=CONFIG) as cluster:
+            hits = [node.dict("hits", int) for node in cluster.nodes]
+            sums = await asyncio.gather(*[each.add("ann", ttl=600) for each in hits * 10])
+            assert sorted(sums) == list(range(1, 31))
+            assert await hits[0].add("ann", -40) == await hits[1].get("ann") == -10
+            assert await hits[0].add("busy", ttl=0.1) == 1
+            while await hits[0].add("busy", ttl=600) > 1:
+                pass
+            prices = cluster.nodes[0].dict("prices", float)
+            assert [await prices.add("tea", amount) for amount in (1, 0.5, 1e308)] == [1, 1.5, 1e308]
+            with pytest.raises(raftfast.CommandFailed, match="too large"):
+                await prices.add("tea", 1e308)
+            assert prices["tea"] == 1e308
+
+    run(main())
+
+
+def test_addition_refuses_wrong_arguments_and_a_cluster_below_its_level(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Node(tmp_path, bus_port=0, config=raftfast.Config(max_level=3)) as node:
+            hits: Any = node.dict("hits", int)
+            for key, amount in ((5, 1), ("a", 0.5), ("a", "1")):
+                with pytest.raises(TypeError):
+                    await hits.add(key, amount)
+            with pytest.raises(ValueError, match="ttl must be"):
+                await hits.add("a", ttl=0)
+            with pytest.raises(TypeError, match="needs a dict of int or float"):
+                await node.dict("names", str).add("a")
+            with pytest.raises(raftfast.Rejected, match="needs level 4"):
+                await hits.add("a")
+            assert not hits
+
+    run(main())
+
+
 def test_a_transaction_changes_all_of_its_keys_or_none(run, tmp_path: Path) -> None:
     async def pay(accounts: SharedDict[int]) -> None:
         while True:

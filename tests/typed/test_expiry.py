@@ -60,9 +60,9 @@ def test_lifetimes_of_deleted_and_replaced_values_are_not_kept() -> None:
     site = Site()
     for ttl in range(1, 1000):
         site.put("x", 1.0 * ttl)
-    assert len(site.tables._rows.lifetimes._keys) == 1
+    assert len(site.tables._rows.lifetimes.steps) == 1
     site.apply(Tables.write.encode("t", {}, {"x": None}, 0.0))
-    assert not site.tables._rows.lifetimes._keys
+    assert not site.tables._rows.lifetimes.steps
     assert site.over_after(1000.0) == []
 
 
@@ -75,6 +75,47 @@ def test_restored_member_counts_lifetimes_from_the_restore() -> None:
     assert new.over_after(0.2) == [("t", "x", rev)]
     new.tables.restore(())
     assert new.over_after(10.0) == []
+
+
+def test_number_expires_a_ttl_after_its_creation_although_additions_overtake_the_removal() -> None:
+    site = Site()
+    addition = Tables.increase.encode("t", "hits", 1, 10.0)
+    site.apply(addition)
+    assert site.over_after(9.9) == []
+    site.apply(addition)
+    removal = Tables.end.encode(site.over_after(0.3))
+    site.apply(addition)
+    assert site.tables.table("t")["hits"].text == "3"
+    site.apply(removal)
+    assert site.tables.names() == []
+    site.apply(addition)
+    site.apply(removal)
+    assert site.over_after(9.9) == []
+    assert site.tables.table("t")["hits"].text == "1"
+
+
+def test_addition_keeps_the_expiry_of_set_and_set_replaces_that_of_an_addition() -> None:
+    site = Site()
+    site.apply(Tables.write.encode("t", {}, {"short": "5", "endless": "5"}, 1.0))
+    site.apply(Tables.write.encode("t", {}, {"endless": "5"}, 0.0))
+    site.apply(Tables.increase.encode("t", "replaced", 1, 1.0))
+    site.apply(Tables.write.encode("t", {}, {"replaced": "5"}, 0.0))
+    for key in ("short", "endless", "replaced"):
+        site.apply(Tables.increase.encode("t", key, 1, 3.0))
+    site.apply(Tables.end.encode(site.over_after(1.2)))
+    assert list(site.tables.table("t")) == ["endless", "replaced"]
+    assert site.over_after(100.0) == []
+    assert site.tables.names() == ["t"]
+
+
+def test_restored_number_has_the_age_of_its_creation() -> None:
+    site = Site()
+    created = site.apply(Tables.increase.encode("t", "hits", 1, 10.0))
+    site.apply(Tables.increase.encode("t", "hits", 1, 10.0))
+    site.tables.restore(list(site.tables.snapshot()))
+    list(site.tables.shorten_lifetimes(lambda rev: 9.0 if rev == created else 0.0))
+    site.apply(Tables.end.encode(site.over_after(1.2)))
+    assert site.tables.names() == []
 
 
 def test_many_keys_that_expire_at_once_are_removed_in_parts() -> None:

@@ -14,7 +14,7 @@ of its shape. If anything is wrong, the shape gets the whole value, so both twin
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from cpython.conversion cimport PyOS_double_to_string, PyOS_string_to_double
+from cpython.conversion cimport PyOS_double_to_string
 from cpython.float cimport PyFloat_AS_DOUBLE
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.mem cimport PyMem_Free, PyMem_Malloc, PyMem_Realloc
@@ -171,6 +171,7 @@ cdef inline object field_value(_Field field, object record, dict values):
 
 
 include "include/codec_write.pxi"
+include "include/json_read.pxi"
 include "include/codec_read.pxi"
 
 

@@ -3,10 +3,25 @@
 from collections.abc import Callable, Container, Iterable
 from typing import Any, final
 
-__all__ = ["OWN", "TABLES", "Dispatcher", "Executor", "Item", "Spec", "TableSet", "item_lines", "rev_sum"]
+__all__ = [
+    "OWN",
+    "STEP",
+    "TABLES",
+    "TIMERS",
+    "Dispatcher",
+    "Executor",
+    "Item",
+    "Spec",
+    "TableSet",
+    "item_lines",
+    "rev_sum",
+    "set_command",
+]
 
 OWN: bytes
 TABLES: bytes
+TIMERS: str
+STEP: float
 
 class Spec:
     function: Callable[..., Any]
@@ -58,8 +73,11 @@ class TableSet:
     def place(self, name: str, key: str, item: Item) -> None: ...
     def put(self, name: str, key: str, item: Item) -> None: ...
     def drop(self, name: str, key: str) -> None: ...
+    def discard(self, name: str, key: str) -> bool: ...
+    def move(self, source: str, target: str, keys: Iterable[str], rev: int) -> None: ...
     def write(self, name: str, changes: dict[str, str | None], rev: int, ttl: float, end: float) -> int: ...
-    def load(self, rows: Iterable[tuple[str, str, int, str, float]], now: float) -> None: ...
+    def load(self, lines: bytes, decode: Callable[[bytes], Any], now: float) -> None: ...
 
-def item_lines(name: str, items: Iterable[tuple[str, Item]], row: Any, size: int) -> bytes: ...
+def item_lines(name: str, items: Iterable[tuple[str, Item]], seconds: Any, size: int) -> bytes: ...
 def rev_sum(items: Iterable[Item]) -> int: ...
+def set_command(name: str, key: str, text: str) -> bytes: ...

@@ -9,17 +9,34 @@ handle what is rare, and make all errors.
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.pythread cimport PyThread_get_thread_ident
-from libc.stdint cimport int64_t, uint64_t
-from libc.string cimport memchr, memcmp
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.string cimport memchr, memcmp, strlen
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from .codec_shapes import Refused, Unreadable
-from .typed_py import OWN, TABLES
+from .typed_py import OWN, STEP, TABLES, TIMERS
 
-__all__ = ["OWN", "TABLES", "Dispatcher", "Executor", "Item", "Spec", "TableSet", "item_lines", "rev_sum"]
+__all__ = [
+    "OWN",
+    "STEP",
+    "TABLES",
+    "TIMERS",
+    "Dispatcher",
+    "Executor",
+    "Item",
+    "Spec",
+    "TableSet",
+    "item_lines",
+    "rev_sum",
+    "set_command",
+]
 
 cdef bytes _OWN = OWN
 cdef bytes _TABLES = TABLES
+cdef str _TIMERS = TIMERS
+cdef object _STEP = STEP
+
+include "include/json_read.pxi"
 
 
 cdef inline double monotonic() noexcept:
@@ -134,11 +151,25 @@ cdef class Executor:
 
     def apply(self, index, bytes command not None):
         """Applies a command and returns its result as JSON. Raises what the command raises."""
-        return execute(self, index, command, 0)
+        return execute(self, index, command, 0, False)
 
 
-cdef object execute(Executor executor, object index, bytes command, Py_ssize_t start):
+cdef object execute(Executor executor, object index, bytes command, Py_ssize_t start, bint is_of_tables):
     """Applies the command that begins at `start`, which is at most its length."""
+    cdef long level = executor.forms.level
+    if level < executor._last_level:
+        level = min(<long>executor.level(), executor._last_level)
+        executor.forms.level = level
+    executor.index = index
+    executor.applying = <unsigned long>PyThread_get_thread_ident()
+    try:
+        answer = run_usual(executor.state, index, command) if is_of_tables else None
+        return run_method(executor, command, start, level) if answer is None else answer
+    finally:
+        executor.applying = 0
+
+
+cdef object run_method(Executor executor, bytes command, Py_ssize_t start, long level):
     cdef const char* begin = PyBytes_AS_STRING(command) + start
     cdef const char* end = PyBytes_AS_STRING(command) + PyBytes_GET_SIZE(command)
     cdef const char* blank = <const char*>memchr(begin, 32, end - begin)
@@ -147,16 +178,7 @@ cdef object execute(Executor executor, object index, bytes command, Py_ssize_t s
     cdef Spec spec = (<dict?>executor.forms.commands).get(verb)
     if spec is None:
         raise executor._unknown(verb)
-    cdef long level = executor.forms.level
-    if level < executor._last_level:
-        level = min(<long>executor.level(), executor._last_level)
-        executor.forms.level = level
-    executor.index = index
-    executor.applying = <unsigned long>PyThread_get_thread_ident()
-    try:
-        return run_spec(spec, executor.state, text, level)
-    finally:
-        executor.applying = 0
+    return run_spec(spec, executor.state, text, level)
 
 
 cdef class Dispatcher:
@@ -184,9 +206,9 @@ cdef class Dispatcher:
         try:
             if index not in self._skipped:  # raises if `__init__` has not run
                 if starts_with(command, _OWN) and self._own_executor is not None:
-                    return execute(self._own_executor, index, command, PyBytes_GET_SIZE(_OWN))
+                    return execute(self._own_executor, index, command, PyBytes_GET_SIZE(_OWN), False)
                 if starts_with(command, _TABLES):
-                    return execute(self._tables_executor, index, command, PyBytes_GET_SIZE(_TABLES))
+                    return execute(self._tables_executor, index, command, PyBytes_GET_SIZE(_TABLES), True)
             return self._apply_other(index, command)
         except (MemoryError, RecursionError, OSError, ImportError):
             self._on_fatal(index)
@@ -241,14 +263,16 @@ cdef class TableSet:
     cdef readonly int64_t newest_waiting
     cdef dict _watchers
     cdef object _queue_type
+    cdef dict _steps
 
     def __init__(self, lifetimes, dict watchers not None, queue_type):
-        """`lifetimes` learns when keys expire, and the `watchers` of a table which of its keys change.
+        """`lifetimes.steps` gets the keys that expire. The `watchers` of a table learn which of its keys change.
 
         The tables of queues have the class `queue_type`.
         """
         self.tables = {}
         self.lifetimes = lifetimes
+        self._steps = lifetimes.steps
         self._watchers = watchers
         self._queue_type = queue_type
 
@@ -266,18 +290,26 @@ cdef class TableSet:
         before = (<dict>table).get(key) if type(table) is dict else table.get(key)
         table[key] = item
         self.nbytes += len(item.text) + (len(name) + len(key) if before is None else -len(before.text))
-        if before is not None and before.ttl:
-            self.lifetimes.drop(name, key, before.end)
-        if item.ttl:
-            self.lifetimes.add(name, key, item.end)
+        if before is None or not (before.ttl and item.ttl and before.end == item.end):
+            if before is not None and before.ttl:
+                self._end_lifetime(name, key, before.end)
+            if item.ttl:
+                self._begin_lifetime(name, key, item.end)
         if (item.ttl or type(table) is not dict) and item.rev > self.newest_waiting:
             self.newest_waiting = item.rev
         return 0
 
     def put(self, str name not None, str key not None, Item item not None):
         """Does `place`, and notifies the watchers."""
+        self._put(name, key, item)
+
+    cdef int _put(self, str name, str key, Item item) except -1:
         self._place(name, key, item)
-        self._notify(name, key)
+        return self._notify(name, key)
+
+    cdef Item _get(self, str name, str key):
+        table = self.tables.get(name)
+        return None if table is None else (<dict>table).get(key) if type(table) is dict else table.get(key)
 
     def drop(self, str name not None, str key not None):
         """Deletes a key, and notifies the watchers. Raises KeyError if it is missing."""
@@ -290,7 +322,7 @@ cdef class TableSet:
             raise TypeError("a table must hold items")
         self.nbytes -= len(name) + len(key) + len(item.text)
         if item.ttl:
-            self.lifetimes.drop(name, key, item.end)
+            self._end_lifetime(name, key, item.end)
         if not table:
             del self.tables[name]
             self.queues -= type(table) is not dict
@@ -298,25 +330,61 @@ cdef class TableSet:
             self._notify(name, next(iter(table)))  # the first key holds the lock
         return self._notify(name, key)
 
+    def discard(self, str name not None, str key not None):
+        """Deletes a key if it exists, and notifies the watchers. Returns whether it existed."""
+        return self._discard(name, key)
+
+    cdef bint _discard(self, str name, str key) except -1:
+        if self._get(name, key) is None:
+            return False
+        self._drop(name, key)
+        return True
+
+    def move(self, str source not None, str target not None, keys, int64_t rev):
+        """Moves keys to the end of another table, with the revision `rev` and no time to live."""
+        cdef str key
+        for key in keys:
+            text = (<Item?>self.tables[source][key]).text
+            self._drop(source, key)
+            self._put(target, key, new_item(rev, text, NO_TTL, 0.0))
+
     def write(self, str name not None, dict changes not None, rev, ttl, double end):
         """Sets texts, and deletes the keys whose text is None. Returns `rev`, or 0 if nothing has changed."""
         cdef str key, text
         result = 0
         for key, text in changes.items():
             if text is not None:
-                self._place(name, key, new_item(rev, text, ttl, end))
-                self._notify(name, key)
+                self._put(name, key, new_item(rev, text, ttl, end))
                 result = rev
-            elif key in self.tables.get(name, ()):
-                self._drop(name, key)
+            elif self._discard(name, key):
                 result = rev
         return result
 
-    def load(self, rows, double now):
-        """Places the rows of a snapshot. Their times to live start at `now`."""
+    def load(self, bytes lines not None, decode, double now):
+        """Places the rows of lines of a snapshot, without the last LF. Their times to live start at `now`.
+
+        `decode` reads a JSON array of rows, and raises the errors.
+        """
         cdef str name, key, text
-        for name, key, rev, text, ttl in rows:
-            self._place(name, key, new_item(rev, text, ttl, now + ttl if ttl else 0.0))
+        if not load_usual(self, lines, now):  # placing its rows again changes nothing
+            for name, key, rev, text, ttl in decode(b"[" + lines.replace(b"\n", b",") + b"]"):
+                self._place(name, key, new_item(rev, text, ttl, now + ttl if ttl else 0.0))
+
+    cdef int _begin_lifetime(self, str name, str key, end) except -1:
+        step = end // _STEP
+        cdef dict keys = self._steps.get(step)
+        if keys is None:
+            keys = self._steps[step] = {}
+        keys[name, key] = None
+        return 0
+
+    cdef int _end_lifetime(self, str name, str key, end) except -1:
+        step = end // _STEP
+        cdef dict keys = self._steps[step]
+        del keys[name, key]
+        if not keys:
+            del self._steps[step]
+        return 0
 
     cdef int _notify(self, str name, str key) except -1:
         watchers = self._watchers.get(name)
@@ -325,20 +393,8 @@ cdef class TableSet:
         return 0
 
 
-def item_lines(str name not None, items, row, Py_ssize_t size):
-    """Returns the lines of a table in a snapshot, which the `Codec` `row` writes. Stops once they have `size` bytes."""
-    cdef list lines = []
-    cdef Item item
-    encode = row.encode
-    for key, each in items:
-        item = <Item?>each
-        line = encode((name, key, item.rev, item.text, item.ttl), 1)
-        lines.append(line)
-        size -= len(line) + 1
-        if size <= 0:
-            break
-    lines.append(b"")
-    return b"\n".join(lines)
+include "include/json_lines.pxi"
+include "include/typed_usual.pxi"
 
 
 def rev_sum(items):
@@ -347,3 +403,21 @@ def rev_sum(items):
     for item in items:
         total += <uint64_t>(<Item?>item).rev
     return total
+
+
+def set_command(str name not None, str key not None, str text not None):
+    """Returns the command `write` that sets one text, without a condition and a time to live."""
+    cdef char short_text[4096]
+    cdef size_t most = 32 + MAX_CHAR_BYTES * (len(name) + len(key) + len(text))
+    cdef char* begin = &short_text[0] if most <= sizeof(short_text) else <char*>PyMem_Malloc(most)
+    if begin == NULL:
+        raise MemoryError
+    cdef char* out = put_chars(put(begin, 'write ["', 8), chars_of(name))
+    out = put_chars(put(out, '",{},{"', 7), chars_of(key))
+    out = put_chars(put(out, '":"', 3), chars_of(text))
+    out = put(out, '"},0.0]', 7)
+    try:
+        return PyBytes_FromStringAndSize(begin, out - begin)
+    finally:
+        if begin != short_text:
+            PyMem_Free(begin)

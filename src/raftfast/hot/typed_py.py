@@ -7,17 +7,40 @@ handle what is rare, and make all errors.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
+from json.encoder import encode_basestring as _quoted
 from threading import get_ident
 from time import perf_counter
 from typing import Any, final
 
 from .codec_shapes import Refused, Unreadable
 
-__all__ = ["OWN", "TABLES", "Dispatcher", "Executor", "Item", "Spec", "TableSet", "item_lines", "rev_sum"]
+__all__ = [
+    "OWN",
+    "STEP",
+    "TABLES",
+    "TIMERS",
+    "Dispatcher",
+    "Executor",
+    "Item",
+    "Spec",
+    "TableSet",
+    "item_lines",
+    "rev_sum",
+    "set_command",
+]
 
 OWN = b"state "
 TABLES = b"tables "
 """The prefixes of commands: those of the user's own state, and those of the ready-made types."""
+
+TIMERS = "timers:"
+"""The prefix of the table that has the times to live of the numbers in another table. See `Tables.increase`."""
+
+STEP = 0.1
+"""Seconds per step: keys that expire within one step are kept together."""
+
+_ROW_BYTES = 32
+"""What a line of a snapshot is assumed to take besides its strings."""
 
 
 class Spec:
@@ -115,15 +138,15 @@ class Executor:
 
     def apply(self, index: int, command: bytes) -> bytes | None:
         """Applies a command and returns its result as JSON. Raises what the command raises."""
-        verb, _, text = command.partition(b" ")
-        spec: Spec | None = self.forms.commands.get(verb)
-        if spec is None:
-            raise self._unknown(verb)
         if self.forms.level < self._last_level:
             self.forms.level = min(self.level(), self._last_level)
         self.index = index
         self.applying = get_ident()
         try:
+            verb, _, text = command.partition(b" ")
+            spec: Spec | None = self.forms.commands.get(verb)
+            if spec is None:
+                raise self._unknown(verb)
             return spec.run(self.state, text, self.forms.level)
         finally:
             self.applying = 0
@@ -195,7 +218,7 @@ class TableSet:
     """Tables by name, each with items by key. A table exists while it has a key: there may be one for each user."""
 
     def __init__(self, lifetimes: Any, watchers: dict[str, Any], queue_type: type) -> None:
-        """`lifetimes` learns when keys expire, and the `watchers` of a table which of its keys change.
+        """`lifetimes.steps` gets the keys that expire. The `watchers` of a table learn which of its keys change.
 
         The tables of queues have the class `queue_type`.
         """
@@ -207,6 +230,7 @@ class TableSet:
         """Number of tables that are queues."""
         self.newest_waiting = 0
         """No item that has a time to live or is in a queue has a greater revision."""
+        self._steps: dict[float, dict[tuple[str, str], None]] = lifetimes.steps
         self._watchers = watchers
         self._queue_type = queue_type
 
@@ -219,10 +243,11 @@ class TableSet:
         before = table.get(key)
         table[key] = item
         self.nbytes += len(item.text) + (len(name) + len(key) if before is None else -len(before.text))
-        if before is not None and before.ttl:
-            self.lifetimes.drop(name, key, before.end)
-        if item.ttl:
-            self.lifetimes.add(name, key, item.end)
+        if before is None or not (before.ttl and item.ttl and before.end == item.end):
+            if before is not None and before.ttl:
+                self._end_lifetime(name, key, before.end)
+            if item.ttl:
+                self._steps.setdefault(item.end // STEP, {})[name, key] = None
         if (item.ttl or type(table) is not dict) and item.rev > self.newest_waiting:
             self.newest_waiting = item.rev
 
@@ -237,13 +262,27 @@ class TableSet:
         item = table.pop(key) if type(table) is dict else table.remove(key)
         self.nbytes -= len(name) + len(key) + len(item.text)
         if item.ttl:
-            self.lifetimes.drop(name, key, item.end)
+            self._end_lifetime(name, key, item.end)
         if not table:
             del self.tables[name]
             self.queues -= type(table) is not dict
         elif name.startswith("lock:"):
             self._notify(name, next(iter(table)))  # the first key holds the lock
         self._notify(name, key)
+
+    def discard(self, name: str, key: str) -> bool:
+        """Deletes a key if it exists, and notifies the watchers. Returns whether it existed."""
+        if key not in self.tables.get(name, ()):
+            return False
+        self.drop(name, key)
+        return True
+
+    def move(self, source: str, target: str, keys: Iterable[str], rev: int) -> None:
+        """Moves keys to the end of another table, with the revision `rev` and no time to live."""
+        for key in keys:
+            text = self.tables[source][key].text
+            self.drop(source, key)
+            self.put(target, key, Item(rev, text))
 
     def write(self, name: str, changes: dict[str, str | None], rev: int, ttl: float, end: float) -> int:
         """Sets texts, and deletes the keys whose text is None. Returns `rev`, or 0 if nothing has changed."""
@@ -252,32 +291,47 @@ class TableSet:
             if text is not None:
                 self.put(name, key, Item(rev, text, ttl, end))
                 result = rev
-            elif key in self.tables.get(name, ()):
-                self.drop(name, key)
+            elif self.discard(name, key):
                 result = rev
         return result
 
-    def load(self, rows: Iterable[tuple[str, str, int, str, float]], now: float) -> None:
-        """Places the rows of a snapshot. Their times to live start at `now`."""
-        for name, key, rev, text, ttl in rows:
+    def load(self, lines: bytes, decode: Callable[[bytes], Any], now: float) -> None:
+        """Places the rows of lines of a snapshot, without the last LF. Their times to live start at `now`.
+
+        `decode` reads a JSON array of rows, and raises the errors.
+        """
+        for name, key, rev, text, ttl in decode(b"[%b]" % lines.replace(b"\n", b",")):
             self.place(name, key, Item(rev, text, ttl, now + ttl if ttl else 0.0))
+
+    def _end_lifetime(self, name: str, key: str, end: float) -> None:
+        keys = self._steps[end // STEP]
+        del keys[name, key]
+        if not keys:
+            del self._steps[end // STEP]
 
     def _notify(self, name: str, key: str) -> None:
         if name in self._watchers:
             self._watchers[name].changed(key)
 
 
-def item_lines(name: str, items: Iterable[tuple[str, Item]], row: Any, size: int) -> bytes:
-    """Returns the lines of a table in a snapshot, which the `Codec` `row` writes. Stops once they have `size` bytes."""
+def item_lines(name: str, items: Iterable[tuple[str, Item]], seconds: Any, size: int) -> bytes:
+    """Returns lines of a table in a snapshot: about `size` characters. The `Codec` `seconds` writes times to live."""
+    head = _quoted(name)
     lines = []
     for key, item in items:
-        lines.append(row.encode((name, key, item.rev, item.text, item.ttl), 1))
-        size -= len(lines[-1]) + 1
+        ttl = seconds.write(item.ttl, 1)
+        lines.append(f"[{head},{_quoted(key)},{item.rev},{_quoted(item.text)},{ttl}]\n")
+        size -= len(name) + len(key) + len(item.text) + _ROW_BYTES
         if size <= 0:
             break
-    return b"\n".join([*lines, b""])
+    return "".join(lines).encode("utf-8", "surrogatepass")
 
 
 def rev_sum(items: Iterable[Item]) -> int:
     """Returns the sum of the revisions of items, modulo 2 to the power of 64."""
     return sum([item.rev for item in items]) % (1 << 64)
+
+
+def set_command(name: str, key: str, text: str) -> bytes:
+    """Returns the command `write` that sets one text, without a condition and a time to live."""
+    return f"write [{_quoted(name)},{{}},{{{_quoted(key)}:{_quoted(text)}}},0.0]".encode("utf-8", "surrogatepass")

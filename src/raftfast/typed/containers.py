@@ -7,6 +7,7 @@ writes the values as text, and `tables` replicates the texts.
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, MutableMapping
 from contextlib import ExitStack, asynccontextmanager, suppress
@@ -15,11 +16,11 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar, overl
 from weakref import WeakKeyDictionary
 
 from raftfast.durations import Duration, checked_seconds
-from raftfast.errors import ClusterReset, Conflict
+from raftfast.errors import ClusterReset, Conflict, Rejected
 from raftfast.hot import typed
 from raftfast.runtime.engine import Engine
+from raftfast.version import since
 
-from .encoding import MAX_STORED_DEPTH
 from .queue_tables import JobTables
 from .stale import Gate
 from .tables import Item, Tables, Write
@@ -44,10 +45,13 @@ __all__ = [
 
 T = TypeVar("T")
 D = TypeVar("D")
+N = TypeVar("N", int, float)
 
 _NOTHING = Item(0, "")
 
 _WRITE = Tables.write.verb
+_ADD = Tables.add.verb
+_INCREASE = Tables.increase.verb
 
 _MAX_KINDS = 10_000
 """Number of tables whose types are compared. A process may use a table per user, and must not remember them all."""
@@ -150,17 +154,39 @@ class SharedDict(Typed[T]):
 
         With `ttl`, the key is deleted shortly after that many seconds, never earlier, unless it is set again.
         """
+        inner = self._tables._inner
         if type(key) is not str:
             _check_key(key)
+        elif if_rev is None and ttl is None and inner.link is not None:
+            # A call that waits holds no dict or tuple here. With many callers, the garbage collector would visit them.
+            answer: Any = await inner.link(typed.set_command(self._name, key, self._write(value)))
+            return int(answer[6:-1])  # it is `[null,REVISION]`
         if_revs = {} if if_rev is None else {key: if_rev}
-        changes: dict[str, str | None] = {key: self._write(value)}
         lifetime = 0.0 if ttl is None else checked_seconds("ttl", ttl)
-        # This is `await tables.write(...)` without its coroutine, which would make each call a tenth slower.
-        inner = self._tables._inner
-        spec = inner.plan.commands[_WRITE]
-        answer = await inner.submit(spec, (self._name, if_revs, changes, lifetime))
-        conflict, rev = spec.result.codec.decode(answer, MAX_STORED_DEPTH)
-        return rev if conflict is None else _done([if_revs], conflict, rev)
+        answer = await inner.submit(_WRITE, (self._name, if_revs, {key: self._write(value)}, lifetime))
+        return int(answer[6:-1]) if if_rev is None else _done([if_revs], *json.loads(answer))
+
+    async def add(self: SharedDict[N], key: str, amount: N | int = 1, *, ttl: Duration | None = None) -> N:
+        """Adds `amount`, which may be negative, to a value in a dict of `int` or `float`. Returns the sum.
+
+        A missing key starts at 0, and is deleted after `ttl` seconds if you pass that. Later additions keep the time
+        at which a key expires. The call is one command, so it never conflicts with others.
+
+        Raises TypeError if the values have another type, and Rejected while a member runs a raftfast older than 0.4.
+        """
+        if type(key) is not str:
+            _check_key(key)
+        layout = self._values.form.layout
+        if layout != "int" and layout != "float":
+            raise TypeError(f"add() needs a dict of int or float, not of {layout}")
+        if type(amount) is not int:
+            amount = self._read(self._values.form.write(amount, "amount"))
+        lifetime = 0.0 if ttl is None else checked_seconds("ttl", ttl)
+        tables = self._tables
+        if tables.level() < since.INCREASE and self._access.running().member.next_level < since.INCREASE:
+            raise Rejected("add() needs level 4, which the cluster reaches once all members run raftfast 0.4")
+        total: N = self._values.form.decode(await tables._inner.submit(_INCREASE, (self._name, key, amount, lifetime)))
+        return total
 
     async def set_many(self, items: Mapping[str, T] | Iterable[tuple[str, T]], *, ttl: Duration | None = None) -> None:
         """Sets any number of values, in order, much faster than a `set` for each. `ttl` works as in `set`.
@@ -681,7 +707,7 @@ class SharedCounter(_Shared):
 
     async def add(self, amount: int = 1) -> int:
         """Adds `amount`, which may be negative, and returns the sum."""
-        return await self._tables.add(self._name, "", amount)
+        return int(await self._tables._inner.submit(_ADD, (self._name, "", amount)))
 
     async def get(self) -> int:
         """Returns the current number."""

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sized
 from itertools import accumulate, islice
 from typing import TypeVar
 
+from raftfast.hot import typed
 from raftfast.runtime.background import repeat
 
 __all__ = ["Lifetimes", "sweep"]
@@ -19,9 +20,6 @@ _T = TypeVar("_T", bound=Sized)
 
 _PAUSE = 0.1
 """Seconds between two checks while no key has expired."""
-
-_STEP = 0.1
-"""Seconds per step: keys that expire within one step are kept together."""
 
 _BATCH = 500
 """Maximum number of keys that are handled at once. A million may expire together, and must not block the event loop."""
@@ -34,30 +32,19 @@ class Lifetimes:
     """Expiry times of table keys. No call looks at all keys, so each is fast however many there are."""
 
     def __init__(self, now: float) -> None:
-        self._keys: dict[float, dict[tuple[str, str], None]] = {}
-        """Keys by the step in which they expire."""
-        self._first = now // _STEP
+        self.steps: dict[float, dict[tuple[str, str], None]] = {}
+        """Keys by the step in which they expire, which must not lie in the past. `TableSet` adds and removes them."""
+        self._first = now // typed.STEP
         """The earliest step that can still contain keys."""
 
-    def add(self, name: str, key: str, end: float) -> None:
-        """Adds a key that expires at `end`, which must not lie in the past."""
-        self._keys.setdefault(end // _STEP, {})[name, key] = None
-
-    def drop(self, name: str, key: str, end: float) -> None:
-        """Removes a key that was added with this `end`, because it was deleted or has a new expiry time."""
-        keys = self._keys[end // _STEP]
-        del keys[name, key]
-        if not keys:
-            del self._keys[end // _STEP]
-
     def __bool__(self) -> bool:
-        return bool(self._keys)
+        return bool(self.steps)
 
     def batches(self) -> Iterator[list[tuple[str, str]]]:
         """Yields the keys in batches. Keys may be added and dropped in between."""
         batch: list[tuple[str, str]] = []
-        for step in list(self._keys):
-            for key in list(self._keys.get(step, ())):
+        for step in list(self.steps):
+            for key in list(self.steps.get(step, ())):
                 batch.append(key)
                 if len(batch) == _BATCH:
                     yield batch
@@ -66,9 +53,9 @@ class Lifetimes:
 
     def over(self, now: float) -> list[tuple[str, str]]:
         """Returns a batch of expired keys, the oldest first. They stay until they are dropped."""
-        while self._first < now // _STEP:
-            if self._first in self._keys:
-                return list(islice(self._keys[self._first], _BATCH))
+        while self._first < now // typed.STEP:
+            if self._first in self.steps:
+                return list(islice(self.steps[self._first], _BATCH))
             self._first += 1
         return []
 

@@ -33,6 +33,12 @@ class Fifo(dict[str, _V]):
             self.front.update(dict.fromkeys(islice(self, _FRONT_KEYS)))
         return next(iter(self.front))
 
+    def firsts(self, count: int) -> list[str]:
+        """Returns up to `count` keys from the front."""
+        if len(self.front) < count:
+            self.front.update(dict.fromkeys(islice(self, _FRONT_KEYS + count)))
+        return list(islice(self.front, count))
+
     def remove(self, key: str) -> _V:
         self.front.pop(key, None)
         return self.pop(key)

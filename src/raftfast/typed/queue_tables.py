@@ -228,7 +228,7 @@ class JobTables(Tables):
         """Removes the receipts in `received`. Then does `pop_jobs`, and keeps and returns a receipt. Needs level 4."""
         receipts = receipts_of(queue)
         for each in received:
-            self._discard(receipts, each)
+            self._rows.discard(receipts, each)
         jobs = [] if fence < self.fence else self._pop(names_of(queue), count)
         if jobs:
             self._put(receipts, ticket, _RECEIPT.write(jobs))
@@ -263,12 +263,13 @@ class JobTables(Tables):
         """Removes a job that is done, also if its lease has ended. Returns False if another worker has it."""
         names = names_of(queue)
         if self.rev(names.taken, key) == token:
-            self._release(names, key)
+            self._rows.drop(names.taken, key)
+            self._rows.discard(names.held, key)
         elif key in self.table(names.held):
             return False
         else:
             for name in (names.taken, names.queue, names.later, names.failed):
-                self._discard(name, key)
+                self._rows.discard(name, key)
         self._forget_attempts(names, key)
         return True
 
@@ -314,15 +315,17 @@ class JobTables(Tables):
             self._put(names_of(queue).queue, key, text)
 
     def _lease(self, names: Names, ticket: str, count: int, policy: RetryPolicy) -> tuple[int, list[str]]:
-        attempts = self.table(names.attempts)
-        first_pause = policy.pause_after(1)
-        keys = []
-        for key, item in self._remove_due(names, count):
-            pause = policy.pause_after(self.attempts(names, key)[0] + 1) if key in attempts else first_pause
-            self._put(names.taken, key, item.text)
-            self._put(names.held, key, lease_text(pause, ticket), policy.ttl)
-            keys.append(key)
-        return self._inner.index, keys
+        rev = self._inner.index
+        abandoned = self._abandoned(names)[:count]
+        queue = self.table(names.queue)
+        waiting = queue.firsts(max(0, count - len(abandoned))) if isinstance(queue, Fifo) else []
+        self._rows.move(names.taken, names.taken, abandoned, rev)
+        self._rows.move(names.queue, names.taken, waiting, rev)
+        leases: dict[str, str | None] = dict.fromkeys(abandoned + waiting, lease_text(policy.pause_after(1), ticket))
+        for key in leases.keys() & self.table(names.attempts).keys():
+            leases[key] = lease_text(policy.pause_after(self.attempts(names, key)[0] + 1), ticket)
+        self._rows.write(names.held, leases, rev, policy.ttl, self.clock() + policy.ttl)
+        return rev, list(leases)
 
     def _pop(self, names: Names, count: int) -> list[tuple[str, str, str]]:
         """Removes due jobs. Returns the key, the text and the attempts of each."""
@@ -368,7 +371,7 @@ class JobTables(Tables):
         if attempts > 1:
             self._put(names.attempts, key, f"{attempts - 1} {error}")
         else:
-            self._discard(names.attempts, key)
+            self._rows.discard(names.attempts, key)
         if token := self.rev(names.taken, key):
             lapsed.append(f"-{token}")  # its worker has counted one attempt too many: see `_fail`
         self._set_lapsed(names, key, lapsed)
@@ -385,12 +388,12 @@ class JobTables(Tables):
         if tickets:
             self._put(_lapsed_of(names), key, " ".join(tickets[-_MAX_LAPSED:]))
         else:
-            self._discard(_lapsed_of(names), key)
+            self._rows.discard(_lapsed_of(names), key)
 
     def _forget_attempts(self, names: Names, key: str) -> str:
         """Removes what is known of the earlier attempts at a job. Returns the text that `attempts` had."""
         item = self.table(names.attempts).get(key)
-        self._discard(_lapsed_of(names), key)
+        self._rows.discard(_lapsed_of(names), key)
         if item is None:
             return ""
         self._drop(names.attempts, key)
@@ -435,7 +438,7 @@ class JobTables(Tables):
     def _release(self, names: Names, key: str) -> str:
         """Removes a taken job and its lease. Returns its text."""
         text = self.table(names.taken)[key].text
-        self._discard(names.held, key)
+        self._rows.discard(names.held, key)
         self._drop(names.taken, key)
         return text
 
@@ -445,10 +448,6 @@ class JobTables(Tables):
             self._drop(names.failed, key)
             self._forget_attempts(names, key)
         return item
-
-    def _discard(self, name: str, key: str) -> None:
-        if key in self._tables.get(name, ()):
-            self._drop(name, key)
 
 
 def _is_pause(text: str) -> bool:

@@ -30,6 +30,7 @@ def _last_adds_nothing(arguments: Any) -> bool:
 
 RULES: dict[str, bool | Callable[[Any], bool]] = {
     "add": False,
+    "increase": False,
     "push": False,
     "push_later": False,
     "write": _adds_nothing,

@@ -193,10 +193,11 @@ class _Inner(typed.Executor):
             self._refuse_mistake(spec)
         return None if answer is None else spec.result.codec.decode(answer, MAX_STORED_DEPTH)
 
-    def submit(self, spec: CommandSpec, args: tuple[Any, ...]) -> Awaitable[bytes | None]:
+    def submit(self, verb: bytes, args: tuple[Any, ...]) -> Awaitable[Any]:
         """Proposes a command that all members have, without a coroutine. The caller decodes the answer."""
         if self.link is None:
             raise self._without_node()
+        spec = self.plan.commands[verb]
         return self.link(spec.encode(args, {}, self.level() if spec.first_level else 0))
 
     async def _adapted_answer(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:

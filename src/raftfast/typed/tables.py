@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeAlias
 
@@ -16,7 +17,7 @@ from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import leads
 from raftfast.statemachine import Replacement
 
-from .encoding import Tree, form_of
+from .encoding import Tree, Unreadable, form_of
 from .expiry import Lifetimes, sweep
 from .fifo import Fifo, in_order
 from .freeing import clear_in_steps
@@ -26,10 +27,14 @@ from .watchers import Listener, Watcher, Watchers
 
 __all__ = ["Item", "Tables", "Write"]
 
-_ROW = form_of(tuple[str, str, int, str, float])
-"""A line of a snapshot: table, key, revision, text and time to live."""
-
 _ROWS = form_of(list[tuple[str, str, int, str, float]])
+"""The lines of a snapshot: table, key, revision, text and time to live."""
+
+_NUMBER = form_of(float)
+"""An int stays an int in this form."""
+
+_WRITTEN_BYTES = 3 * PIECE_BYTES
+"""Characters of a snapshot that are written in one call. After each, the thread may have to wait for the GIL."""
 
 Item: TypeAlias = typed.Item
 
@@ -64,7 +69,8 @@ class Tables(State):
 
     def rev(self, name: str, key: str) -> int:
         """Returns the revision of a key; 0 if it is missing."""
-        item = self.table(name).get(key)
+        table = self._tables.get(name)
+        item = None if table is None else table.get(key)
         return 0 if item is None else item.rev
 
     def other_count(self, counts: dict[str, int]) -> tuple[str, int] | None:
@@ -100,6 +106,7 @@ class Tables(State):
             yield True
 
     # ------------------------------------------------------------------ commands
+    # `hot/include/typed_usual.pxi` repeats the usual cases of `write`, `add`, `increase` and `push`.
 
     @command
     def write(
@@ -177,6 +184,36 @@ class Tables(State):
         return total
 
     @command
+    def increase(self, name: str, key: str, amount: float, ttl: float) -> float:
+        """Does `add`, but a key keeps the time at which it expires. A new one gets `ttl`. Needs level 4.
+
+        Each addition gives the key a new revision, and `end` spares such a key. So its time to live is kept in a
+        *timer*, an item of another table. The timer keeps its revision, and its text is the revision of the number.
+        """
+        rev = self._inner.index
+        before = self.table(name).get(key)
+        try:
+            total: float = amount if before is None else _NUMBER.decode(before.text) + amount
+        except (ValueError, OverflowError, Unreadable):
+            total = math.nan
+        if isinstance(total, float) and not math.isfinite(total):
+            raise ValueError("the stored value is no number, or the sum is too large")
+        text = _NUMBER.write(total)
+        if before is None:
+            timer = Item(rev, "", ttl, self.clock() + ttl) if ttl else None
+        else:
+            timer = before if before.ttl else self._timer(name, key)
+        if timer is not None:
+            self._rows.place(typed.TIMERS + name, key, Item(timer.rev, str(rev), timer.ttl, timer.end))
+        self._put(name, key, text)
+        return total
+
+    def _timer(self, name: str, key: str) -> Item | None:
+        """Returns the timer of a number, unless another command than `increase` has changed the number last."""
+        timer = self.table(typed.TIMERS + name).get(key)
+        return timer if timer is not None and timer.text == str(self.rev(name, key)) else None
+
+    @command
     def push(self, name: str, text: str) -> int:
         """Appends a text to the end of a table. Returns its revision."""
         return self._put(name, str(self._inner.index), text)
@@ -202,6 +239,9 @@ class Tables(State):
 
     def _expire(self, name: str, key: str) -> None:
         """Handles a key whose time to live is over."""
+        numbers = name.removeprefix(typed.TIMERS)
+        if numbers != name and self._timer(numbers, key) is not None:
+            self._rows.discard(numbers, key)
         self._drop(name, key)
 
     def _put(self, name: str, key: str, text: str, ttl: float = 0.0) -> int:
@@ -283,8 +323,7 @@ class Tables(State):
             for at in range(0, len(piece), PIECE_BYTES):
                 lines, newline, rest = piece[at : at + PIECE_BYTES].rpartition(b"\n")
                 if newline:
-                    text = b"".join([b"[", *begun, lines.replace(b"\n", b","), b"]"])
-                    rows.load(_ROWS.decode(text), self.clock())
+                    rows.load(b"".join([*begun, lines]), _ROWS.decode, self.clock())
                     begun = []
                 begun.append(rest)
         if any(begun):
@@ -331,5 +370,5 @@ class _Lines:
     def _texts(self) -> Iterator[bytes]:
         for name in sorted(self._tables):
             items = iter(self._tables[name])
-            while lines := typed.item_lines(name, items, _ROW.codec, PIECE_BYTES):
+            while lines := typed.item_lines(name, items, _NUMBER.codec, _WRITTEN_BYTES):
                 yield lines

@@ -1,12 +1,4 @@
 # The reading half of codec_c.pyx. It reads JSON without white space, with the fields of records in their order.
-#
-# Bounds. The text is that of a bytes or str object, which the caller holds. Every access is checked against `size`.
-
-
-cdef struct Input:
-    const char* data
-    Py_ssize_t size
-    Py_ssize_t at
 
 
 cdef object read_all(_Node node, object data, int depth):
@@ -56,30 +48,6 @@ cdef Py_ssize_t find_cut(const char* data, Py_ssize_t at, Py_ssize_t stop, Py_ss
     return found
 
 
-cdef inline char peek(Input* source) noexcept:
-    """Returns the next byte, or 0 at the end."""
-    return source.data[source.at] if source.at < source.size else 0
-
-
-cdef inline bint skip(Input* source, const char* text, Py_ssize_t size) noexcept:
-    """Goes past a text if it comes next."""
-    if size > source.size - source.at or memcmp(source.data + source.at, text, size) != 0:
-        return False
-    source.at += size
-    return True
-
-
-cdef inline bint skip_bytes(Input* source, bytes text) noexcept:
-    return skip(source, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
-
-
-cdef inline bint skip_char(Input* source, char byte) noexcept:
-    if peek(source) != byte:
-        return False
-    source.at += 1
-    return True
-
-
 cdef inline int expect(Input* source, char byte) except -1:
     if not skip_char(source, byte):
         raise _Unusual
@@ -104,78 +72,8 @@ cdef object read_parsed(Input* source):
 
 cdef object read_str(Input* source):
     """Reads a string. The next byte is its opening quote."""
-    cdef const char* data = source.data
-    cdef Py_ssize_t start = source.at + 1
-    cdef Py_ssize_t end = start
-    cdef Py_ssize_t at, size = 0
-    cdef bint has_escapes = False
-    cdef char* plain
-    while end < source.size and data[end] != b'"':
-        if <unsigned char>data[end] < 0x20:
-            raise _Unusual
-        if data[end] == b"\\":
-            end += 1
-            if end >= source.size or not (data[end] == b'"' or data[end] == b"\\" or data[end] == b"n"):
-                return read_parsed(source)
-            has_escapes = True
-        end += 1
-    if end >= source.size:
-        raise _Unusual
-    source.at = end + 1
-    if not has_escapes:
-        return PyUnicode_DecodeUTF8(data + start, end - start, "surrogatepass")
-    plain = <char*>PyMem_Malloc(end - start)
-    if plain == NULL:
-        raise MemoryError
-    at = start
-    while at < end:
-        if data[at] == b"\\":
-            at += 1
-            plain[size] = 10 if data[at] == b"n" else data[at]
-        else:
-            plain[size] = data[at]
-        size += 1
-        at += 1
-    try:
-        return PyUnicode_DecodeUTF8(plain, size, "surrogatepass")
-    finally:
-        PyMem_Free(plain)
-
-
-cdef object read_number(Input* source, bint takes_float):
-    """Reads an int or a float of the usual length, without an exponent. Otherwise stays, and returns None."""
-    cdef Input rest = source[0]
-    cdef bint is_negative = skip_char(&rest, b"-")
-    cdef bint begins_with_zero = peek(&rest) == b"0"
-    cdef unsigned long long number = 0  # wraps around if there are too many digits, and is not used then
-    cdef int digits = 0, decimals = 0
-    cdef double divisor = 1
-    cdef char text[32]
-    while b"0" <= peek(&rest) <= b"9" and digits < 19:
-        number = 10 * number + (rest.data[rest.at] - 48)
-        rest.at += 1
-        digits += 1
-    if digits == 0 or digits == 19 or (begins_with_zero and digits > 1):
-        return None
-    if skip_char(&rest, b"."):
-        while b"0" <= peek(&rest) <= b"9" and digits + decimals < 28:
-            number = 10 * number + (rest.data[rest.at] - 48)
-            rest.at += 1
-            decimals += 1
-            divisor *= 10
-        if decimals == 0 or digits + decimals == 28 or not takes_float:
-            return None
-    if peek(&rest) == b"e" or peek(&rest) == b"E":
-        return None
-    cdef Py_ssize_t start = source.at
-    source.at = rest.at
-    if decimals == 0:
-        return -<long long>number if is_negative else <long long>number
-    if digits + decimals <= 15:  # both are exact as floats, so their quotient is rounded correctly
-        return -(<double>number / divisor) if is_negative else <double>number / divisor
-    memcpy(text, rest.data + start, rest.at - start)
-    text[rest.at - start] = 0
-    return PyOS_string_to_double(text, NULL, NULL)
+    text = read_text(source)
+    return read_parsed(source) if text is None else text
 
 
 cdef object read_value(Input* source, _Node node, int depth):
