@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Any, TypeAlias
 
 from .type_names import paired
@@ -25,6 +27,12 @@ A *linked* tree has the record itself in place of the last two, so it may contai
 
 NO_VALUE = {"": None}
 """The default of a `NotRequired` key in a tree."""
+
+_MAX_RESULTS = 128
+"""Number of comparisons that are kept. Members repeat them during an update, and a tree may have hundreds of records.
+
+So callers must not change a tree that they get.
+"""
 
 _LEAVES = ("", "enum", "literal")
 
@@ -83,7 +91,12 @@ def common_tree(own: Tree, other: Tree, name: str, *, as_other: bool = False) ->
     Two programs may store the same value differently: a union has its own names, and a single type has none. The result
     describes the way of `own`, or that of the other program if `as_other`.
     """
-    return unlinked(_Intersection({}, as_other=as_other).of(linked(own), linked(other), name))
+    return own if own == other else _common_tree(json.dumps(own), json.dumps(other), name, as_other=as_other)
+
+
+@lru_cache(maxsize=_MAX_RESULTS)
+def _common_tree(own: str, other: str, name: str, *, as_other: bool) -> Tree:
+    return unlinked(_Intersection({}, as_other=as_other).of(linked(json.loads(own)), linked(json.loads(other)), name))
 
 
 def closest(trees: Iterable[Tree], single: Tree) -> list[int]:
@@ -178,6 +191,11 @@ def _called(tree: Tree) -> str:
 
 def with_defaults_of(recorded: Tree, own: Tree) -> Tree:
     """Returns `own` with the defaults of `recorded`, if that has any."""
+    return recorded if own == recorded else _with_defaults_of(json.dumps(recorded), json.dumps(own))
+
+
+@lru_cache(maxsize=_MAX_RESULTS)
+def _with_defaults_of(recorded_text: str, own_text: str) -> Tree:
     done: set[int] = set()
 
     def take(own: Tree, recorded: Tree) -> None:
@@ -204,6 +222,6 @@ def with_defaults_of(recorded: Tree, own: Tree) -> Tree:
         for pair in pairs:
             take(*pair)
 
-    own = linked(own)
-    take(own, linked(recorded))
+    own = linked(json.loads(own_text))
+    take(own, linked(json.loads(recorded_text)))
     return unlinked(own)
