@@ -104,6 +104,15 @@ def test_a_cluster_without_a_secret_needs_no_option(tmp_path, capsys):
     BackupFile(str(tmp_path / "b")).close()
 
 
+def test_status_shows_the_clients_of_a_member(tmp_path, capsys):
+    peers = [f"{HOST}:{unused_ports(1)[0]}"]
+    with blocking.Node(tmp_path / "n", peers=peers), blocking.Node(mode="client", peers=peers):
+        with blocking.Node(mode="client", peers=peers):
+            assert run(["status", *peers]) == 0
+        heading, row = capsys.readouterr().out.splitlines()[2:4]
+        assert dict(zip(heading.split(), row.split(), strict=False))["CLIENTS"] == "2"
+
+
 def test_wrong_or_missing_secret_gives_a_one_line_error(cluster, tmp_path, capsys):
     address = cluster[0].members[0]
     other = tmp_path / "other"

@@ -14,7 +14,7 @@ from .text import one_line, printable
 
 __all__ = ["ClusterReport", "addresses_of", "ask_member", "query_cluster", "table"]
 
-_NUMBERS = ("BEHIND", "WRITES/S")
+_NUMBERS = ("BEHIND", "CLIENTS", "WRITES/S")
 """Headings of the columns that are aligned to the right."""
 
 
@@ -156,7 +156,7 @@ def _remark(member: dict[str, Any], known: str) -> str:
 
 def table(view: ClusterReport, heading: str, figure: Callable[[dict[str, Any]], str]) -> list[str]:
     """Returns a heading and a line for each member. `heading` and `figure` define a column of the caller's own."""
-    rows = [["MEMBER", "ROLE", "BEHIND", heading, "LOG", ""]]
+    rows = [["MEMBER", "ROLE", "BEHIND", "CLIENTS", heading, "LOG", ""]]
     known = view.best["waits_for"] if view.best["leader"] is None else ""
     for member in view.members:
         behind = "?" if member["behind"] is None else str(member["behind"])
@@ -164,7 +164,10 @@ def table(view: ClusterReport, heading: str, figure: Callable[[dict[str, Any]], 
         has_log = answers and member["first_index"] <= member["last_index"]
         log = f"{member['first_index']}-{member['last_index']}" if has_log else ""
         own = figure(member) if answers else ""
-        rows.append([member["name"], member["role"], behind, own, log, _remark(member, known)])
+        clients = str(member.get("clients", ""))  # members of release 0.3 and older don't tell
+        rows.append([member["name"], member["role"], behind, clients, own, log, _remark(member, known)])
+    if not any(member.get("clients") for member in view.members):
+        rows = [row[:3] + row[4:] for row in rows]
     rows = [[printable(text) for text in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = []

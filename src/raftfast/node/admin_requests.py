@@ -222,5 +222,6 @@ def report_of(engine: Engine, programs: Programs | None) -> dict[str, Any]:
         "log_bytes": status.log_bytes,
         "commands": member.sessions.revision,
         "pending": status.pending,
+        "clients": len(engine.driver.feeds.by_link),
         "members": [about(node_id) for node_id in sorted(nodes, key=name_of)],
     }
