@@ -122,6 +122,12 @@ class Config:
     Until then the update can be taken back. `raftfast agree` ends the wait. With `math.inf`, only that command does.
     """
 
+    background_work: bool = True
+    """Whether this process runs the functions that were given to `every` and `worker`."""
+
+    shutdown_timeout: Seconds[float] = _default(8.0)
+    """Seconds that a graceful stop, as after SIGTERM, gives running periodic tasks and jobs of workers to end."""
+
     max_voters: int = 7
     """Number of voters up to which learners are promoted automatically."""
 
@@ -239,6 +245,7 @@ _BOUNDS: tuple[tuple[str, float, float], ...] = (
     ("max_client_nodes", 0, 1 << 20),
     ("client_grace", 0.0, _LONG),
     ("agreement_delay", 0.0, math.inf),
+    ("shutdown_timeout", 0.0, _LONG),
     ("max_voters", 1, 1024),
     ("max_level", 1, _MANY),
     ("replace_after", 0.1, _LONG),

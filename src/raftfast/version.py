@@ -42,3 +42,5 @@ class since:
     """Jobs have keys, can be cancelled, and can be added by a transaction (`typed/queue_puts.py`)."""
     JOB_TURNS: Final = 4
     """Idle workers take turns, and one command confirms many jobs (`typed/queue_turns.py`)."""
+    OWN_ERRORS: Final = 4
+    """An exception that a command declares is stored as its answer (`typed/own_errors.py`)."""

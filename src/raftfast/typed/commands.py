@@ -26,6 +26,7 @@ from .encoding import (
     packed,
     parsed,
 )
+from .own_errors import Raised
 from .program import Program, by_position
 
 __all__ = ["OTHER_VERSION", "CommandSpec", "Method", "form_in"]
@@ -136,6 +137,8 @@ class CommandSpec(typed.Spec):
         return self._joined(texts)
 
     def _encode_result(self, result: Any, level: int) -> bytes:
+        if isinstance(result, Raised):
+            return result.answer(level)
         return packed(self.result.at(level).write(result, f"the result of {self.verb}()"))
 
     def _read_each(self, text: bytes, level: int) -> list[Any]:
