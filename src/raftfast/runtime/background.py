@@ -23,7 +23,7 @@ from raftfast.errors import (
     UnknownOutcome,
 )
 
-__all__ = ["RETRY_PAUSE", "Errands", "Failures", "Log", "repeat", "run_until", "until_done"]
+__all__ = ["NODE_LOG", "RETRY_PAUSE", "Errands", "Failures", "Log", "repeat", "run_until", "until_done"]
 
 _T = TypeVar("_T")
 
@@ -38,13 +38,13 @@ _OUTAGES = (Busy, ClusterReset, Dropped, NotLinearizable, UnknownOutcome)
 _REFUSALS = (Rejected, StorageError)
 """Errors that pass once an operator has acted, for example on a full disk."""
 
-_log = logging.getLogger("raftfast.node")
+NODE_LOG: Log = logging.getLogger("raftfast.node").log
 
 
 class Failures:
     """Logs why some work fails: once, until it has succeeded or fails in another way."""
 
-    def __init__(self, what: str, log: Log = _log.log) -> None:
+    def __init__(self, what: str, log: Log = NODE_LOG) -> None:
         """`what` completes the sentence "can't …"."""
         self._what = what
         self._log = log
@@ -77,7 +77,7 @@ def run_until(end: asyncio.Future[None], work: Coroutine[Any, Any, None]) -> Non
     end.add_done_callback(lambda _: task.cancel())
 
 
-async def repeat(what: str, step: Callable[[], Awaitable[bool | None]], pause: float, log: Log = _log.log) -> None:
+async def repeat(what: str, step: Callable[[], Awaitable[bool | None]], pause: float, log: Log = NODE_LOG) -> None:
     """Runs `step` after each `pause`, until the task is cancelled. No error of a step ends it.
 
     A step returns True if more work waits. The next one then follows without the pause.
@@ -94,7 +94,7 @@ async def repeat(what: str, step: Callable[[], Awaitable[bool | None]], pause: f
             failures.note(error)
 
 
-async def until_done(what: str, call: Callable[[], Awaitable[_T]], log: Log = _log.log) -> _T:
+async def until_done(what: str, call: Callable[[], Awaitable[_T]], log: Log = NODE_LOG) -> _T:
     """Returns the result of `call`. Calls it again after errors that pass, and raises all others.
 
     A call that has failed may still take effect, so a second one must do no harm.
@@ -111,7 +111,7 @@ class Errands:
     """The tasks that finish what callers have left behind, such as giving back a job or releasing a lock."""
 
     def __init__(self) -> None:
-        self.log: Log = _log.log
+        self.log: Log = NODE_LOG
         self._tasks: dict[Hashable, asyncio.Task[None]] = {}
 
     def start(self, what: str, call: Callable[[], Awaitable[object]], key: Hashable = None) -> asyncio.Task[None]:

@@ -12,7 +12,7 @@ from itertools import accumulate, islice
 from typing import TypeVar
 
 from raftfast.hot import typed
-from raftfast.runtime.background import repeat
+from raftfast.runtime.background import NODE_LOG, Log, repeat
 
 __all__ = ["Lifetimes", "sweep"]
 
@@ -65,6 +65,7 @@ async def sweep(
     leads: Callable[[], bool],
     end: Callable[[list[_T]], Awaitable[object]],
     length: Callable[[_T], int] = len,
+    log: Log = NODE_LOG,
 ) -> None:
     """Removes expired items while this member leads. Runs until it is cancelled.
 
@@ -80,4 +81,4 @@ async def sweep(
         await end(found[: max(1, fitting)])
         return True
 
-    await repeat("remove expired keys", step, _PAUSE)
+    await repeat("remove expired keys", step, _PAUSE, log)

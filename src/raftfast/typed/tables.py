@@ -289,7 +289,9 @@ class Tables(State):
         """Starts the clock and the deletion of expired keys, until the engine closes."""
         began = engine.loop.time() - self.clock()
         self.clock = lambda: engine.loop.time() - began
-        sweeping = sweep(self.over, lambda: leads(engine.member), self.end, lambda item: len(item[0]) + len(item[1]))
+        sweeping = sweep(
+            self.over, lambda: leads(engine.member), self.end, lambda item: len(item[0]) + len(item[1]), engine.log
+        )
         run_until(engine.closing, sweeping)
 
         def on_closing(_: object) -> None:
