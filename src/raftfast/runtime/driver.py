@@ -113,6 +113,8 @@ class Driver:
         self._apply_at = 0.0
         """Until then, a follower may leave committed entries unapplied."""
         self._wakes_at = float("inf")
+        self._tick_at = float("inf")
+        """When the member's own timers are due. The driver wakes more often, for notices and for clients."""
         self._node_log = NodeLog(member, world.log, world.clock())
         self._run_in_command_context = new_command_context().run
         if isinstance(member.state_machine, LeveledMachine):
@@ -162,7 +164,8 @@ class Driver:
             return
         if more or orders.busy or self._unsent:
             self.schedule()
-        self._wake(orders.wake_at)
+        self._tick_at = min(self._tick_at, orders.wake_at)
+        self._wake(min(self._tick_at, self._notice_at))
         if not (world.turn_is_over() or self._is_due or member.closed):
             self._path = steady_path(member)
 
@@ -191,10 +194,15 @@ class Driver:
         job, sends = step
         if job is not None or self._jobs:
             self.queue(job)
-        for number, message in sends:
-            link = self.links.get(number)
-            if link is not None:
-                link.send(message)
+        if len(sends) > 1 and sends[0][0] == sends[1][0]:
+            self._send(sends)  # in one write
+            if self._unsent:
+                self.schedule()
+        else:
+            for number, message in sends:
+                link = self.links.get(number)
+                if link is not None:
+                    link.send(message)
         member = self.member
         raft = member.raft
         if member.answers:
@@ -410,6 +418,11 @@ class Driver:
         elif load < count / 4:  # for each entry: under constant load a turn uses up its time, however short they are
             intake.max_entry_commands = min(intake.max_entry_commands * 2, batch.MAX_ENTRY_COMMANDS)
 
+    @property
+    def _notice_at(self) -> float:
+        leadership = self.member.raft.leadership
+        return float("inf") if leadership is None else leadership.notice_at
+
     def _wake(self, at: float) -> None:
         at = min(at, self.disk.check_at)
         if at < self._wakes_at:
@@ -450,12 +463,14 @@ class Driver:
         self._node_log.tick(now)
         self._wakes_at = float("inf")
         self.feeds.tick(now)
-        path = self._path
-        if path is not None and now < min(path.wake_at, self.disk.check_at):
-            if now >= path.notice_at:
+        if now < min(self._tick_at, self.disk.check_at):
+            if now >= self._notice_at:
                 self.request_reads()
-            self._wake(min(path.wake_at, path.notice_at) if now < path.notice_at else path.wake_at)
+            else:
+                self._wake(self._notice_at)
+            self._wake(self._tick_at)
             return
+        self._tick_at = float("inf")
         if now >= self.disk.check_at:  # also if this node writes nothing, since other processes use the disk too
             self.disk.start_check()
         self.guard(self._tick_member, now)

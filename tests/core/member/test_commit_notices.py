@@ -74,3 +74,19 @@ def test_steady_writer_causes_few_messages_to_idle_processes() -> None:
     appends = [(to, message) for _, to, message in world.passed if isinstance(message, AppendEntries)]
     assert 4 <= sum(to == "x" for to, _ in appends) <= 8
     assert sum(to == "c" and not message.lines for to, message in appends) <= 8
+
+
+def test_timers_of_notices_run_no_other_timer_of_the_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Some of those send a message each time."""
+    world = quiet_cluster()
+    world.steady = False
+    world.settle()
+    ticks: list[float] = []
+    tick = world["a"].member.tick
+    monkeypatch.setattr(world["a"].member, "tick", lambda now: ticks.append(now) or tick(now))
+    for _ in range(10):
+        world["a"].propose(b"x")
+        world.flow()
+        step(world, LATE_NOTICE)
+    assert len(world["b"].machine.applied) == len(world["a"].machine.applied)
+    assert len(ticks) <= 1

@@ -5,12 +5,11 @@ The thread takes, stores and acknowledges commands by itself. The node must know
 
 from __future__ import annotations
 
-from typing import Any, cast
+from typing import Any
 
 import pytest
 from test_steady_path import steady
 
-from raftfast.core.member import FollowerPath
 from raftfast.errors import InvariantViolation, NodeClosed
 from raftfast.hot import Offload
 from raftfast.messages import AppendEntries, AppendEntriesAck, Role, Vote, VoteRequest
@@ -57,7 +56,7 @@ def test_follower_starts_no_election_if_its_thread_has_unreported_messages() -> 
     world.now += 0.01
     world["a"].propose(b"x")
     world.flow()
-    host.member.raft._election_deadline = cast(FollowerPath, host.driver._path).wake_at = world.now
+    host.member.raft._election_deadline = host.driver._tick_at = world.now
     host.driver.tick()
     assert host.member.raft.role is Role.FOLLOWER
 

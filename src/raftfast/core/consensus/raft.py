@@ -425,10 +425,10 @@ class Raft(FollowerRules):
             self._acknowledge(owed)
 
     def wake_at(self) -> float:
-        """Returns when `tick` must be called at the latest."""
+        """Returns when `tick` must be called at the latest. `Leadership.notice_at` only needs a `take_update`."""
         soon = self.now + self.config.heartbeat_interval
         if self.leadership is not None:
-            return min(soon, self.leadership.heartbeat_at, self.leadership.notice_at)
+            return min(soon, self.leadership.heartbeat_at)
         if self._election_deadline < soon and self.may_campaign:
             return max(self._election_deadline, self.now)
         return soon

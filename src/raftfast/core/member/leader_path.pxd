@@ -9,7 +9,8 @@ from raftfast.core.replication.pending cimport PendingProposals
 
 cdef class LeaderPath:
     cdef public object has_round, valid_until
-    cdef object _member, _raft, _term, _voters, _streamed, _voting, _needed, _may_begin_round
+    cdef object _member, _raft, _term, _voters, _streamed, _voting, _needed, _may_begin_round, _work
+    cdef bint _has_forwarded
     cdef dict _answering, _proposing
     cdef Leadership _leadership
     cdef Durability _writes

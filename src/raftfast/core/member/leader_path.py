@@ -22,6 +22,12 @@ from .path_orders import NO_ORDERS, PathOrders, deliver_publish
 
 __all__ = ["LeaderPath"]
 
+_MAX_JOINED_BYTES = 64 << 10
+"""Forwarded entries share a message up to this size."""
+
+_MAX_JOIN_WAIT = 0.005
+"""Forwarded entries wait only for a write that began within this many seconds, so not for a disk that hangs."""
+
 
 class LeaderPath:
     """The path of a leader. It serves the members that accept entries in a pipeline and were sent the whole log.
@@ -44,6 +50,9 @@ class LeaderPath:
         self._pending = member.proposals.pending
         self._member = member
         self._leadership = leadership
+        self._work = member.leader
+        self._has_forwarded = False
+        """Whether forwarded entries wait in `_work`. A whole turn would append them too."""
         self._streamed = [(info, leadership.peers[info.node_id or ""]) for info in linked]
         self._voting = [each for info, each in self._streamed if info.node_id in raft.voters]
         self._needed = len(raft.voters) // 2 + (raft.node_id not in raft.voters)
@@ -61,11 +70,6 @@ class LeaderPath:
         }
 
     @property
-    def wake_at(self) -> float:
-        """When the next whole turn is due."""
-        return self._leadership.heartbeat_at
-
-    @property
     def notice_at(self) -> float:
         """When members must be told the current commit index."""
         return self._leadership.notice_at
@@ -81,6 +85,8 @@ class LeaderPath:
         """Appends commands. Call it only while `Leadership.has_window` is true."""
         raft = self._raft
         raft.now = now
+        if self._has_forwarded and sum(map(len, entries)) <= _MAX_JOINED_BYTES:
+            entries = self._take_forwarded() + list(entries)
         message = self._leadership.replicate(entries, raft.commit_index)
         first = self._writes.issued_index + 1
         ticket = self._writes.begin(message.prev_log_index + len(message.lines), now)
@@ -97,6 +103,8 @@ class LeaderPath:
         answering = self._answering.get(link)
         if answering is None or not message.success or message.term != self._term:
             return None
+        if self._has_forwarded and not self._leadership.has_window():
+            return None
         waits, peer = answering
         waits.pop("log", None)
         waits.pop("snapshot", None)
@@ -105,8 +113,11 @@ class LeaderPath:
 
     def on_stored(self, ticket: int, now: float) -> PathOrders | None:
         """Counts this node's own copy, which is durable now."""
+        if self._has_forwarded and not self._leadership.has_window():
+            return None
         self._writes.end(ticket, now)
-        return self._commit(now)
+        step = self._commit(now)
+        return self.append((), now) if self._has_forwarded else step
 
     def _commit(self, now: float) -> PathOrders | None:
         """Commits what a majority has by now."""
@@ -117,6 +128,8 @@ class LeaderPath:
         if index == before:
             return NO_ORDERS
         raft.commit_to(index)
+        if self._has_forwarded:
+            return self.append((), now)  # its message has the commit index
         return (None, []) if self._leadership.newest_awaited <= before else self.notices()
 
     def on_batches(self, now: float) -> PathOrders | None:
@@ -138,9 +151,33 @@ class LeaderPath:
                 return None
         except EntryError:
             return None
+        if self._work.waiting_bytes + len(message.entry) > _MAX_JOINED_BYTES:
+            if self._has_forwarded:
+                return None
+        elif self._is_storing(now):
+            self._work.on_propose(link, message.entry, now)
+            self._has_forwarded = not self._work.is_idle
+            return NO_ORDERS
         step = self.append([message.entry], now)
         self._leadership.notify_on_commit(peer, self._raft.log.last_index)
         return step
+
+    def _is_storing(self, now: float) -> bool:
+        """Returns whether a write has just begun here. Forwarded entries then wait for it, or for the next commit.
+
+        The followers are busy with the same write, so this delays little, and saves a message and a sync on each.
+        """
+        is_quick = len(self._writes) > 0 and not self._writes.is_slow(now, _MAX_JOIN_WAIT)
+        return is_quick and self._raft.commit_index < self._raft.log.last_index
+
+    def _take_forwarded(self) -> list[bytes]:
+        """Returns the entries that have waited. They must be the next ones in the log."""
+        self._has_forwarded = False
+        entries: list[bytes] = []
+        for link, entry in self._work.take_forwarded():
+            entries.append(entry)
+            self._leadership.notify_on_commit(self._proposing[link], self._raft.log.last_index + len(entries))
+        return entries
 
     def _on_read_index(self, link: int, peer: str, number: int, now: float) -> PathOrders | None:
         raft = self._raft
@@ -167,22 +204,29 @@ class LeaderPath:
         leadership = self._leadership
         reads = leadership.reads
         raft.now = now
-        is_confirmed = leadership.confirms_reads(raft.voters)
-        is_due = now >= leadership.notice_at
-        if not self._may_begin_round or (is_due and reads.is_unsent and not is_confirmed):
-            return None  # a whole turn asks all members
-        sends = self._confirm_reads() if is_confirmed else []
+        if not self._may_begin_round:
+            return None
+        sends = self._confirm_reads() if leadership.confirms_reads(raft.voters) else []
         has_others = reads.wants_round
         barriers.gather(now)
         if barriers.may_ask(now):
             reads.add(barriers.begin_request())
         if reads.wants_round:
             sends += self._begin_round(now, asks_all=has_others)
-        elif is_due:
-            leadership.announce(raft.commit_index)
-            sends += self._notify([each for each in self._streamed if each[1].sent_commit < raft.commit_index], now)
+        elif now >= leadership.notice_at:
+            sends += self._send_due_notices(now)
         self.has_round = reads.is_in_flight
         return None, sends
+
+    def _send_due_notices(self, now: float) -> list[tuple[int, Message]]:
+        """Notifies the members that lack the commit index, or the round that reads wait for."""
+        commit = self._raft.commit_index
+        reads = self._leadership.reads
+        wanted = reads.round if reads.is_unsent else 0
+        reads.is_unsent = False
+        self._leadership.announce(commit)
+        lacking = [each for each in self._streamed if each[1].sent_commit < commit or each[1].sent_round < wanted]
+        return self._notify(lacking, now)
 
     def _begin_round(self, now: float, *, asks_all: bool) -> list[tuple[int, Message]]:
         """Asks the quickest voters that make a majority, and the members that lack the commit index.
@@ -223,6 +267,7 @@ class LeaderPath:
         sends: list[tuple[int, Message]] = []
         for info, progress in members:
             info.waits.setdefault("log", now)
+            progress.sent_round = self._leadership.round
             progress.sent(last, 0, 0, raft.commit_index)
             sends.append((info.link, message))
         return sends

@@ -64,8 +64,6 @@ class FollowerPath:
         self.from_leader = from_leader.link
         self.valid_until = member.now + member.config.node_timeout / 2
         self.notice_at = float("inf")
-        self.wake_at = member.raft.wake_at()
-        """When the next whole turn is due."""
 
     def on_commands(self, now: float) -> PathOrders | None:
         """Forwards this node's own commands to the leader."""
@@ -159,8 +157,6 @@ class ClientPath:
         self._client = client
         self._link = link
         self.valid_until = client.now + client.config.node_timeout / 2
-        self.wake_at = client.now
-        """Each tick gets a whole turn."""
 
     def on_commands(self, now: float) -> PathOrders | None:
         """Sends the client's commands to its member."""

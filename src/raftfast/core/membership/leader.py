@@ -82,7 +82,7 @@ class LeaderWork:
         """The highest index that was dropped from `_appended`."""
         self._waiting: list[_ProposalRequest] = []
         """Proposals that must wait, because this leader is handing over or another voter change is under way."""
-        self._waiting_bytes = 0
+        self.waiting_bytes = 0
         self._wanted_change: tuple[AddVoter | DelVoter, _ProposalRequest] | None = None
         """The voter change that the policy chose at the last heartbeat, while it waits for its round."""
         self._first_beat_at = 0.0 if context.raft.leadership is None else context.raft.leadership.heartbeat_at
@@ -144,9 +144,16 @@ class LeaderWork:
         elif (
             opens
             or self.appends_now
-            or (len(self._waiting) < config.max_pending and len(raw) <= config.max_pending_bytes - self._waiting_bytes)
+            or (len(self._waiting) < config.max_pending and len(raw) <= config.max_pending_bytes - self.waiting_bytes)
         ):
             self._defer(request)  # appended in this turn, after everything that came earlier
+
+    def take_forwarded(self) -> list[tuple[int, bytes]]:
+        """Removes the proposals that wait, and returns each with its link. The steady path appends them itself."""
+        waiting = self._waiting
+        self._waiting = []
+        self.waiting_bytes = 0
+        return [(request.link or 0, request.raw) for request in waiting]
 
     def release_waiting(self, now: float) -> None:
         """Handles forwarded proposals, and retries waiting ones. It is called in each turn, before our own proposals
@@ -162,7 +169,7 @@ class LeaderWork:
         if self._waiting and self.appends_now:
             waiting = self._waiting
             self._waiting = []
-            self._waiting_bytes = 0
+            self.waiting_bytes = 0
             for request in waiting:
                 self._handle_request(request, now)
 
@@ -180,7 +187,7 @@ class LeaderWork:
 
     def _defer(self, request: _ProposalRequest) -> None:
         self._waiting.append(request)
-        self._waiting_bytes += len(request.raw)
+        self.waiting_bytes += len(request.raw)
 
     def _append_if_due(self, request: _ProposalRequest, now: float) -> bool:
         """Returns whether the proposal is done. Raises Rejected or EntryError if it cannot take effect."""
