@@ -114,7 +114,7 @@ class Driver:
         """Until then, a follower may leave committed entries unapplied."""
         self._wakes_at = float("inf")
         self._tick_at = float("inf")
-        """When the member's own timers are due. The driver wakes more often, for notices and for clients."""
+        """When the member's own timers are due; infinite until a turn has told that. Notices wake the driver too."""
         self._node_log = NodeLog(member, world.log, world.clock())
         self._run_in_command_context = new_command_context().run
         if isinstance(member.state_machine, LeveledMachine):
@@ -463,7 +463,7 @@ class Driver:
         self._node_log.tick(now)
         self._wakes_at = float("inf")
         self.feeds.tick(now)
-        if now < min(self._tick_at, self.disk.check_at):
+        if now < self._tick_at < float("inf") and now < self.disk.check_at:
             if now >= self._notice_at:
                 self.request_reads()
             else:
