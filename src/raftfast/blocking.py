@@ -16,9 +16,9 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from datetime import date
+from datetime import date, time, tzinfo
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, Unpack, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, Self, Unpack, overload
 
 from . import node as _node
 from .config import Config
@@ -28,11 +28,11 @@ from .errors import LeaseLost, NodeClosed, ProposalTimeout, RaftError, TimedOut
 from .node import cluster_calls, session, signals
 from .node.arguments import NodeOptions
 from .node.environment import with_environment
-from .node.internals import load_in_child
+from .node.internals import background_of, load_in_child
 from .node.loop_thread import LoopThread, timeout
 from .runtime.pubsub import Message
 from .status import Status
-from .typed import containers, locks, queues
+from .typed import containers, locks, periodic, queues
 from .typed.containers import D, T, Transaction, TransactionDict
 from .typed.queue_retries import MAX_PAUSE, PAUSE
 from .typed.queues import FailedJob
@@ -70,6 +70,7 @@ __all__ = [
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 _X = TypeVar("_X", covariant=True)
+_Task = TypeVar("_Task", bound="Callable[[], object] | Callable[[Lease], object]")
 
 _END: Any = object()
 _NOTHING: Any = object()
@@ -594,9 +595,22 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
         """
         return self._inner.state  # type: ignore[no-any-return]
 
-    def call_many(self, calls: Iterable[Call[T]]) -> list[T]:
+    @overload
+    def call_many(self, calls: Iterable[Call[T]], *, return_exceptions: Literal[False] = False) -> list[T]: ...
+    @overload
+    def call_many(self, calls: Iterable[Call[T]], *, return_exceptions: bool) -> list[T | Exception]: ...
+    def call_many(self, calls: Iterable[Call[T]], *, return_exceptions: bool = False) -> list[Any]:
         """Runs any number of commands of `state` in order, like `raftfast.Node.call_many`. Returns their results."""
-        return self._thread.run(self._inner.call_many(list(calls)), ProposalTimeout)
+        return self._thread.run(
+            self._inner.call_many(list(calls), return_exceptions=return_exceptions), ProposalTimeout
+        )
+
+    def wait_for(self, condition: Callable[[], _R | None]) -> _R:
+        """Waits until `condition()` is true, and returns its result, like `raftfast.Node.wait_for`.
+
+        The condition runs in the node's thread, where no command is applied meanwhile. It must only read local data.
+        """
+        return self._thread.run(self._inner.wait_for(condition), TimedOut)
 
     def dict(self, name: str, kind: TypeForm[T]) -> SharedDict[T]:
         """Returns the replicated dict `name`, whose values have the type `kind`."""
@@ -658,6 +672,25 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
             except BaseException:
                 lease._abandon()
                 raise
+
+    def every(
+        self,
+        period: Duration | None = None,
+        *,
+        at: str | time | None = None,
+        tz: str | tzinfo | None = None,
+        name: str | None = None,
+        ttl: Duration = 10.0,
+    ) -> Callable[[_Task], _Task]:
+        """Makes one process of the cluster run a function for each period, like `raftfast.Node.every`.
+
+        The function runs in a thread of its own, which can't be cancelled. If a second run must never begin beside it,
+        let it take the `Lease` as its argument, and call `check()` before each step.
+        """
+        lock = functools.partial(self._inner.lock, ttl=ttl)
+        return periodic.every(
+            background_of(self._inner), lock, period, at, tz, name, functools.partial(Lease, self._thread)
+        )
 
     # ------------------------------------------------------------------ commands
 

@@ -6,11 +6,17 @@ from collections.abc import Awaitable
 from typing import Any
 
 from raftfast.runtime.engine import Engine
+from raftfast.typed.background_work import BackgroundWork
 from raftfast.typed.queue_tables import JobTables
 
 from .node import Node
 
-__all__ = ["engine_of", "load_in_child", "read_index", "tables_of"]
+__all__ = ["background_of", "engine_of", "load_in_child", "read_index", "tables_of"]
+
+
+def background_of(node: Node[Any]) -> BackgroundWork:
+    """Returns the node's periodic tasks and workers."""
+    return node._machine.background
 
 
 def engine_of(node: Node[Any]) -> Engine:

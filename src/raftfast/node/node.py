@@ -7,6 +7,7 @@ hands commands to the member.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
@@ -14,7 +15,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from pathlib import Path
 from types import EllipsisType, TracebackType
-from typing import Self, Unpack
+from typing import Self, TypeVar, Unpack
 
 from raftfast.config import BUS_PORT_OFFSET, Config
 from raftfast.core.member import DataPlane, Event, Member
@@ -52,6 +53,8 @@ from .run import Run, Setup
 from .session import Session, gave_up
 
 __all__ = ["Node", "Session"]
+
+_T = TypeVar("_T")
 
 _log = logging.getLogger("raftfast.node")
 
@@ -173,7 +176,7 @@ class Node(MembershipCalls, Shared[S]):
         self._access.check(self.host, self._place.bus_port)
         ready_timeout = checked_ready_timeout(ready_timeout)
         proposer = self._proposer = Proposer(self._running)
-        calls = NodeCalls(self.config, proposer.submit_typed, proposer.propose_many, self.barrier, self._running)
+        calls = NodeCalls(self.config, proposer.submit_typed, proposer.propose_typed, self.barrier, self._running)
         self._machine = Machine(state, state_machine, calls, self._before_local_read)
         if mode != "member" and self._machine.machine is None:
             raise ConfigError(f'mode="{mode}" needs replicated data: do not pass state_machine=None')
@@ -274,7 +277,7 @@ class Node(MembershipCalls, Shared[S]):
     async def close(self) -> None:
         """Stops the node gracefully: hands leadership over, stores the state, and ends all waiting calls.
 
-        Idempotent.
+        First it gives running periodic tasks and jobs of workers `shutdown_timeout` seconds to end. Idempotent.
         """
         await self._run.close()
 
@@ -359,6 +362,26 @@ class Node(MembershipCalls, Shared[S]):
         await member.barriers.intake.submit(b"")
         if member.identity.node_id != node_id:
             raise ClusterReset("cluster reset")
+
+    async def wait_for(self, condition: Callable[[], _T | None]) -> _T:
+        """Waits until `condition()` is true for this process's copy of the state, and returns its result::
+
+            await node.wait_for(lambda: node.state.stock["apple"] > 0)
+
+        The condition is called at once, and again whenever the state may have changed, so it must be fast. It may miss
+        a state that lasts for only a few commands. Raises what the condition raises, and NodeClosed if the node ends.
+        """
+        if self._run.is_forked:
+            await self._run.load_in_child()
+        while True:
+            engine = self._running()
+            found = condition()
+            if inspect.iscoroutine(found):
+                found.close()
+                raise TypeError("the condition can't wait: let it read the local copy, without `async` and `await`")
+            if found:
+                return found
+            await engine.turn()
 
     async def _read_index(self) -> int:
         """Does the same as `barrier`. Returns the log index up to which the reads had to wait."""

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from raftfast.errors import Busy, RaftError, StorageError
+from raftfast.errors import Busy, CommandFailed, RaftError, StorageError
 from raftfast.runtime.engine import Engine
 
 from .session import error_of_many, gave_up
@@ -44,12 +44,21 @@ class Proposer:
         engine.member.proposals.enqueue_despite_low_disk(future, command)
         return future
 
+    async def propose_typed(self, commands: list[bytes]) -> list[bytes | CommandFailed | None]:
+        """Does what `Node.propose_many` says, but a failed command has its error in the place of its answer."""
+        return await self._propose(commands, None, lambda results: results)
+
     async def propose_many(self, commands: list[bytes], timeout: float | None = None) -> list[bytes | None]:
-        """Does what `Node.propose_many` says, also for commands of typed state."""
+        """Does what `Node.propose_many` says."""
+        return await self._propose(commands, timeout, _answers)
+
+    async def _propose(
+        self, commands: list[bytes], timeout: float | None, answers: Callable[[list[Any]], list[Any]]
+    ) -> list[Any]:
         futures = self.enqueue(commands, as_list=True)
         proposals = self._running().member.proposals
         if timeout is None and len(futures) == 1:  # nearly always; `wait` would take one more step of the event loop
-            return _answers(await futures[0])
+            return answers(await futures[0])
         try:
             async with asyncio.timeout(timeout):
                 await asyncio.wait(futures) if futures else None
@@ -63,7 +72,7 @@ class Proposer:
                 elif not future.cancelled():
                     future.exception()
         try:
-            return [answer for future in futures for answer in _answers(future.result())]
+            return [answer for future in futures for answer in answers(future.result())]
         except RaftError as error:
             raise error_of_many(error, [future.exception() for future in futures]) from error.__cause__
 

@@ -346,7 +346,10 @@ class Run:
             self.is_closed = True
             self.subscribers.end()
         else:
-            self.known().failed.add_done_callback(self._on_failed)
+            engine = self.known()
+            engine.failed.add_done_callback(self._on_failed)
+            if self._setup.config.background_work and self.is_working and self._closing is None:
+                self._machine.background.start(engine)
 
     def _begin(self, opened: Opened | FeedClient, disk_worker: ThreadPoolExecutor, auth: PeerAuth | None) -> Engine:
         """Starts what members and clients have in common."""
@@ -507,6 +510,7 @@ class Run:
 
     async def _close(self) -> None:
         try:
+            await self._machine.background.stop(self._setup.config.shutdown_timeout)
             await self._machine.hand_back_jobs()
             await self._end_start()
             engine = self.engine
@@ -542,8 +546,11 @@ class Run:
     async def _end_tasks(self) -> None:
         for task in self._tasks:
             task.cancel()
-        for task in self._tasks:
-            await wait_uncancelled(task)
+        try:
+            await self._machine.background.stop(0.0)
+        finally:
+            for task in self._tasks:
+                await wait_uncancelled(task)
 
     async def _end(self, reason: str) -> None:
         try:
@@ -565,5 +572,6 @@ class Run:
                     await self._listener.close()
         finally:
             self.subscribers.end()
+            self._machine.background.on_end()
             if engine is not None:
                 await engine.close()

@@ -17,11 +17,10 @@ from datetime import tzinfo
 from functools import partial
 from typing import Any, TypeVar
 
-from raftfast.durations import Duration, checked_seconds
+from raftfast.durations import Duration
 from raftfast.errors import LeaseLost
 
 from .background_work import BackgroundWork, Runner, Work, check_function, name_of
-from .containers import TableAccess
 from .locks import Lease, Lock, acquire_patiently
 from .schedules import Days, Interval, schedule_of
 from .tables import Tables
@@ -62,24 +61,30 @@ def record_of(tables: Tables, name: str) -> Record:
 
 def every(
     background: BackgroundWork,
-    access: TableAccess,
+    lock_named: Callable[[str], Lock],
     period: Duration | None,
     at: str | TimeOfDay | None,
     tz: str | tzinfo | None,
     name: str | None,
-    ttl: Duration,
-    *,
-    in_thread: bool,
+    for_thread: Callable[[Lease], object] | None = None,
 ) -> Callable[[_F], _F]:
-    """Returns the decorator that `Node.every` describes. Raises TypeError or ValueError."""
+    """Returns the decorator that `Node.every` describes. Raises TypeError or ValueError.
+
+    With `for_thread`, the function runs in a thread, and gets what `for_thread` makes of the lease.
+    """
     schedule = schedule_of(period, at, tz)
-    seconds = checked_seconds("ttl", ttl)
+    in_thread = for_thread is not None
     if not isinstance(name, str | None):
         raise TypeError(f"name must be a str, not {type(name).__name__}")
 
     def register(function: _F) -> _F:
         takes_lease = check_function(function, (0, 1), in_thread=in_thread) == 1
-        task = _Periodic(access, name or name_of(function), schedule, seconds, takes_lease=takes_lease)
+
+        def arguments(lease: Lease) -> list[object]:
+            return [lease if for_thread is None else for_thread(lease)] if takes_lease else []
+
+        called = name or name_of(function)
+        task = _Periodic(called, lock_named(f"every {called}"), schedule, arguments)
         background.add(Work(task.title, task.step, function, in_thread), "give one of them another name=")
         background.periodic_names.add(task.name)
         return function
@@ -89,14 +94,14 @@ def every(
 
 class _Periodic:
     def __init__(
-        self, access: TableAccess, name: str, schedule: Interval | Days, ttl: float, *, takes_lease: bool
+        self, name: str, lock: Lock, schedule: Interval | Days, arguments: Callable[[Lease], list[object]]
     ) -> None:
         self.name = name
         self.title = f"the periodic task {name!r}"
-        self._tables = access.tables
-        self._lock = Lock(access, f"lock:every {name}", ttl)
+        self._tables = lock._access.tables
+        self._lock = lock
         self._schedule = schedule
-        self._takes_lease = takes_lease
+        self._arguments = arguments
         self._own: tuple[Runner, float] | None = None
         """The last period that this process has done. It does none twice, even if the record says otherwise."""
 
@@ -144,7 +149,7 @@ class _Periodic:
             await self._record(runner, period, lambda record: record)  # a new task waits for its time of day
             return
         lease.check()
-        error = await runner.call(*[lease] * self._takes_lease)
+        error = await runner.call(*self._arguments(lease))
         now = time.time()
         if error is None:
             await self._record(runner, period, lambda record: replace(record, last_run=now, last_success=now))

@@ -7,23 +7,25 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
-from datetime import date
+from datetime import date, time, tzinfo
 from functools import partial
 from mmap import mmap
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, overload
 
 from raftfast.config import Config
 from raftfast.durations import Duration
-from raftfast.errors import ConfigError, Rejected
+from raftfast.errors import CommandFailed, ConfigError, Rejected
 from raftfast.runtime.engine import Engine
 from raftfast.statemachine import StateMachine
 
 from . import stale
+from .background_work import BackgroundWork
 from .client_programs import digest_of
 from .commands import CommandSpec
 from .containers import SharedCounter, SharedDict, SharedSet, T, TableAccess, Transaction, transaction
 from .locks import Lease, Lock, singleton
+from .periodic import every
 from .program_names import Programs
 from .queue_workers import hand_back
 from .queues import SharedQueue
@@ -42,6 +44,8 @@ else:
     S = TypeVar("S", covariant=True)
     N = TypeVar("N")
 
+_Task = TypeVar("_Task", bound=Callable[[], Awaitable[object]] | Callable[[Lease], Awaitable[object]])
+
 __all__ = ["Machine", "N", "NodeCalls", "S", "Shared"]
 
 
@@ -51,7 +55,8 @@ class NodeCalls(NamedTuple):
     config: Config
     submit: Callable[[bytes, bytes], Awaitable[bytes | None]]
     """Proposes one command, given as its prefix and the rest. It waits if too much is pending."""
-    propose_many: Callable[[list[bytes]], Awaitable[list[bytes | None]]]
+    propose_many: Callable[[list[bytes]], Awaitable[list[bytes | CommandFailed | None]]]
+    """Proposes commands in order. A failed one has its error in the place of its answer."""
     barrier: Callable[[], Awaitable[None]]
     running: Callable[[], Engine]
     """Returns the node's engine. Raises NodeClosed if the node is not running."""
@@ -70,17 +75,23 @@ class Shared(Generic[S]):
         """
         return self._machine.state  # type: ignore[return-value]
 
-    async def call_many(self, calls: Iterable[Call[T]]) -> list[T]:
+    @overload
+    async def call_many(self, calls: Iterable[Call[T]], *, return_exceptions: Literal[False] = False) -> list[T]: ...
+    @overload
+    async def call_many(self, calls: Iterable[Call[T]], *, return_exceptions: bool) -> list[T | Exception]: ...
+    async def call_many(self, calls: Iterable[Call[T]], *, return_exceptions: bool = False) -> list[Any]:
         """Runs any number of commands of `state` in order, and returns their results in the same order::
 
             totals = await node.call_many(Counter.add.call(n) for n in numbers)
 
         It is faster than awaiting each, but no transaction: other commands may run in between. If an argument is
         invalid, no command is proposed. Otherwise it waits until all are decided, then raises the first error, if any.
+
+        With `return_exceptions`, the list has a command's error in the place of its result, as in `asyncio.gather`.
         """
         if self._machine.state is None:
             raise ConfigError("this node has no commands: pass state=")
-        return await self._machine.state._inner.call_many(calls)
+        return await self._machine.state._inner.call_many(calls, return_exceptions=return_exceptions)
 
     # Members that use the same name and type share the same object. These methods raise ConfigError if the node has a
     # `state_machine`, and TypeError for an unsupported type of values.
@@ -155,6 +166,35 @@ class Shared(Generic[S]):
         """
         await singleton(self.lock(name, ttl), work, once)
 
+    def every(
+        self,
+        period: Duration | None = None,
+        *,
+        at: str | time | None = None,
+        tz: str | tzinfo | None = None,
+        name: str | None = None,
+        ttl: Duration = 10.0,
+    ) -> Callable[[_Task], _Task]:
+        """Makes one process of the cluster run a function for each period, while the node runs::
+
+            @node.every(60)
+            async def clean_up() -> None: ...
+
+            @node.every(at="03:00", tz="Europe/Berlin")
+            async def report() -> None: ...
+
+        Runs never overlap. After an outage, the function runs once for all periods that were missed. If it raises, the
+        error is logged, and the period counts as done. If its process dies, another one runs it again.
+
+        - `period`: the length of a period. With `at`, a whole number of days, by default one.
+        - `at`, `tz`: the time of day, and its zone. The default zone is UTC.
+        - `name`: names the task in the cluster. By default it is the name of the function.
+        - `ttl`: that of the task's lock. A function with an argument gets the `Lease`.
+
+        Raises ValueError if the node has a task of that name already.
+        """
+        return every(self._machine.background, partial(self.lock, ttl=ttl), period, at, tz, name)
+
 
 class Machine:
     """The state machine of a node: typed state, the user's own `state_machine`, or none."""
@@ -172,6 +212,7 @@ class Machine:
         self._router: Router | None = None
         self._versions: Versions | None = None
         self._gate = stale.Gate(before_read)
+        self.background = BackgroundWork()
         if isinstance(state_machine, State):
             raise TypeError(f"{type(state_machine).__name__} is a State: pass it as state=")
         if state_machine is not ...:
@@ -235,6 +276,7 @@ class Machine:
     def in_child(self, on_read: Callable[[], object]) -> None:
         """Makes each read of a forked child call `on_read` first, until `guard_reads`. Its copy is the parent's."""
         self._versions = None
+        self.background.in_child()
         if self._router is not None:
             self._router.in_child()
             stale.guard(self._router.tables, {"_tables"}, on_read)

@@ -19,6 +19,7 @@ from typing import (
     Concatenate,
     Generic,
     ParamSpec,
+    Protocol,
     Self,
     TypeAlias,
     TypeVar,
@@ -28,13 +29,14 @@ from typing import (
     overload,
 )
 
-from raftfast.errors import CommandFailed, ConfigError, InvariantViolation, NodeClosed, RaftError
+from raftfast.errors import CommandFailed, ConfigError, Dropped, InvariantViolation, NodeClosed, RaftError
 from raftfast.hot import batch, typed
 from raftfast.hot.codec_shapes import Refused
 from raftfast.statemachine import StateMachine
 
 from .commands import OTHER_VERSION, CommandSpec, Method
 from .encoding import LAST_LEVEL, MAX_STORED_DEPTH
+from .own_errors import MARK, Declared, OwnErrors
 from .plan import Forms, Plan
 from .replacement import NewFields
 from .resolving import stand_ins
@@ -49,7 +51,7 @@ _R_co = TypeVar("_R_co", covariant=True)
 _Method: TypeAlias = Callable[Concatenate[_S, _P], _R]
 
 Link: TypeAlias = Callable[[bytes], Awaitable[bytes | None]]
-LinkMany: TypeAlias = Callable[[list[bytes]], Awaitable[list[bytes | None]]]
+LinkMany: TypeAlias = Callable[[list[bytes]], Awaitable[list[bytes | CommandFailed | None]]]
 
 _MAX_PART_CALLS = 4096
 _MAX_PART_BYTES = 1 << 20
@@ -75,8 +77,9 @@ class Command(Generic[_S, _P, _R]):
     command from another.
     """
 
-    def __init__(self, function: Callable[Concatenate[_S, _P], _R]) -> None:
+    def __init__(self, function: Callable[Concatenate[_S, _P], _R], raises: Declared = ()) -> None:
         self.function = function
+        self.errors = OwnErrors(raises)
         self.verb = function.__name__.encode()
         self.earlier: dict[int, Callable[..., Any]] = {}
         """Earlier bodies of the method, by the version that replaced them."""
@@ -126,13 +129,24 @@ class Command(Generic[_S, _P, _R]):
         return self if state is None else state._inner.calls[self.verb]
 
 
-def command(function: Callable[Concatenate[_S, _P], _R], /) -> Command[_S, _P, _R]:
+class _Decorator(Protocol):
+    def __call__(self, function: Callable[Concatenate[_S, _P], _R], /) -> Command[_S, _P, _R]: ...
+
+
+@overload
+def command(function: Callable[Concatenate[_S, _P], _R], /) -> Command[_S, _P, _R]: ...
+@overload
+def command(*, raises: Declared = ()) -> _Decorator: ...
+def command(function: Callable[..., Any] | None = None, /, *, raises: Declared = ()) -> Any:
     """Makes a method of a `State` a command, which is replicated when it is called.
 
     All arguments and the return value need type hints of supported types; docs/values.md lists them. During a
     rolling update, a call raises Rejected if it uses something that a member does not have yet; see docs/updating.md.
+
+    If the command raises, its caller gets CommandFailed. With `@command(raises=OutOfStock)`, the caller gets that
+    exception itself. `raises` is a class or a tuple of classes, as after `except`.
     """
-    return Command(function)
+    return functools.partial(Command, raises=raises) if function is None else Command(function, raises)
 
 
 class _Inner(typed.Executor):
@@ -188,10 +202,26 @@ class _Inner(typed.Executor):
     async def _answer(self, spec: CommandSpec, command: bytes) -> Any:
         if self.link is None:
             raise self._without_node()
-        answer = await self.link(command)
-        if self.mistakes:
-            self._refuse_mistake(spec)
-        return None if answer is None else spec.result.codec.decode(answer, MAX_STORED_DEPTH)
+        try:
+            answer = await self.link(command)
+        except CommandFailed as failed:
+            error = self._error_for(spec, failed)
+            if error is failed:
+                raise
+        else:
+            if self.mistakes:
+                self._refuse_mistake(spec)
+            if answer is None:
+                return None
+            if answer[:1] != MARK:
+                return spec.result.codec.decode(answer, MAX_STORED_DEPTH)
+            error = self._error_for(spec, answer)
+        raise error
+
+    def _error_for(self, spec: CommandSpec, answer: bytes | CommandFailed) -> Exception:
+        """Returns what the caller of a command that has raised gets."""
+        errors: OwnErrors = getattr(type(self.state), spec.verb).errors
+        return errors.error_in(answer) if isinstance(answer, bytes) else errors.for_caller(answer)
 
     def submit(self, verb: bytes, args: tuple[Any, ...]) -> Awaitable[Any]:
         """Proposes a command that all members have, without a coroutine. The caller decodes the answer."""
@@ -206,7 +236,7 @@ class _Inner(typed.Executor):
     async def _encoded(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         return spec.encode(args, kwargs, self.level()) if self.adapt is None else await self.adapt(spec, args, kwargs)
 
-    async def call_many(self, calls: Iterable[Call[_R]]) -> list[_R]:
+    async def call_many(self, calls: Iterable[Call[Any]], *, return_exceptions: bool = False) -> list[Any]:
         """Proposes commands in order, and returns their results. See `Node.call_many`."""
         if self.link_many is None:
             raise self._without_node()
@@ -217,18 +247,24 @@ class _Inner(typed.Executor):
             specs, commands = parts.popleft()
             try:
                 answers = await self.link_many(commands)
-            except CommandFailed as error:
-                failure = failure or error
-                continue
             except RaftError as error:
-                if results or failure:
+                if return_exceptions:
+                    unsent = Dropped(f"the command was not sent, because an earlier one was not decided: {error}")
+                    return results + [error] * len(specs) + [unsent] * sum(len(later) for later, _ in parts)
+                if results:
                     error.may_take_effect = True  # earlier parts have
                 raise
             for spec, answer in zip(specs, answers, strict=True):
                 if self.mistakes:
                     self._refuse_mistake(spec)
-                results.append(None if answer is None else spec.result.decode(answer))
-        if failure is not None:
+                if answer is None:
+                    results.append(None)
+                elif isinstance(answer, bytes) and answer[:1] != MARK:
+                    results.append(spec.result.decode(answer))
+                else:
+                    results.append(self._error_for(spec, answer))
+                    failure = results[-1] if failure is None else failure
+        if failure is not None and not return_exceptions:
             raise failure
         return results
 
@@ -276,8 +312,8 @@ class State(StateMachine):
     copied. An attribute without a hint is not stored: a call raises TypeError if its command changes one.
 
     **Commands** must do the same on every member. They must not use the clock, random numbers, the network, or the
-    order of a set: pass such values as arguments. If a command raises, the caller gets `CommandFailed`, and changes
-    made before the exception stay.
+    order of a set: pass such values as arguments. If a command raises, the caller gets `CommandFailed`, or the
+    exception itself if the command declares it. Changes made before the exception stay.
 
     A node stores a large state in another thread, and applies no commands meanwhile. docs/limits.md says how long that
     takes. To store the state in your own way, override both `snapshot` and `restore`.
@@ -400,8 +436,9 @@ def _plan_of(kind: type[State]) -> Plan:
     methods = {}
     for name, found in attributes.items():
         if isinstance(found, Command):
-            earlier = {version: unhinted.watched(name, function) for version, function in found.earlier.items()}
-            methods[name] = Method(unhinted.watched(name, found.function), earlier)
+            caught_in = found.errors.caught_in
+            earlier = {version: caught_in(unhinted.watched(name, body)) for version, body in found.earlier.items()}
+            methods[name] = Method(caught_in(unhinted.watched(name, found.function)), earlier)
             if inspect.iscoroutinefunction(found.function) or inspect.isasyncgenfunction(found.function):
                 mistakes[name] = f"{kind.__name__}.{name} is `async def`, but a command can't wait: make it a `def`"
             if max(found.earlier, default=1) > kind.__raftfast_version__:

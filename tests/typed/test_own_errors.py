@@ -1,0 +1,162 @@
+"""Exceptions that a command declares with `raises=`, and `call_many` with `return_exceptions=`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import raftfast
+from client_cluster import on_a_loop, site, until
+from raftfast import CommandFailed, Dropped, UnknownOutcome, blocking
+from raftfast.hot import batch
+from raftfast.typed import state as state_module
+from raftfast.typed.router import OWN, Router
+
+
+class OutOfStock(Exception):
+    def __init__(self, name: str, left: int) -> None:
+        super().__init__(f"only {left} of {name}")
+        self.left = left
+
+
+@dataclass
+class TooDear(OutOfStock):
+    price: Decimal
+
+
+ERRORS = {
+    "stock": lambda: OutOfStock("apple", 2),
+    "dear": lambda: TooDear(Decimal("1.50")),
+    "key": lambda: KeyError("pear"),
+    "odd": lambda: KeyError(Decimal(3)),
+    "other": ZeroDivisionError,
+}
+
+
+class Shop(blocking.State):
+    sold: int
+
+    @raftfast.command(raises=(OutOfStock, KeyError))
+    def sell(self, error: str) -> int:
+        if error:
+            raise ERRORS[error]()
+        self.sold += 1
+        return self.sold
+
+    @raftfast.command
+    def undeclared(self) -> None:
+        raise OutOfStock("apple", 2)
+
+
+def facts(error: BaseException) -> object:
+    return type(error), error.args, vars(error), str(error)
+
+
+@pytest.mark.parametrize("level", [3, 4])
+@on_a_loop
+async def test_caller_gets_a_declared_exception_on_members_and_clients(tmp_path: Path, level: int) -> None:
+    async with site(tmp_path, 2, settings={"max_level": level}, each=lambda: {"state": Shop()}) as s:
+        for node in (*s.members, await s.client(state=Shop())):
+            await until(lambda node=node: node.status().level == level)
+            for name in ("stock", "dear", "key", "odd"):
+                with pytest.raises((OutOfStock, KeyError)) as raised:
+                    await node.state.sell(name)
+                assert facts(raised.value) == facts(ERRORS[name]())
+            for call in (node.state.sell("other"), node.state.undeclared()):
+                with pytest.raises(CommandFailed):
+                    await call
+
+
+@on_a_loop
+async def test_declared_exception_comes_from_the_stored_results_of_a_snapshot(tmp_path: Path) -> None:
+    settings = {"node_timeout": 20.0, "trim_keep": 1, "trim_keep_time": 0.0}
+    async with site(tmp_path, 1, settings=settings, each=lambda: {"state": Shop()}) as s:
+        (member,) = s.members
+        client = await s.client(state=Shop())
+        await client.state.sell("")
+        (link,) = client._known().links.values()
+        link._transport.pause_reading()
+        for number in range(80):
+            await member.dict("blobs", str).set("blob", f"{number:0100000}")
+        calls = [Shop.sell.call(name) for name in ("stock", "dear", "other", "")]
+        answers = client._known().loop.create_task(client.call_many(calls, return_exceptions=True))
+        await member.wait_for(lambda: member.state.sold == 2)
+        link._transport.resume_reading()
+        stock, dear, other, sold = await answers
+        assert (facts(stock), facts(dear), sold) == (facts(ERRORS["stock"]()), facts(ERRORS["dear"]()), 2)
+        assert isinstance(other, CommandFailed)
+        assert other.__cause__ is None, "the client has applied the commands itself"
+
+
+def stored_at(level: int, state: raftfast.State, command: bytes) -> bytes | None:
+    router = Router(state)
+    router.cluster_level = lambda: level
+    return batch.pack_results(batch.run(router.apply, 1, [OWN + command]))
+
+
+def test_below_level_4_a_session_stores_what_it_stores_without_raises() -> None:
+    assert stored_at(3, Shop(), Shop.sell.encode("stock")) == stored_at(3, Shop(), Shop.undeclared.encode())
+    assert stored_at(4, Shop(), Shop.undeclared.encode()) == stored_at(3, Shop(), Shop.undeclared.encode())
+
+
+@pytest.mark.parametrize("result", [None, Any, object, bool, str, int | None, list[int], dict[str, Any], TooDear])
+def test_no_type_of_result_takes_an_exception_for_a_value(result: Any) -> None:
+    def fail(self: object) -> None:
+        raise KeyError("pear")
+
+    fail.__annotations__ = {"return": result}
+    kind = type("Failing", (raftfast.State,), {"fail": raftfast.command(raises=KeyError)(fail)})
+    assert kind.fail.errors.error_in(kind().apply(1, kind.fail.encode())).args == ("pear",)
+
+
+def test_program_that_lacks_the_declaration_gets_command_failed() -> None:
+    error = Shop.undeclared.errors.error_in(Shop().apply(1, Shop.sell.encode("stock")))
+    assert (type(error), str(error)) == (CommandFailed, "OutOfStock: only 2 of apple")
+
+
+@pytest.mark.parametrize("kind", [ValueError(), "ValueError", KeyboardInterrupt, FileNotFoundError, raftfast.Conflict])
+def test_unfit_declaration_is_refused(kind: Any) -> None:
+    with pytest.raises(TypeError, match="raises"):
+        raftfast.command(raises=kind)(Shop.sell.function)
+
+
+def test_error_that_stops_a_node_does_so_despite_a_wide_declaration() -> None:
+    class Wide(raftfast.State):
+        @raftfast.command(raises=Exception)
+        def fail(self) -> None:
+            raise MemoryError
+
+    with pytest.raises(MemoryError):
+        Wide().apply(1, Wide.fail.encode())
+
+
+def test_call_many_returns_or_raises_errors_in_their_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(state_module, "_MAX_PART_CALLS", 2)
+    calls = [Shop.sell.call(name) for name in ("", "stock", "other", "")]
+    with blocking.Node(tmp_path, state=Shop()) as node:
+        results = node.call_many(calls, return_exceptions=True)
+        assert list(map(type, results)) == [int, OutOfStock, CommandFailed, int]
+        with pytest.raises(OutOfStock):
+            node.call_many(calls)
+        with pytest.raises(OutOfStock):
+            node.state.sell("stock")
+        assert node.state.sold == 4
+
+
+@on_a_loop
+async def test_call_many_keeps_the_results_from_before_an_outage(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(state_module, "_MAX_PART_CALLS", 1)
+    shop = Shop()
+
+    async def propose(commands: list[bytes]) -> list[Any]:
+        if shop.sold:
+            raise UnknownOutcome
+        return [shop.apply(1, command) for command in commands]
+
+    shop.belong(print, propose)
+    results = await shop._inner.call_many([Shop.sell.call("")] * 3, return_exceptions=True)
+    assert list(map(type, results)) == [int, UnknownOutcome, Dropped]
