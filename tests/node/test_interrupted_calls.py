@@ -41,6 +41,21 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:(?s).*KeyboardInterrupt:pytest.PytestUnraisableExceptionWarning"),
 ]
 
+
+@waiting_calls.row("Node.wait_for")
+async def _(t: Trial) -> Any:
+    visits = t.inner.counter(t.name)
+    adding = asyncio.ensure_future(t.member.counter(t.name).add())
+
+    async def call() -> None:
+        assert await t(t.node.wait_for(lambda: visits.value)) == 1
+
+    async def check() -> None:
+        await adding
+
+    return call, check
+
+
 # ---------------------------------------------------------------------- the table is complete
 
 NEVER_WAIT = {
