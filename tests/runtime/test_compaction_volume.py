@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
+from collections import Counter
 from dataclasses import replace
 from pathlib import Path
 
@@ -152,3 +154,39 @@ def test_more_entries_share_a_sync_if_the_load_grows(run, tmp_path: Path, monkey
         assert found[-1] > 100
 
     run(main())
+
+
+def test_large_state_is_synced_in_parts_and_no_append_waits_while_old_files_are_freed(
+    run, tmp_path: Path, monkeypatch
+) -> None:
+    syncs = Counter[str]()
+    freeing = threading.Event()
+    may_free = threading.Event()
+
+    class SlowToFree(CountingDisk):
+        def fsync(self, fd: int) -> None:
+            syncs[path_of(fd)] += 1
+
+        def close(self, fd: int) -> None:
+            path = path_of(fd)
+            others = [each for each in Path("/proc/self/fd").iterdir() if each.name != str(fd)]
+            if path.endswith("(deleted)") and self.size(fd) > 4 << 20 and path not in map(os.path.realpath, others):
+                freeing.set()
+                assert may_free.wait(PATIENCE)
+            super().close(fd)
+
+    monkeypatch.setattr(folder, "Disk", SlowToFree)
+
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, config=replace(CONFIG, rewrite_min_bytes=11 << 20)) as node:
+            texts = node.dict("texts", str)
+            try:
+                await texts.set_many((str(number), "x" * (1 << 20)) for number in range(12))
+                assert await asyncio.to_thread(freeing.wait, PATIENCE)
+                async with asyncio.timeout(PATIENCE / 2):
+                    await texts.set("meanwhile", "")
+            finally:
+                may_free.set()
+
+    run(main())
+    assert max(count for path, count in syncs.items() if "/app-" in path) >= 3

@@ -406,6 +406,9 @@ async def _submit(t: Trial) -> None:
 
 
 _change("SharedDict.set", lambda t: _dict(t).set("a", 1), _keys)
+_change(
+    "SharedDict.add", lambda t: _dict(t).add("a", ttl=600), lambda t: t.member.dict(t.name, int)["a"] if _keys(t) else 0
+)
 _change("SharedDict.set_many", lambda t: _dict(t).set_many({"a": 1}), _keys)
 _change("SharedDict.delete", lambda t: _dict(t).delete("old"), lambda t: 1 - _keys(t))
 _change("SharedDict.delete_many", lambda t: _dict(t).delete_many(["old"]), lambda t: 1 - _keys(t))

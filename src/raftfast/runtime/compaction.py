@@ -40,6 +40,9 @@ _REPLAY_FACTOR = 4
 _GUESSED_BYTES_PER_SECOND = 50 << 20
 """How fast a state is assumed to be stored until a compaction has been timed."""
 
+_MIN_RETAINED_BYTES = 4 << 20
+"""Bytes of old files from which they are freed after a rewrite, while the log goes on, if the disk has the space."""
+
 _MIN_SENT_STATE = 4 << 20
 """Bytes of a stored state from which the log after it is kept in memory. A smaller snapshot is quickly made again."""
 
@@ -90,6 +93,8 @@ class Compaction:
         self._wants_rewrite = False
         self._is_filling = False
         """Whether a job that makes the file a filled one is waiting or running."""
+        self._has_retained = False
+        """Whether the last rewrite has left it to another worker to free the old files."""
         self._started_at = 0.0
         self._duration: float | None = None
         """Seconds that the last compaction took."""
@@ -239,7 +244,8 @@ class Compaction:
             if capture.app_pieces is None:
                 return None
             pieces = self._counted(capture.app_pieces, max_bytes)
-            return self._storage.write_app(capture.index, pieces, lambda: self._member.closed)
+            # No command is applied while a live state is read, so that must not wait for the disk.
+            return self._storage.write_app(capture.index, pieces, lambda: member.closed, syncs_parts=not capture.live)
 
         def queue(app: AppFile | Exception | None) -> None:
             if isinstance(app, Exception):
@@ -313,6 +319,9 @@ class Compaction:
         work: Callable[[], None] = self._storage.fill_ahead
         if rewrite.image is not None:
             work = partial(self._storage.rewrite, self.complete_image(rewrite.image), rewrite.keep_above)
+        self._has_retained = _MIN_RETAINED_BYTES <= self._storage.rewrite_bytes < self._space.spare_bytes
+        if self._has_retained:
+            self._storage.retain_files()
         error: Exception | None = try_storing(self._storage, work)
         if rewrite.image is not None and error is None:
             self._space.rewritten_bytes = 0
@@ -321,6 +330,8 @@ class Compaction:
 
     def on_rewritten(self, rewrite: Rewrite, error: Exception | None, began: float) -> None:
         """Handles the result of `rewrite`, which started at the time `began`."""
+        if self._has_retained:
+            self._jobs.run("pieces", self._storage.release_files, lambda _: None)
         if rewrite.image is not None:
             self._end(error, rewrite.image.app)
         else:

@@ -160,7 +160,14 @@ class SimulatedDisk:
 
     # ------------------------------------------------------------------ application state and snapshots
 
-    def write_app(self, index: int, pieces: Iterable[bytes], cancelled: object = None) -> AppFile:
+    def retain_files(self) -> None:
+        """Does nothing: freeing a simulated file takes no time."""
+
+    release_files = retain_files
+
+    def write_app(
+        self, index: int, pieces: Iterable[bytes], cancelled: object = None, *, syncs_parts: bool = False
+    ) -> AppFile:
         data = b"".join(pieces)
         self.require_space(len(data))
         self._app_count += 1

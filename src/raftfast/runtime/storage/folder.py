@@ -40,6 +40,8 @@ _MARK = re.compile(rb"made [0-9]+\n")
 _TEMPORARY = re.compile(re.escape(CONF_NAME) + r"\.tmp-[0-9]+-[0-9]+")
 _APP_NAME = re.compile(r"app-[0-9]{1,20}-[0-9a-f]{16}")
 
+_SYNCED_BYTES = 4 << 20
+
 
 def check_app(directory: str, app: AppFile, disk: Disk | None = None) -> None:
     """Reads a whole app state file. Raises StorageError if it is missing or does not match `app`."""
@@ -172,6 +174,8 @@ class Folder:
         self._pins: Counter[str] = Counter()
         self._old_lock_fds: list[int] = []
         """Locks still held on earlier copies of this folder that were moved or deleted."""
+        self._retained: list[int] = []
+        """Descriptors of files that may have been removed. The file system frees such a file when it is closed."""
         self._make()
         self._lock_fd = self._take_lock()
         descriptors.hold()
@@ -179,6 +183,7 @@ class Folder:
     def close(self) -> None:
         """Closes the lock file, which unlocks the folder. Idempotent."""
         self._closed = True
+        self.release_files()
         if self._lock_fd >= 0:
             left = [*self._old_lock_fds, self._lock_fd]
             self._lock_fd = -1
@@ -187,6 +192,15 @@ class Folder:
                 with contextlib.suppress(OSError):
                     self.disk.close(fd)
             descriptors.release()
+
+    def release_files(self) -> None:
+        """Closes the files that `Storage.retain_files` has opened. Freeing a large one takes long."""
+        with self._guard:
+            fds = self._retained
+            self._retained = []
+        for fd in fds:
+            with contextlib.suppress(OSError):  # the descriptor is closed in spite of the error
+                self.disk.close(fd)
 
     def _refuse_if_unusable(self) -> None:
         if self.failed is not None:
@@ -269,8 +283,17 @@ class Folder:
 
     # App state files
 
-    def write_app(self, index: int, pieces: Iterable[bytes], cancelled: Callable[[], bool] = lambda: False) -> AppFile:
+    def write_app(
+        self,
+        index: int,
+        pieces: Iterable[bytes],
+        cancelled: Callable[[], bool] = lambda: False,
+        *,
+        syncs_parts: bool = False,
+    ) -> AppFile:
         """Writes an app state file durably under a new name. The file is held until it is stored or discarded.
+
+        With `syncs_parts`, the disk never has much of the file to write, for which a sync of the log would wait.
 
         **Raises** StorageError if the disk fails, and SnapshotError if `cancelled()` returns true. Exceptions of
         `pieces` pass through. In each case the file is removed, and the storage can still be used.
@@ -282,6 +305,8 @@ class Folder:
                 if cancelled():
                     raise SnapshotError("writing the app state was cancelled")
                 writer.write(piece)
+                if syncs_parts:
+                    writer.sync_part()
             return writer.finish()
         except BaseException:
             writer.abandon()
@@ -396,6 +421,7 @@ class AppWriter:
         self._name = folder.hold_new(index)
         self._buffer = bytearray()
         self._written = 0
+        self._synced = 0
         self.crc = 0
         self._fd = -1
         try:
@@ -433,6 +459,15 @@ class AppWriter:
             raise error_at(self._folder.file(self._name), error) from error
         self._written += len(data)
         self.crc = nodesconf.crc64(data, self.crc)
+
+    def sync_part(self) -> None:
+        """Syncs the file if it has grown by a few megabytes. Raises StorageError."""
+        if self._written - self._synced >= _SYNCED_BYTES:
+            self._synced = self._written
+            try:
+                self._folder.disk.fsync(self._fd)
+            except OSError as error:
+                raise error_at(self._folder.file(self._name), error) from error
 
     def finish(self) -> AppFile:
         """Makes the file and its name durable. Raises StorageError; the caller must then call `abandon`."""

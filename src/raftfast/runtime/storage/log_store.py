@@ -163,7 +163,7 @@ class Storage(Folder):
     def descriptors(self) -> list[int]:
         """Returns the open descriptors. A forked process must not keep them, because they hold locks."""
         of_writer = [] if self._writer is None else self._writer.descriptors()
-        return [fd for fd in (self._lock_fd, self._fd, self._next_fd, *of_writer) if fd >= 0]
+        return [fd for fd in (self._lock_fd, self._fd, self._next_fd, *of_writer, *self._retained) if fd >= 0]
 
     def _load(self, check: Callable[[NodesConf], object], *, claims: bool) -> Loaded:
         """Reads, checks and rewrites the file. Also locks it, for servers that do not use `raftfast.lock`."""
@@ -436,6 +436,14 @@ class Storage(Folder):
             kept = range(keep_above + 1, self._conf.last_index + 1)
         with self._fail_on_error("rewrite"):
             self._replace(stored, hard, kept, (), head)
+
+    def retain_files(self) -> None:
+        """Keeps the present files open until `release_files`, so that a rewrite need not wait while they are freed."""
+        for path in (self.path,) if self.current is None else (self.path, self.file(self.current.name)):
+            with contextlib.suppress(OSError):  # the rewrite then frees the file itself
+                fd = self.disk.open(path, os.O_RDONLY)
+                with self._guard:
+                    self._retained.append(fd)
 
     def fill_ahead(self) -> None:
         """Rewrites the file as a filled one with the same content, unless it is filled. Raises as `rewrite` does."""
