@@ -153,6 +153,8 @@ class Forms:
         So a snapshot depends on the state alone, and not on when it is taken.
         """
         self._is_joined = False
+        self._last_checked: Program | None = None
+        """The last program that has passed `check_additions`, which is asked again and again during an update."""
         self._plan = plan
         self._fields = plan.fields
         self._left_out: dict[str, Any] = {}
@@ -177,6 +179,8 @@ class Forms:
 
         Ask it only about the program that is agreed now. An earlier one in the log may lack fields that exist since.
         """
+        if agreed is self._last_checked or agreed == self.program:
+            return
         forms = [
             form_of(hint, agreed.fields[name][0]) for name, hint in self._plan.hints.items() if name in agreed.fields
         ]
@@ -187,6 +191,7 @@ class Forms:
                     f"{self._plan.name}: the new field {field} needs one default for all stored records, but its "
                     "default_factory gives varying values; see docs/updating.md"
                 )
+        self._last_checked = agreed
 
     def use(self, agreed: Program | None) -> None:
         """Reads and writes for a cluster that has agreed on this program.
