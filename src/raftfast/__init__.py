@@ -52,6 +52,7 @@ from .status import LinkStatus, PeerStatus, Status
 from .typed.containers import Change, SharedCounter, SharedDict, SharedSet, Transaction, TransactionDict
 from .typed.encoding import store_as
 from .typed.locks import Lease
+from .typed.queue_puts import TransactionQueue
 from .typed.queues import FailedJob, Job, SharedQueue
 from .typed.state import State, command
 from .version import VERSION
@@ -125,6 +126,7 @@ __all__ = [
     "TimedOut",
     "Transaction",
     "TransactionDict",
+    "TransactionQueue",
     "Unavailable",
     "UnknownOutcome",
     "__version__",

@@ -34,6 +34,7 @@ from .runtime.pubsub import Message
 from .status import Status
 from .typed import containers, locks, periodic, queues
 from .typed.containers import D, T, Transaction, TransactionDict
+from .typed.queue_puts import TransactionQueue
 from .typed.queue_retries import MAX_PAUSE, PAUSE
 from .typed.queues import FailedJob
 from .typed.state import BlockingState as State
@@ -64,6 +65,7 @@ __all__ = [
     "State",
     "Transaction",
     "TransactionDict",
+    "TransactionQueue",
     "timeout",
 ]
 
@@ -286,7 +288,7 @@ class Job(_Wrapper[queues.Job[T]]):
 
     @property
     def attempt(self) -> int:
-        """1 the first time. Each attempt that began counts, however it ended."""
+        """1 the first time. It counts each start, also one that does not count toward `max_attempts`."""
         return self._inner.attempt
 
 
@@ -294,6 +296,7 @@ class SharedQueue(_Wrapper[queues.SharedQueue[T]]):
     """A replicated queue, like `raftfast.SharedQueue`. Returned by `Node.queue`."""
 
     put = _waits(queues.SharedQueue[T].put)
+    cancel = _waits(queues.SharedQueue[T].cancel)
     failed = _reads(queues.SharedQueue[T].failed)
     retry = _waits(queues.SharedQueue[T].retry)
     delete = _waits(queues.SharedQueue[T].delete)

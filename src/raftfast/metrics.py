@@ -20,7 +20,8 @@ from .core.histogram import BOUNDS, Histogram
 from .errors import NodeClosed
 from .node import Node
 from .node.internals import engine_of, tables_of
-from .typed.queue_tables import JobTables, names_of
+from .typed.queue_moves import names_of
+from .typed.queue_tables import JobTables
 from .version import VERSION
 
 __all__ = ["NodeCollector", "look_at"]

@@ -158,6 +158,36 @@ async def _(t: Trial) -> Any:
     return lambda: t(t.node.queue(t.name, int).put(1)), lambda: t.check_effect(len(t.table("queue")))
 
 
+@row("SharedQueue.put, with a key")
+async def _(t: Trial) -> Any:
+    def check() -> None:
+        t.check_effect(len(t.table("queue")))
+        assert len(t.table("by_key")) == len(t.table("queue"))
+
+    return lambda: t(t.node.queue(t.name, int).put(1, key="k")), check
+
+
+@row("SharedQueue.cancel")
+async def _(t: Trial) -> Any:
+    job = await t.inner.queue(t.name, int).put(1)
+    return lambda: t(t.node.queue(t.name, int).cancel(job)), lambda: t.check_effect(1 - len(t.table("queue")))
+
+
+@row("Node.transaction, with jobs")
+async def _(t: Trial) -> Any:
+    async def call() -> None:
+        async with t.within(t.node.transaction()) as transaction:
+            transaction.dict(t.name, int)["a"] = 1
+            for item in (1, 2):
+                transaction.queue(t.name, int).put(item)
+
+    def check() -> None:
+        t.check_effect(len(t.table("dict")))
+        assert list(t.member.queue(t.name, int)) == [1, 2] * len(t.table("dict"))
+
+    return call, check
+
+
 async def _failed_job(t: Trial) -> int:
     jobs = t.inner.queue(t.name, int)
     await jobs.put(1)

@@ -12,7 +12,8 @@ import pytest
 
 from raftfast.typed import fifo
 from raftfast.typed.fifo import Fifo, in_order
-from raftfast.typed.queue_tables import JobTables, names_of
+from raftfast.typed.queue_moves import names_of
+from raftfast.typed.queue_tables import JobTables
 
 
 def test_fifo_keeps_the_order_of_an_ordered_dict(monkeypatch: pytest.MonkeyPatch) -> None:

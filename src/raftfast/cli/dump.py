@@ -12,7 +12,8 @@ import click
 
 from raftfast.node.access import Access
 from raftfast.typed.library_types import masked, masked_command
-from raftfast.typed.queue_tables import JobTables, Names, names_of
+from raftfast.typed.queue_moves import names_of
+from raftfast.typed.queue_tables import JobTables
 
 from .backup import fetch_from_bus
 from .bus import access_options, open_bus, path_of
@@ -69,7 +70,7 @@ def _contents(stored: Stored) -> dict[str, Any]:
             parts["locks"][name] = {"lease": holder, "ttl": first.ttl, "waiting": len(table) - 1}
         elif kind == "done":
             parts["done"][name] = list(table)
-        elif kind in Names._fields and name not in parts["queues"]:
+        elif kind in ("queue", "later", "taken", "failed") and name not in parts["queues"]:
             parts["queues"][name] = _jobs(tables, name)
     found = {"state": stored.state(), "later_commands": stored.later_commands, **parts}
     return {"index": stored.index, **{name: part for name, part in found.items() if part}}
@@ -93,8 +94,14 @@ def _jobs(tables: JobTables, queue: str) -> dict[str, list[dict[str, Any]]]:
 
     def job(table: str, key: str) -> dict[str, Any]:
         found = {"id": int(key), "item": value_of(tables.table(table)[key].text)}
+        if (user_key := tables.table(names.key_of).get(key)) is not None:
+            found["key"] = user_key.text
         attempts, error = tables.attempts(names, key)
-        return {**found, "attempts": attempts, "error": error} if attempts else found
+        if attempts:
+            found |= {"attempts": attempts, "error": error}
+        if excused := attempts - tables.counted_attempts(names, key):
+            found["stops"] = excused
+        return found
 
     return {state: [job(*place) for place in jobs] for state, jobs in places.items() if jobs}
 

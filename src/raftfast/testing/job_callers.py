@@ -6,12 +6,15 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
 from raftfast.errors import RaftError
+from raftfast.typed.containers import transaction
 from raftfast.typed.queues import Job, SharedQueue
+from raftfast.version import since
 
 from .invariants import BrokenInvariant
 from .queue_model import Model
@@ -28,6 +31,10 @@ _BAD_ATTEMPTS = 2
 """How often a bad job in the queue "endless" fails before it succeeds. In "limited" it always fails."""
 
 _KINDS = ("good",) * 12 + ("raises",) * 4 + ("hangs", "freezes", "kills", "unreadable")
+
+_KEYS = (None, None, "a", "b")
+
+_DELAYS = (0.0, 0.0, 0.0, 0.3, 4.0)
 
 _Item = tuple[int, str]
 """A unique number and the kind of a job."""
@@ -55,7 +62,8 @@ class JobCallers:
     def tasks(self, service: Service) -> list[Coroutine[Any, Any, None]]:
         """Returns the tasks of one service."""
         workers = [self._work(service, name) for name in ("endless", "endless", "limited")]
-        return [self._put(service), self._get(service), self._clean_up(service), *workers]
+        producers = [self._put(service), self._put_with_handles(service)]
+        return [*producers, self._get(service), self._clean_up(service), *workers]
 
     async def _put(self, service: Service) -> None:
         rng = self._rng
@@ -70,9 +78,42 @@ class JobCallers:
                     await service.access.tables.push(f"queue:{name}", f'[{number},"with a third",0]')
                     self._unreadable.add(number)
                 else:
-                    await jobs.put((number, kind), delay=rng.choice((0.0, 0.0, 0.0, 0.3, 4.0)))
+                    await jobs.put((number, kind), delay=rng.choice(_DELAYS))
                     if name != "plain":
                         self._accepted.add(number)
+
+    async def _put_with_handles(self, service: Service) -> None:
+        """Puts jobs with keys, alone or in a transaction that may conflict, and cancels some of them."""
+        rng = self._rng
+        while not self.is_over:
+            await asyncio.sleep(rng.expovariate(0.7))
+            if service.access.tables.level() < since.JOB_HANDLES:
+                continue
+            name = rng.choice(QUEUES)
+            jobs = _queue(service, name)
+            items = [
+                (self._next_number(), rng.choice(("good", "good", "raises"))) for _ in range(rng.choice((1, 1, 3)))
+            ]
+            with suppress(RaftError):
+                if rng.random() < 0.5:
+                    ids = [await jobs.put(items[0], delay=rng.choice(_DELAYS), key=rng.choice(_KEYS[2:]))]
+                else:
+                    async with transaction(service.access) as t:
+                        orders = t.dict("orders", int)
+                        orders["count"] = orders.get("count", 0) + 1
+                        queue = t.queue(name, tuple[int, str])
+                        for item in items:
+                            queue.put(item, delay=rng.choice(_DELAYS), key=rng.choice(_KEYS))
+                        await asyncio.sleep(rng.expovariate(3.0))
+                    ids = queue.ids
+                if name != "plain":
+                    self._accepted.update(map(self._number_of, ids))
+                await asyncio.sleep(rng.expovariate(5.0))
+                if rng.random() < 0.5 and await jobs.cancel(ids[0]):
+                    self._confirmed.add(self._number_of(ids[0]))
+
+    def _number_of(self, id: int) -> int:
+        return int(json.loads(self._model.texts[id])[0])
 
     async def _get(self, service: Service) -> None:
         jobs = _queue(service, "plain")
@@ -105,9 +146,9 @@ class JobCallers:
     def _check_job(self, job: Job[_Item], limit: int | None) -> None:
         number = job.item[0]
         if number in self._confirmed:
-            raise BrokenInvariant(f"job {number} begins again after it was confirmed")
-        attempt = self._model.attempt_of.get((str(job.id), job.token), job.attempt)
-        if job.attempt != attempt or attempt > (limit or attempt):
+            raise BrokenInvariant(f"job {number} begins again after it was confirmed or cancelled")
+        attempt, counted = self._model.attempt_of.get((str(job.id), job.token), (job.attempt, job._counted))
+        if (job.attempt, job._counted) != (attempt, counted) or counted > (limit or counted):
             raise BrokenInvariant(f"job {number} begins attempt {job.attempt} of {limit}, and the model says {attempt}")
 
     async def _misbehave(self, service: Service, kind: str, ttl: float) -> None:
@@ -133,9 +174,12 @@ class JobCallers:
         jobs = _queue(service, "limited")
         while True:
             await asyncio.sleep(self._rng.expovariate(0.5))
-            for job in jobs.failed():
-                if job.attempts != _MAX_ATTEMPTS or not job.error:
+            failed = jobs.failed()
+            for job in failed:
+                excused = service.access.tables.table("excused:limited").get(str(job.id))
+                if job.attempts - len(excused.text.split() if excused else ()) != _MAX_ATTEMPTS or not job.error:
                     raise BrokenInvariant(f"{job} has failed, but max_attempts is {_MAX_ATTEMPTS}")
+            for job in failed:
                 self._ended.add(job.item[0])
                 with suppress(RaftError):
                     await (jobs.retry if self._rng.random() < 0.3 and not self.is_over else jobs.delete)(job.id)
@@ -148,8 +192,11 @@ class JobCallers:
         def left() -> int:
             return sum(len(each.abandoned + each.due) + len(each.later) + len(each.taken) for each in queues.values())
 
-        if not simulation.run_until(lambda: self._accepted <= self._ended, 200.0):
-            simulation.fail(f"these jobs were lost, or no worker takes them: {self._accepted - self._ended}")
+        def missing() -> set[int]:
+            return self._accepted - self._ended - set(map(self._number_of, self._model.cancelled))
+
+        if not simulation.run_until(lambda: not missing(), 200.0):
+            simulation.fail(f"these jobs were lost, or no worker takes them: {missing()}")
         tables = service.access.tables
         texts = [
             item.text for table in ("queue", "taken", "later") for item in tables.table(f"{table}:endless").values()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -33,6 +34,11 @@ class _Queue:
         """The token of each job, and the pause if its lease ends. That is None if level 2 has taken the job."""
         self.failed: list[str] = []
         self.attempts = Counter[str]()
+        self.excused: dict[str, list[int]] = {}
+        """The tokens of the attempts that a graceful stop has ended."""
+        self.deaths = Counter[str]()
+        """How many attempts in a row have ended with their lease."""
+        self.key_of: dict[str, str] = {}
 
     @classmethod
     def of(cls, tables: Tables, name: str) -> _Queue:
@@ -48,10 +54,17 @@ class _Queue:
         self.later = {key: item.ttl for key, item in tables.table(f"later:{name}").items()}
         self.failed = list(tables.table(f"failed:{name}"))
         self.attempts.update({key: int(item.text.split()[0]) for key, item in tables.table(f"attempts:{name}").items()})
+        self.excused = {key: list(map(int, item.text.split())) for key, item in tables.table(f"excused:{name}").items()}
+        self.deaths.update({key: int(item.text) for key, item in tables.table(f"died:{name}").items()})
+        self.key_of = {key: item.text for key, item in tables.table(f"key_of:{name}").items()}
         return self
 
-    def pop(self, count: int) -> list[str]:
-        keys = (self.abandoned + self.due)[:count]
+    def with_key(self, user_key: str | None) -> list[int]:
+        """Returns the jobs with this key that wait or run."""
+        return [int(key) for key, its in self.key_of.items() if its == user_key and key not in self.failed]
+
+    def pop(self, count: int, passed: Iterable[str] = ()) -> list[str]:
+        keys = [key for key in self.abandoned + self.due if key not in passed][:count]
         for key in keys:
             self.remove(key)
         return keys
@@ -81,22 +94,37 @@ class _Queue:
             self.later[key] = float(pause)
 
 
+@dataclass(eq=False)
+class _OneOf:
+    """An answer for which the model allows several ids."""
+
+    ids: list[int]
+
+    def __eq__(self, other: object) -> bool:
+        return other in self.ids
+
+    __hash__ = object.__hash__
+
+
 def _pause(text: str) -> float | str:
     return text if text in ("first", "last") else float(text)
 
 
 class Model:
-    """Checks the order, the attempts and the pauses of jobs, and that nothing expires early.
+    """Checks the order, the keys, the attempts and the pauses of jobs, and that nothing expires early.
 
     `now` returns the virtual time. No member's clock runs faster than `max_rate` times that.
     """
 
     def __init__(self, queues: Iterable[str], now: Callable[[], float], max_rate: float) -> None:
         self.queues = {name: _Queue() for name in queues}
-        self.attempt_of: dict[tuple[str, int], int] = {}
-        """The number of each attempt that level 3 began, by key and token."""
+        self.attempt_of: dict[tuple[str, int], tuple[int, int]] = {}
+        """The number of each attempt that level 3 began, among all and among those that count, by key and token."""
         self.verbs = Counter[str]()
         """How often each command was applied."""
+        self.texts: dict[int, str] = {}
+        """The text of each job that a command of level 4 has added, by its id."""
+        self.cancelled: set[int] = set()
         self._tickets: dict[tuple[str, int], str] = {}
         """The ticket of each lease, by key and token."""
         self._lapsed: dict[str, list[str]] = {}
@@ -105,8 +133,8 @@ class Model:
         """The jobs whose last attempt has ended with its lease."""
         self._spared: set[tuple[str, int]] = set()
         """The leases that have begun with one attempt too many."""
-        self._receipts: dict[str, dict[str, int]] = {}
-        """The keys that `get` has removed, with their attempts, by ticket."""
+        self._receipts: dict[str, dict[str, tuple[int, list[int], str]]] = {}
+        """The keys that `get` has removed, with what `_forget` returned, by ticket."""
         self._fence = 0
         self._now = now
         self._max_rate = max_rate
@@ -117,18 +145,23 @@ class Model:
         """Calls `apply` and returns its answer. Raises BrokenInvariant if it does not do what the model does."""
         verb, _, text = command.removeprefix(TABLES).decode().partition(" ")
         args = json.loads(text)
-        if index <= self._index or args[0] == "other":  # the workload also writes in clusters of nodes that were reset
+        if index <= self._index or args[:1] == ["other"]:  # the workload also writes in clusters that were reset
             return apply()
         self._index = index
         self._applied_at[index] = self._now()
         self.verbs[verb] += 1
         expired = self._check_expiry(args[0], tables) if verb == "end" else []
+        is_valid = verb == "write_with_jobs" and all(
+            tables.rev(table, key) == rev for table, if_revs, _, _ in args[2] for key, rev in if_revs.items()
+        )
         answer = apply()
         for table, key in expired:
             self._expire(table, key, tables)
         if verb in ("write", "write_all"):
             self._write(args[0] if verb == "write_all" else [args], tables)
-        elif isinstance(args[0], str) and (name := args[0].removeprefix("queue:")) in self.queues:
+        elif verb == "write_with_jobs":
+            self._commit(index, *args[2:], json.loads(answer or "null")[2], tables, is_valid=is_valid)
+        elif args and isinstance(args[0], str) and (name := args[0].removeprefix("queue:")) in self.queues:
             wanted = self._run(verb, index, name, tables, args[1:])
             got = json.loads(answer or "null")
             if verb in ("pop_jobs", "hand_out_jobs"):
@@ -139,7 +172,32 @@ class Model:
             real = vars(_Queue.of(tables, name))
             if real != vars(queue):
                 raise BrokenInvariant(f"after {verb} {args} the queue is {real}, but the model has {vars(queue)}")
+            by_key = {
+                (key, int(id)) for key, item in tables.table(f"by_key:{name}").items() for id in item.text.split()
+            }
+            if by_key != {(key, id) for key in queue.key_of.values() for id in queue.with_key(key)}:
+                raise BrokenInvariant(f"after {verb} {args} the keys in use are {by_key}, but the queue is {real}")
         return answer
+
+    def _commit(
+        self, index: int, writes: list[Any], jobs: list[Any], ids: list[int], tables: Tables, *, is_valid: bool
+    ) -> None:
+        """Adds the jobs of a transaction if nothing that it has read has changed. Its writes must go with them."""
+        wanted = [self._add(self.queues[name], id or index, *job) for name, id, *job in jobs if is_valid]
+        written = {tables.rev(table, key) == index for table, _, changes, _ in writes for key in changes}
+        if ids != wanted or written - {is_valid}:
+            raise BrokenInvariant(f"a transaction adds {ids} and writes {written}, but the model adds {wanted}")
+
+    def _add(self, queue: _Queue, id: int, text: str, delay: float, user_key: str | None) -> _OneOf:
+        if others := queue.with_key(user_key):
+            return _OneOf(others)
+        if id in self.texts:
+            raise BrokenInvariant(f"two jobs have the id {id}")
+        self.texts[id] = text
+        queue.move(str(id), delay)
+        if user_key is not None:
+            queue.key_of[str(id)] = user_key
+        return _OneOf([id])
 
     def _check_expiry(self, items: list[Any], tables: Tables) -> list[tuple[str, str]]:
         """Returns the keys that the command `end` will delete."""
@@ -162,37 +220,65 @@ class Model:
                 del queue.taken[key]
                 abandoned = {*queue.abandoned, key}
                 queue.abandoned = [each for each in tables.table(f"taken:{name}") if each in abandoned]
+            elif token in queue.excused.get(key, ()):
+                self._fail(queue, key, pause)
             else:
+                deaths = queue.deaths[key] + 1
                 self._fail(queue, key, pause)
                 self._has_expired.add(key)
                 if ticket := self._tickets.get((key, token)):
                     self._lapsed.setdefault(key, []).append(ticket)
+                    if key not in queue.failed:
+                        queue.deaths[key] = deaths
 
     def _fail(self, queue: _Queue, key: str, pause: float | str) -> None:
         is_spared = pause == "last" and key in queue.taken and (key, queue.taken[key][0]) in self._spared
         self._has_expired.discard(key)
         queue.attempts[key] += 1
+        queue.deaths.pop(key, None)
         queue.move(key, 0 if is_spared else pause)
 
-    def _forget_attempts(self, queue: _Queue, key: str) -> int:
+    def _forget(self, queue: _Queue, key: str) -> tuple[int, list[int], str]:
+        """Forgets and returns the attempts of a job, the excused ones, and its key."""
         self._lapsed.pop(key, None)
-        return queue.attempts.pop(key, 0)
+        queue.deaths.pop(key, None)
+        return queue.attempts.pop(key, 0), queue.excused.pop(key, []), queue.key_of.pop(key, "")
+
+    def _grant_attempt(self, queue: _Queue, key: str) -> None:
+        if key in queue.taken:
+            self._spared.add((key, queue.taken[key][0]))
+            self.attempt_of.pop((key, queue.taken[key][0]), None)  # its worker may see either number
+        elif key in queue.failed:
+            queue.move(key, "first")
+
+    def _lease(self, queue: _Queue, index: int, count: int, policy: list[Any], max_suspects: int | None) -> list[str]:
+        _, max_attempts, pause, max_pause = policy
+        suspects = [key for key in queue.due if queue.deaths[key] >= (1 if max_attempts else 2)]
+        keys = queue.pop(count, () if max_suspects is None else suspects[max_suspects:])
+        for key in keys:
+            counted = max(0, queue.attempts[key] - len(queue.excused.get(key, ()))) + 1
+            self.attempt_of[key, index] = queue.attempts[key] + 1, counted
+            is_last = max_attempts and counted >= max_attempts
+            queue.taken[key] = index, "last" if is_last else min(pause * 2 ** (counted - 1), max_pause)
+        return keys
 
     def _undo(self, queue: _Queue, ticket: str, keys: list[str], pause: float) -> None:
         """Returns the jobs that a fetch has got, if they are among `keys`."""
         for key in keys[:: 1 if pause else -1]:
             if key in self._receipts.get(ticket, ()):
                 queue.move(key, pause or "first")
-                queue.attempts += Counter({key: self._receipts[ticket].pop(key)})
+                attempts, excused, user_key = self._receipts[ticket].pop(key)
+                queue.attempts += Counter({key: attempts})
+                queue.excused.update({key: excused} if excused else {})
+                queue.key_of.update({key: user_key} if user_key else {})
             elif key in queue.taken and self._tickets.get((key, queue.taken[key][0])) == ticket:
                 queue.move(key, pause or "first")
             elif ticket in self._lapsed.get(key, ()):
                 self._lapsed[key].remove(ticket)
                 queue.attempts -= Counter([key])
-                if key in queue.taken:
-                    self._spared.add((key, queue.taken[key][0]))
-                    self.attempt_of.pop((key, queue.taken[key][0]), None)  # its worker may see either number
-                elif key in queue.failed or (key in queue.later and key in self._has_expired):
+                queue.deaths -= Counter([key])
+                self._grant_attempt(queue, key)
+                if key in queue.later and key in self._has_expired:
                     queue.move(key, "first")
 
     def _write(self, writes: list[Any], tables: Tables) -> None:
@@ -202,7 +288,7 @@ class Model:
             if kind == "receipts":
                 for ticket in changes:
                     self._receipts.pop(ticket, None)
-            elif name in self.queues:
+            elif kind != "line" and name in self.queues:
                 self.queues[name] = _Queue.of(tables, name)
 
     def _run(self, verb: str, index: int, name: str, tables: Tables, args: list[Any]) -> Any:
@@ -214,23 +300,43 @@ class Model:
                 return index
             case "push_later", [_, delay]:
                 queue.later[str(index)] = delay
+            case "put_job", [text, delay, user_key]:
+                return self._add(queue, index, text, delay, user_key)
+            case "cancel_job", [key]:
+                if key not in (*queue.abandoned, *queue.due, *queue.later):
+                    return False
+                queue.remove(key)
+                self._forget(queue, key)
+                self.cancelled.add(int(key))
+                return True
+            case "excuse_attempts", [tokens]:
+                for key, token in tokens:
+                    has_begun = key in (*queue.taken, *queue.abandoned, *queue.attempts)
+                    if has_begun and token not in queue.excused.get(key, ()):
+                        queue.excused.setdefault(key, []).append(token)
+                        self._grant_attempt(queue, key)
+            case "confirm_jobs", [tokens, _]:
+                others = [job for job in tokens if job[0] in queue.taken and queue.taken[job[0]][0] != job[1]]
+                for job in tokens:
+                    self._run("confirm_job", index, name, tables, job)
+                return others
             case "give_back", [key, _]:
                 queue.move(key, "first")
             case "pop_jobs", [count]:
                 keys = queue.pop(count)
                 for key in keys:
-                    self._forget_attempts(queue, key)
+                    self._forget(queue, key)
                 return keys
-            case "hand_out_jobs", [ticket, fence, count, received]:
+            case "hand_out_jobs", [ticket, fence, count, received, _]:
                 for each in received:
                     self._receipts.pop(each, None)
                 keys = queue.pop(count if fence >= self._fence else 0)
-                self._receipts[ticket] = {key: self._forget_attempts(queue, key) for key in keys}
+                self._receipts[ticket] = {key: self._forget(queue, key) for key in keys}
                 return keys
-            case "lease_jobs", [ticket, fence, count, *policy]:
-                taken = self._run("take_jobs", index, name, tables, [count if fence >= self._fence else 0, *policy])
-                self._tickets.update({(key, index): ticket for key in taken[1]})
-                return taken
+            case "lease_jobs", [ticket, fence, count, *policy, max_suspects, _]:
+                keys = self._lease(queue, index, count if fence >= self._fence else 0, policy, max_suspects)
+                self._tickets.update({(key, index): ticket for key in keys})
+                return [index, keys]
             case "undo_fetch", [ticket, keys, pause]:
                 if keys is None:
                     self._fence = index
@@ -239,22 +345,18 @@ class Model:
                 elif keys is None:
                     keys = [*self._lapsed, *queue.taken]
                 self._undo(queue, ticket, keys, pause)
-            case "take_jobs", [count, _, max_attempts, pause, max_pause]:
-                keys = queue.pop(count)
-                for key in keys:
-                    attempt = self.attempt_of[key, index] = queue.attempts[key] + 1
-                    is_last = max_attempts and attempt >= max_attempts
-                    queue.taken[key] = index, "last" if is_last else min(pause * 2 ** (attempt - 1), max_pause)
-                return [index, keys]
+            case "take_jobs", [count, *policy]:
+                return [index, self._lease(queue, index, count, policy, None)]
             case "confirm_job", [key, token]:
                 if key in queue.taken and queue.taken[key][0] != token:
                     return False
                 queue.remove(key)
-                self._forget_attempts(queue, key)
+                self._forget(queue, key)
                 return True
             case "fail_job", [key, token, pause, error] if queue.has(key, token, tables, name):
-                if error.startswith("ZeroDivisionError") and queue.taken.get(key, (0, None))[1] is not None:
-                    pause = queue.taken[key][1]  # the job itself has raised
+                has_raised = error.startswith("ZeroDivisionError") and (key, token) not in self._spared
+                if has_raised and queue.taken.get(key, (0, None))[1] is not None:
+                    pause = queue.taken[key][1]
                 self._fail(queue, key, _pause(str(pause)))
             case "return_jobs", [keys, token, pause]:
                 for key in keys[:: 1 if pause else -1]:
@@ -263,10 +365,13 @@ class Model:
             case "retry_job" | "delete_job", [key]:
                 if key not in queue.failed:
                     return False
+                if verb == "retry_job" and (same_key := queue.with_key(queue.key_of.get(key))):
+                    return _OneOf(same_key)
                 queue.remove(key)
-                self._forget_attempts(queue, key)
+                user_key = self._forget(queue, key)[2]
                 if verb == "retry_job":
                     queue.due.append(key)
+                    queue.key_of.update({key: user_key} if user_key else {})
                 return True
         return None
 

@@ -21,6 +21,7 @@ from raftfast.hot import typed
 from raftfast.runtime.engine import Engine
 from raftfast.version import since
 
+from .queue_puts import Puts, TransactionQueue, require_handles
 from .queue_tables import JobTables
 from .stale import Gate
 from .tables import Item, Tables, Write
@@ -439,7 +440,9 @@ async def transaction(access: TableAccess) -> AsyncIterator[Transaction]:
         else:
             t._parts[name].read = whole | t._parts[name].read
     writes = t._writes()
-    if sums:
+    if t._puts.jobs:
+        key, rev = await t._puts.commit(tables, counts, sums, writes)
+    elif sums:
         key, rev = await tables.write_unchanged(counts, sums, writes)
     elif counts and tables.level() >= 2:
         key, rev = await tables.write_counted(counts, writes)
@@ -451,16 +454,22 @@ async def transaction(access: TableAccess) -> AsyncIterator[Transaction]:
 
 
 class Transaction:
-    """A transaction over several dicts of a node. Returned by `Node.transaction`."""
+    """A transaction over several dicts and queues of a node. Returned by `Node.transaction`."""
 
     def __init__(self, access: TableAccess) -> None:
         self._access = access
         self._parts: dict[str, _Part] = {}
         self._origins: _Origins = {}
+        self._puts = Puts()
 
     def dict(self, name: str, kind: TypeForm[T]) -> TransactionDict[T]:
         """Returns the dict that `Node.dict` returns for this name, as part of the transaction."""
         return self._of(SharedDict(self._access, f"dict:{name}", kind))
+
+    def queue(self, name: str, kind: TypeForm[T]) -> TransactionQueue[T]:
+        """Returns the queue that `Node.queue` returns for this name, to add jobs. Raises Rejected below level 4."""
+        require_handles(self._access.running().member.next_level, "a queue in a transaction")
+        return TransactionQueue(name, Typed(self._access, f"queue:{name}", kind)._write, self._puts)
 
     def _of(self, shared: SharedDict[T]) -> TransactionDict[T]:
         return TransactionDict(shared, self._parts.setdefault(shared._name, _Part()), self._origins)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import NamedTuple
 
-from .queue_tables import Names
+from .queue_moves import Names
 from .tables import Tables, Write
 
 __all__ = ["ReleasedJobs"]

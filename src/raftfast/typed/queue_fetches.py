@@ -15,10 +15,14 @@ from raftfast.errors import RaftError
 from raftfast.version import since
 
 from .queue_compat import ReleasedJobs
+from .queue_moves import Turn, names_of
 from .queue_retries import RetryPolicy
-from .queue_tables import JobTables, names_of
+from .queue_tables import JobTables
 
 __all__ = ["Fetch", "Offer"]
+
+_MAX_TRIAL = 300.0
+"""Seconds for which a suspect keeps other ones from its process. A job may never end, or wait for another one."""
 
 
 class Offer:
@@ -39,27 +43,54 @@ class Offer:
 class Fetch:
     """Fetches jobs of a queue: with a lease, or for `get` if `policy` is None."""
 
-    def __init__(self, tables: JobTables, queue: str, policy: RetryPolicy | None, sent: float) -> None:
+    def __init__(
+        self, tables: JobTables, queue: str, policy: RetryPolicy | None, sent: float, turn: Turn | None
+    ) -> None:
         self.policy = policy
         self.sent = sent
         """When the command was sent, by the engine's `lease_clock`."""
         self.ticket = tables.new_ticket() if tables.level() >= since.TICKETS else ""
         self.task: object = None
         """The task that waits for the answer. The event loop refers to it only weakly."""
+        self.leaves_line = turn is not None and turn.get(tables.process) is False
+        """Whether this process gives up its place in the line until it has done a job."""
+        self._turn = turn
+        self._suspects: list[Offer] | None = None
+        """The suspects that it has brought, if it is a trial. None until the answer."""
         self._tables = tables
         self._queue = queue
 
+    def is_trying(self, now: float) -> bool:
+        """Returns whether this process may be at work on a suspect of this fetch. See `JobMoves.suspects`."""
+        if now > self.sent + _MAX_TRIAL:
+            return False
+        taken = names_of(self._queue).taken
+        return self._suspects is None or any(self._tables.rev(taken, job.key) == job.token for job in self._suspects)
+
     async def run(self, count: int, received: list[str]) -> list[Offer]:
         """Fetches up to `count` jobs. Needs level 3. `received` has the tickets whose receipts can go."""
+        offers = []
+        try:
+            offers = await self._run(count, received)
+        finally:
+            if self._tables.trial is self:
+                died = self._tables.table(names_of(self._queue).died)
+                self._suspects = [offer for offer in offers if offer.key in died]
+        return offers
+
+    async def _run(self, count: int, received: list[str]) -> list[Offer]:
         tables = self._tables
         queue = self._queue
         if self.policy is None:
             if not self.ticket:
                 return [Offer(self, key, text, 0) for key, text in await tables.pop_jobs(queue, count)]
-            jobs = await tables.hand_out_jobs(queue, self.ticket, tables.fence, count, received)
+            jobs = await tables.hand_out_jobs(queue, self.ticket, tables.fence, count, received, self._turn)
             return [Offer(self, key, text, 0) for key, text, _ in jobs]
         if self.ticket:
-            token, keys = await tables.lease_jobs(queue, self.ticket, tables.fence, count, *self.policy)
+            max_suspects = int(tables.trial is self)
+            token, keys = await tables.lease_jobs(
+                queue, self.ticket, tables.fence, count, *self.policy, max_suspects, self._turn
+            )
         else:
             token, keys = await tables.take_jobs(queue, count, *self.policy)
         taken = tables.table(names_of(queue).taken)

@@ -1,99 +1,38 @@
-"""The replicated part of queues: the commands that move a job from one table to another.
-
-A job is a key, the revision of its `put`, with the text of its item. It is in one of four tables of its queue:
-
-    later --> queue --> taken --> failed
-
-`later` has the jobs that are delayed or pause after an attempt, each with a time to live. `held` has a key with a time
-to live for each job in `taken`: the lease of its worker. When the leader ends such a key, the job moves on.
-
-These commands need level 3. Members of earlier levels use `queue`, `taken` and `held` alike, but by plain writes. They
-leave a job in `taken` when its lease ends, so such jobs are the first ones that are due.
-
-From level 4 on, each fetch has a ticket (see `queue_fetches`). Three more tables let its process undo it:
-
-- `receipts` has the items that `get` has removed, by ticket, until the process says that its callers have them. They
-  never return by themselves, because a caller may have them already.
-- `lapsed` has the tickets under which a lease of a job has ended. If no worker had begun, the attempt is taken back.
-- `fence`, for all queues, has one key. Its revision voids the fetches that were sent before it was written.
-"""
+"""The commands of queues, and what this process keeps beside their tables. `queue_moves` describes the tables."""
 
 from __future__ import annotations
 
 import itertools
-import math
 import secrets
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
-from functools import lru_cache
 from threading import get_ident
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from raftfast.runtime.background import Errands, run_until
 from raftfast.runtime.engine import Engine
-from raftfast.version import since
 
 from .ages import Ages
-from .encoding import form_of
-from .fifo import Fifo
-from .queue_retries import FIRST, LAST, PAUSE, RetryPolicy
+from .queue_moves import LINE_TTL, RECEIPT, JobMoves, Turn, names_of
+from .queue_retries import FIRST, RetryPolicy
 from .state import command
-from .tables import Item, Tables
+from .tables import Tables, Write
 
-__all__ = ["JobTables", "Names", "lease_text", "names_of", "receipts_of"]
+__all__ = ["JobTables", "NewJob"]
 
 _T = TypeVar("_T")
 
 _READ_TRIES = 20
-_MAX_POPPED_BYTES = 1 << 18
 
 _MAX_RECEIPTS = 10_000
 """Receipts for each queue. A process that is killed leaves its last one behind, so the oldest must go at some point."""
 
-_MAX_LAPSED = 16
-"""Tickets that are kept for each job."""
-
-_RECEIPT = form_of(list[tuple[str, str, str]])
-"""The key, the text and the attempts of each item."""
-
 _FENCE = "fence"
 
-_EXPIRED = "LeaseLost: the worker ended, hung or was cut off"
-
-
-class Names(NamedTuple):
-    """The tables of a queue."""
-
-    queue: str
-    taken: str
-    held: str
-    """The text is that of `lease_text`. It is empty if an earlier level has taken the job."""
-    later: str
-    failed: str
-    attempts: str
-    """For jobs with an attempt that has ended: their number, a space, and the last error."""
-
-
-@lru_cache(maxsize=1024)
-def names_of(queue: str) -> Names:
-    """Returns the tables of the queue with this name."""
-    return Names(*(f"{table}:{queue}" for table in Names._fields))
-
-
-def receipts_of(queue: str) -> str:
-    """Returns the table with the receipts of a queue."""
-    return f"receipts:{queue}"
-
-
-@lru_cache(maxsize=1024)
-def _lapsed_of(names: Names) -> str:
-    return f"lapsed:{names.queue.partition(':')[2]}"
-
-
-def lease_text(pause: str, ticket: str) -> str:
-    """Returns the text of a lease: the pause that follows if it ends, and the ticket of its fetch if that has one."""
-    return f"{pause} {ticket}" if ticket else pause
+NewJob = tuple[str, int, str, float, str | None]
+"""The queue, the id, the text, the delay and the key of a job. With the id 0 it gets the revision of its command."""
 
 
 def _tickets() -> Iterator[str]:
@@ -101,7 +40,7 @@ def _tickets() -> Iterator[str]:
     return (f"{process}{number:x}" for number in itertools.count())
 
 
-class JobTables(Tables):
+class JobTables(JobMoves):
     """Tables with what level 3 adds: their `ages`, and commands that each take the name of a queue."""
 
     def __init__(self) -> None:
@@ -114,9 +53,19 @@ class JobTables(Tables):
         self.left_entries: dict[str, dict[str, None]] = {}
         """The entries that tasks of this process have left in the queues of locks, by table. An errand removes them."""
         self.errands = Errands()
-        self.new_ticket = _tickets().__next__
+        self._begin_process()
         self.is_closing = False
         """Whether the node has begun to close, so that it takes no more jobs and locks."""
+
+    def _begin_process(self) -> None:
+        """Sets what a forked child must not share with its parent."""
+        self.new_ticket = _tickets().__next__
+        self.process = self.new_ticket()
+        """The name of this process in the lines of queues."""
+        self.trial: Any = None
+        """The last `Fetch` of this process that was allowed to bring a suspect."""
+        self.interrupted = deque[Any]()
+        """Each `Interruption` of a job in the last seconds."""
 
     def begin(self, engine: Engine) -> None:
         self.is_closing = False
@@ -134,7 +83,7 @@ class JobTables(Tables):
         self.waiting_leases = {}
         self.left_entries = {}
         self.errands = Errands()
-        self.new_ticket = _tickets().__next__
+        self._begin_process()
         for workers in self.workers.values():
             workers.__init__(workers.access, workers.queue)
 
@@ -153,34 +102,6 @@ class JobTables(Tables):
             time.sleep(0.001)
         return read()
 
-    def attempts(self, names: Names, key: str) -> tuple[int, str]:
-        """Returns how many attempts at a job have ended, and the error of the last one."""
-        return self.read_attempts(self.table(names.attempts).get(key))
-
-    @staticmethod
-    def read_attempts(item: Item | None) -> tuple[int, str]:
-        if item is None:
-            return 0, ""
-        count, _, error = item.text.partition(" ")
-        return int(count), error
-
-    def count_due(self, names: Names) -> int:
-        return len(self.table(names.queue)) + len(self.table(names.taken)) - len(self.table(names.held))
-
-    def due(self, names: Names) -> Iterator[tuple[str, str]]:
-        """Yields the table and the key of each job that is due, in order. Nothing may change meanwhile."""
-        table = self.table(names.queue)
-        keys = table.ordered_keys() if isinstance(table, Fifo) else ()
-        return itertools.chain(
-            ((names.taken, key) for key in self._abandoned(names)), ((names.queue, key) for key in keys)
-        )
-
-    def _abandoned(self, names: Names) -> list[str]:
-        """Returns the jobs that an earlier level has left in `taken`."""
-        taken = self.table(names.taken)
-        held = self.table(names.held)
-        return [key for key in taken if key not in held] if len(taken) > len(held) else []
-
     @property
     def fence(self) -> int:
         """What a fetch must name to take effect."""
@@ -194,11 +115,37 @@ class JobTables(Tables):
         self._put(names_of(queue).later, str(self._inner.index), text, delay)
 
     @command
+    def put_job(self, queue: str, text: str, delay: float, key: str | None) -> int:
+        """Adds a job, unless one with this key waits or runs. Returns the id of either. Needs level 4."""
+        return self._add(names_of(queue), str(self._inner.index), text, delay, key)
+
+    @command
+    def new_job_id(self) -> int:
+        """Returns an id that no job has, for a transaction that adds several jobs to one queue. Needs level 4."""
+        return self._inner.index
+
+    @command
+    def write_with_jobs(
+        self, counts: dict[str, int], rev_sums: dict[str, int], writes: list[Write], jobs: list[NewJob]
+    ) -> tuple[str | None, int, list[int]]:
+        """Does `write_unchanged`. If that succeeds, adds jobs as `put_job` does, and returns ids. Needs level 4."""
+        conflict, rev = Tables.write_unchanged(self, counts, rev_sums, writes)
+        if conflict is not None:
+            return conflict, rev, []
+        index = self._inner.index
+        return (
+            None,
+            rev,
+            [self._add(names_of(queue), str(id or index), text, delay, key) for queue, id, text, delay, key in jobs],
+        )
+
+    @command
     def take_jobs(
         self, queue: str, count: int, ttl: float, max_attempts: int, pause: float, max_pause: float
     ) -> tuple[int, list[str]]:
         """Gives the next `count` due jobs a lease, or fewer if no more are due. Returns their token and their keys."""
-        return self._lease(names_of(queue), "", count, RetryPolicy(ttl, max_attempts, pause, max_pause))
+        policy = RetryPolicy(ttl, max_attempts, pause, max_pause)
+        return self._inner.index, self._lease(names_of(queue), "", count, policy)
 
     @command
     def lease_jobs(
@@ -211,10 +158,16 @@ class JobTables(Tables):
         max_attempts: int,
         pause: float,
         max_pause: float,
+        max_suspects: int = 1,
+        turn: Turn | None = None,
     ) -> tuple[int, list[str]]:
         """Does `take_jobs` under a ticket. Needs level 4."""
         policy = RetryPolicy(ttl, max_attempts, pause, max_pause)
-        return self._lease(names_of(queue), ticket, 0 if fence < self.fence else count, policy)
+        names = names_of(queue)
+        keys = self._lease(names, ticket, 0 if fence < self.fence else count, policy, max_suspects)
+        if keys:
+            self._take_turn(names, turn)
+        return self._inner.index, keys
 
     @command
     def pop_jobs(self, queue: str, count: int) -> list[tuple[str, str]]:
@@ -223,15 +176,17 @@ class JobTables(Tables):
 
     @command
     def hand_out_jobs(
-        self, queue: str, ticket: str, fence: int, count: int, received: list[str]
-    ) -> list[tuple[str, str, str]]:
+        self, queue: str, ticket: str, fence: int, count: int, received: list[str], turn: Turn | None = None
+    ) -> list[tuple[str, str, list[str]]]:
         """Removes the receipts in `received`. Then does `pop_jobs`, and keeps and returns a receipt. Needs level 4."""
-        receipts = receipts_of(queue)
+        names = names_of(queue)
+        receipts = names.receipts
         for each in received:
             self._rows.discard(receipts, each)
-        jobs = [] if fence < self.fence else self._pop(names_of(queue), count)
+        jobs = [] if fence < self.fence else self._pop(names, count)
         if jobs:
-            self._put(receipts, ticket, _RECEIPT.write(jobs))
+            self._take_turn(names, turn)
+            self._put(receipts, ticket, RECEIPT.write(jobs))
             if len(self._tables[receipts]) > _MAX_RECEIPTS:
                 self._drop(receipts, next(iter(self._tables[receipts])))
         return jobs
@@ -246,11 +201,11 @@ class JobTables(Tables):
         where = repr(pause) if pause else FIRST
         if keys is None:
             self._put(_FENCE, "", "")
-        if ticket in self.table(receipts_of(queue)):
+        if ticket in self.table(names.receipts):
             self._undo_receipt(queue, ticket, keys, where)
             return
         if keys is None:
-            keys = [*self.table(_lapsed_of(names)), *self.table(names.held)]
+            keys = [*self.table(names.lapsed), *self.table(names.held)]
         for key in keys if pause else reversed(keys):
             lease = self.table(names.held).get(key)
             if lease is not None and lease.text.partition(" ")[2] == ticket:
@@ -270,7 +225,49 @@ class JobTables(Tables):
         else:
             for name in (names.taken, names.queue, names.later, names.failed):
                 self._rows.discard(name, key)
-        self._forget_attempts(names, key)
+        self._forget(names, key)
+        return True
+
+    @command
+    def confirm_jobs(self, queue: str, tokens: list[tuple[str, int]], joining: str) -> list[tuple[str, int]]:
+        """Does `confirm_job` for each key and token, and returns those that another worker has. Needs level 4.
+
+        The process `joining` gets a place at the end of the line, unless the name is empty.
+        """
+        names = names_of(queue)
+        if joining and joining not in self.table(names.line):
+            self._put(names.line, joining, "", LINE_TTL)
+        taken = self.table(names.taken)
+        noted = [table for name in (*names.notes, names.lapsed) if (table := self.table(name))]
+        usual: dict[str, str | None] = {key: None for key, token in tokens if key in taken and taken[key].rev == token}
+        rest = [(key, token) for key, token in tokens if key not in usual or taken[key].rev != token]
+        lost = [(key, token) for key, token in rest if not JobTables.confirm_job(self, queue, key, token)]
+        for name in (names.held, names.taken):
+            self._rows.write(name, usual, self._inner.index, 0.0, 0.0)
+        for key in [key for table in noted for key in usual if key in table]:
+            self._forget(names, key)
+        return lost
+
+    @command
+    def excuse_attempts(self, queue: str, tokens: list[tuple[str, int]]) -> None:
+        """Notes that a graceful stop ends these attempts, or has ended them. Needs level 4, and may be repeated."""
+        names = names_of(queue)
+        for key, token in tokens:
+            excused = self._words(names.excused, key)
+            has_begun = key in self.table(names.taken) or key in self.table(names.attempts)
+            if has_begun and str(token) not in excused:
+                self._set_words(names.excused, key, [*excused, str(token)])
+                self._grant_attempt(names, key)
+
+    @command
+    def cancel_job(self, queue: str, key: str) -> bool:
+        """Removes a job that is due, is delayed or pauses. Returns False if there is no such job. Needs level 4."""
+        names = names_of(queue)
+        if key in self.table(names.held):
+            return False
+        if not any(self._rows.discard(name, key) for name in (names.queue, names.later, names.taken)):
+            return False
+        self._forget(names, key)
         return True
 
     @command
@@ -289,169 +286,28 @@ class JobTables(Tables):
                 self._move(names, key, repr(pause) if pause else FIRST)
 
     @command
-    def retry_job(self, queue: str, key: str) -> bool:
-        """Appends a failed job to the queue, with all its attempts ahead. Returns False if there is no such job."""
+    def retry_job(self, queue: str, key: str) -> bool | int:
+        """Appends a failed job to the queue, with all its attempts ahead. Returns False if there is no such job.
+
+        If a job with the same key waits or runs, changes nothing and returns the id of that one.
+        """
         names = names_of(queue)
-        item = self._remove_failed(names, key)
-        if item is not None:
-            self._put(names.queue, key, item.text)
-        return item is not None
+        item = self.table(names.failed).get(key)
+        if item is None:
+            return False
+        if others := self._words(names.by_key, self._text(names.key_of, key)):
+            return int(others[0])
+        self._drop(names.failed, key)
+        self._forget_attempts(names, key)
+        self._put(names.queue, key, item.text)
+        self._hold_key(names, key)
+        return True
 
     @command
     def delete_job(self, queue: str, key: str) -> bool:
         """Deletes a failed job. Returns False if there is no such job."""
-        return self._remove_failed(names_of(queue), key) is not None
-
-    # ------------------------------------------------------------------ moves
-
-    def _expire(self, name: str, key: str) -> None:
-        table, _, queue = name.partition(":")
-        text = self.table(name)[key].text
-        if table == "held" and text:
-            self._end_lease(names_of(queue), key, text)
-            return
-        super()._expire(name, key)
-        if table == "later":
-            self._put(names_of(queue).queue, key, text)
-
-    def _lease(self, names: Names, ticket: str, count: int, policy: RetryPolicy) -> tuple[int, list[str]]:
-        rev = self._inner.index
-        abandoned = self._abandoned(names)[:count]
-        queue = self.table(names.queue)
-        waiting = queue.firsts(max(0, count - len(abandoned))) if isinstance(queue, Fifo) else []
-        self._rows.move(names.taken, names.taken, abandoned, rev)
-        self._rows.move(names.queue, names.taken, waiting, rev)
-        leases: dict[str, str | None] = dict.fromkeys(abandoned + waiting, lease_text(policy.pause_after(1), ticket))
-        for key in leases.keys() & self.table(names.attempts).keys():
-            leases[key] = lease_text(policy.pause_after(self.attempts(names, key)[0] + 1), ticket)
-        self._rows.write(names.held, leases, rev, policy.ttl, self.clock() + policy.ttl)
-        return rev, list(leases)
-
-    def _pop(self, names: Names, count: int) -> list[tuple[str, str, str]]:
-        """Removes due jobs. Returns the key, the text and the attempts of each."""
-        attempts = self.table(names.attempts)
-        jobs = []
-        size = 0
-        for key, item in self._remove_due(names, count):
-            jobs.append((key, item.text, self._forget_attempts(names, key) if key in attempts else ""))
-            size += len(item.text)
-            if size > _MAX_POPPED_BYTES:
-                break
-        return jobs
-
-    def _undo_receipt(self, queue: str, ticket: str, keys: list[str] | None, pause: str) -> None:
         names = names_of(queue)
-        receipts = receipts_of(queue)
-        jobs = _RECEIPT.decode(self.table(receipts)[ticket].text)
-        returned = {key for key, _, _ in jobs} if keys is None else set(keys)
-        for key, text, attempts in reversed(jobs) if pause == FIRST else jobs:
-            if key in returned:
-                self._place(names, key, text, pause)
-                if attempts:
-                    self._put(names.attempts, key, attempts)
-        if rest := [job for job in jobs if job[0] not in returned]:
-            self._put(receipts, ticket, _RECEIPT.write(rest))
-        else:
-            self._drop(receipts, ticket)
-
-    def _end_lease(self, names: Names, key: str, text: str) -> None:
-        """Counts the attempt of a worker that has not renewed its lease."""
-        pause, _, ticket = text.partition(" ") if self.level() >= since.TICKETS else (text, "", "")
-        self._fail(names, key, pause, _EXPIRED)
-        if ticket:
-            self._set_lapsed(names, key, [*self._lapsed(names, key), ticket])
-
-    def _take_back_attempt(self, names: Names, key: str, ticket: str) -> None:
-        """Undoes `_end_lease`, if it has counted an attempt for this ticket."""
-        lapsed = self._lapsed(names, key)
-        if ticket not in lapsed:
-            return
-        lapsed.remove(ticket)
-        attempts, error = self.attempts(names, key)
-        if attempts > 1:
-            self._put(names.attempts, key, f"{attempts - 1} {error}")
-        else:
-            self._rows.discard(names.attempts, key)
-        if token := self.rev(names.taken, key):
-            lapsed.append(f"-{token}")  # its worker has counted one attempt too many: see `_fail`
-        self._set_lapsed(names, key, lapsed)
-        for name in (names.failed, names.later) if error == _EXPIRED else (names.failed,):
-            if (item := self.table(name).get(key)) is not None:
-                self._drop(name, key)
-                self._place(names, key, item.text, FIRST)
-
-    def _lapsed(self, names: Names, key: str) -> list[str]:
-        item = self.table(_lapsed_of(names)).get(key)
-        return [] if item is None else item.text.split()
-
-    def _set_lapsed(self, names: Names, key: str, tickets: list[str]) -> None:
-        if tickets:
-            self._put(_lapsed_of(names), key, " ".join(tickets[-_MAX_LAPSED:]))
-        else:
-            self._rows.discard(_lapsed_of(names), key)
-
-    def _forget_attempts(self, names: Names, key: str) -> str:
-        """Removes what is known of the earlier attempts at a job. Returns the text that `attempts` had."""
-        item = self.table(names.attempts).get(key)
-        self._rows.discard(_lapsed_of(names), key)
-        if item is None:
-            return ""
-        self._drop(names.attempts, key)
-        return item.text
-
-    def _fail(self, names: Names, key: str, pause: str, error: str) -> None:
-        if pause == LAST and f"-{self.rev(names.taken, key)}" in self._lapsed(names, key):
-            pause = "0"
-        elif self.level() >= since.TICKETS and not _is_pause(pause):
-            pause = repr(PAUSE)  # a client with raftfast 0.3 sends the `repr` of any subclass of float
-        self._put(names.attempts, key, f"{self.attempts(names, key)[0] + 1} {error}")
-        self._move(names, key, pause)
-
-    def _move(self, names: Names, key: str, pause: str) -> None:
-        """Moves a taken job to where it spends its pause."""
-        self._place(names, key, self._release(names, key), pause)
-
-    def _place(self, names: Names, key: str, text: str, pause: str) -> None:
-        if pause == LAST:
-            self._put(names.failed, key, text)
-        elif pause == FIRST:
-            Tables.give_back(self, names.queue, key, text)
-        else:
-            self._put(names.later if float(pause) else names.queue, key, text, float(pause))
-
-    def _remove_due(self, names: Names, count: int) -> Iterator[tuple[str, Item]]:
-        """Removes due jobs one by one, and yields each."""
-        abandoned = self._abandoned(names)[:count]
-        for key in abandoned:
-            item = self.table(names.taken)[key]
-            self._drop(names.taken, key)
-            yield key, item
-        for _ in range(count - len(abandoned)):
-            table = self.table(names.queue)
-            if not isinstance(table, Fifo):  # it is empty
-                return
-            key = table.first()
-            item = table[key]
-            self._drop(names.queue, key)
-            yield key, item
-
-    def _release(self, names: Names, key: str) -> str:
-        """Removes a taken job and its lease. Returns its text."""
-        text = self.table(names.taken)[key].text
-        self._rows.discard(names.held, key)
-        self._drop(names.taken, key)
-        return text
-
-    def _remove_failed(self, names: Names, key: str) -> Item | None:
-        item = self.table(names.failed).get(key)
-        if item is not None:
-            self._drop(names.failed, key)
-            self._forget_attempts(names, key)
-        return item
-
-
-def _is_pause(text: str) -> bool:
-    try:
-        return text in (FIRST, LAST) or 0 <= float(text) < math.inf
-    except ValueError:
-        return False
+        if not self._rows.discard(names.failed, key):
+            return False
+        self._forget(names, key)
+        return True

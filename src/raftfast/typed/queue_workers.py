@@ -16,9 +16,12 @@ from raftfast.runtime.background import Failures
 from .containers import TableAccess
 from .locks import abandon
 from .queue_compat import ReleasedJobs
+from .queue_endings import Confirmations, excuse_interrupted
 from .queue_fetches import Fetch, Offer
+from .queue_moves import names_of
 from .queue_retries import RetryPolicy
-from .queue_tables import JobTables, names_of, receipts_of
+from .queue_tables import JobTables
+from .queue_turns import Line
 from .watchers import Watcher
 
 __all__ = ["Workers", "hand_back"]
@@ -31,6 +34,9 @@ _UNREADABLE_PAUSE = 5.0
 
 _RECEIPT_PAUSE = 1.0
 """Seconds after which receipts are removed by a command of their own, if no further fetch has done it."""
+
+_TRIAL_PAUSE = 0.1
+"""Seconds between two checks whether this process may take the next suspect. The last may be of another queue."""
 
 
 class _Holder(Protocol):
@@ -51,6 +57,9 @@ class Workers(Watcher):
         """The jobs that workers hold, by key and token."""
         self._tables = access.tables
         self.failures = Failures(f"work on the queue {queue!r}", access.tables.errands.log)
+        self.confirmations = Confirmations(access.tables, queue)
+        self._line = Line(access.tables, self.names)
+        self._timer: asyncio.TimerHandle | None = None
         self._waiting = OrderedDict[_Waiter, RetryPolicy | None]()
         self._fetching: dict[Fetch, list[_Waiter]] = {}
         """The commands under way, with the workers for which they ask."""
@@ -128,6 +137,9 @@ class Workers(Watcher):
     def _dispatch(self) -> None:
         """Fetches as many jobs as are due and wanted. Watches the queue if workers remain."""
         self._is_scheduled = False
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
         try:
             engine = self.access.running()
         except RaftError as error:
@@ -136,12 +148,12 @@ class Workers(Watcher):
         else:
             if self._has_vacancies and self._waiting:
                 self._fill_vacancies()
-            count = self._count_wanted()
-            while count > 0:
-                count -= self._fetch_batch(min(count, _MAX_BATCH), engine.lease_clock())
+            self._fetch_wanted(engine.lease_clock())
+        if not self._waiting:
+            self._line.leave()
         if self._waiting and self._watching is None:
             self._watching = ExitStack()
-            for name in (self.names.queue, self.names.held):
+            for name in (self.names.queue, self.names.held, self.names.line):
                 self._watching.enter_context(self._tables.watching(name, watcher=self))
         elif not self._waiting and self._watching is not None:
             self._watching.close()
@@ -157,28 +169,46 @@ class Workers(Watcher):
                     waiters[at] = self._waiting.popitem(last=False)[0]
         self._has_vacancies = any(waiter.done() for waiters in self._fetching.values() for waiter in waiters)
 
-    def _count_wanted(self) -> int:
-        """Returns for how many waiting workers there is a job."""
-        if not self._waiting or self._undoing or self._tables.is_closing:
-            return 0
+    def _fetch_wanted(self, now: float) -> None:
+        """Fetches a job for each waiting worker for which there is one. Sets a timer if a job may come by itself."""
+        tables = self._tables
+        if not self._waiting or self._undoing or tables.is_closing:
+            return
+        suspects = tables.suspects(self.names, next(iter(self._waiting.values()))) - self._unreadable
+        is_trial = bool(suspects) and not (tables.trial and tables.trial.is_trying(now))
+        held_back = len(suspects) - is_trial
+        due = self._count_due(held_back) - held_back - self._asked
+        until_turn = self._line.wait_for_turn(due, now)
+        count = 0 if until_turn else min(len(self._waiting), due)
+        while count > 0:
+            count -= self._fetch_batch(min(count, _MAX_BATCH), now, is_trial=is_trial)
+            is_trial = False
+        if self._waiting:
+            pauses = [until_turn, self._line.wait(now), _TRIAL_PAUSE if held_back else 0.0]
+            if any(pauses):
+                self._timer = self._loop.call_later(min(filter(None, pauses)) + 0.001, self._schedule)
+
+    def _count_due(self, held_back: int) -> int:
+        """Returns the number of due jobs that this program can read, or at least as many as workers can use."""
         if self._unreadable:
-            due = len(self._readable(self._asked + len(self._waiting)))
-        else:
-            due = self._tables.count_due(self.names)
-        return min(len(self._waiting), due - self._asked)
+            return len(self._readable(self._asked + len(self._waiting) + held_back))
+        return self._tables.count_due(self.names)
 
     def _readable(self, count: int) -> list[tuple[str, str]]:
         """Returns the table and key of the first due jobs that are not known to be unreadable."""
         return list(islice((job for job in self._tables.due(self.names) if job[1] not in self._unreadable), count))
 
-    def _fetch_batch(self, count: int, now: float) -> int:
+    def _fetch_batch(self, count: int, now: float, *, is_trial: bool) -> int:
         """Fetches jobs for up to `count` of the first workers, if they ask alike. Returns their number."""
         policy = next(iter(self._waiting.values()))
         alike = takewhile(lambda each: each[1] == policy, islice(self._waiting.items(), count))
         waiters = [waiter for waiter, _ in alike]
         for waiter in waiters:
             del self._waiting[waiter]
-        fetch = Fetch(self._tables, self.queue, policy, now)
+        turn = self._line.take_turn(stays=policy is None or bool(self._waiting))
+        fetch = Fetch(self._tables, self.queue, policy, now, turn)
+        if is_trial:
+            self._tables.trial = fetch
         self._fetching[fetch] = waiters
         fetch.task = self._loop.create_task(self._serve(fetch, waiters, self._asked))
         self._asked += len(waiters)
@@ -189,6 +219,7 @@ class Workers(Watcher):
     async def _serve(self, fetch: Fetch, waiters: list[_Waiter], ahead: int) -> None:
         """Gives each waiter a job, or puts it back at the front of the line. Other commands ask for `ahead` jobs."""
         received = self._take_received() if fetch.policy is None and self._delivering else []
+        began = self._loop.time()
         try:
             if (released := self.released) is not None:
                 jobs = self._readable(ahead + len(waiters))[ahead:]
@@ -203,6 +234,7 @@ class Workers(Watcher):
         finally:
             self._asked -= len(waiters)
             del self._fetching[fetch]
+        self._line.on_fetched(self._loop.time() - began)
         if offers and fetch.ticket and fetch.policy is None:
             self._delivering[fetch.ticket] = offers
             self._remove_receipts_later()
@@ -266,7 +298,7 @@ class Workers(Watcher):
 
     async def _send_received(self) -> None:
         tickets = self._received()
-        await self._tables.write(receipts_of(self.queue), {}, dict.fromkeys(tickets), 0.0)
+        await self._tables.write(self.names.receipts, {}, dict.fromkeys(tickets), 0.0)
         for ticket in tickets:
             self._delivering.pop(ticket, None)
 
@@ -294,6 +326,7 @@ async def hand_back(tables: JobTables, timeout: float) -> None:
     for workers in all_workers:
         for job in list(workers.jobs.values()):
             job._hand_back()
+    excuse_interrupted(tables)
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout):
             while any(workers._may_hold_items for workers in all_workers):

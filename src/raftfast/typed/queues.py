@@ -16,14 +16,18 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from raftfast.durations import Duration, checked_seconds
-from raftfast.errors import LeaseLost, NodeClosed, RaftError, Rejected
+from raftfast.errors import Conflict, LeaseLost, NodeClosed, RaftError, Rejected
+from raftfast.version import since
 
 from .containers import TableAccess, Typed
 from .fifo import in_order
 from .locks import Held
+from .queue_endings import excuse, note_interruption
 from .queue_fetches import Offer
+from .queue_moves import lease_text
+from .queue_puts import checked_key, require_handles
 from .queue_retries import FIRST, LAST, MAX_PAUSE, PAUSE, RetryPolicy
-from .queue_tables import JobTables, lease_text
+from .queue_tables import JobTables
 from .queue_workers import Workers
 from .tables import Write
 
@@ -74,19 +78,37 @@ class SharedQueue(Typed[T]):
         self._workers: Workers = known.get(self._queue) or known.setdefault(self._queue, Workers(access, self._queue))
         self._names = self._workers.names
 
-    async def put(self, item: T, *, delay: Duration = 0.0) -> None:
-        """Appends an item to the queue, or does so after `delay` seconds, never earlier.
+    async def put(self, item: T, *, delay: Duration = 0.0, key: str | None = None) -> int:
+        """Appends an item to the queue, or does so after `delay` seconds, never earlier. Returns the id of the job.
 
-        With a delay, raises Rejected while a member runs a raftfast older than 0.3.
+        If a job with the same `key` waits or runs, adds nothing and returns the id of that job.
+
+        A key needs level 4, and a delay level 3. Below that, raises Rejected. A delayed job has its id from level 4 on:
+        at level 3 the result is 0.
         """
         text = self._write(item)
         delay = checked_seconds("delay", delay, allow_zero=True)
-        if not delay:
-            await self._tables.push(self._name, text)
-        elif self._access.running().member.next_level >= 3:
-            await self._tables.push_later(self._queue, text, delay)
-        else:
+        if key is None and not delay:
+            return await self._tables.push(self._name, text)
+        level = self._access.running().member.next_level
+        if key is not None:
+            checked_key(key)
+            require_handles(level, "key=")
+        if level >= since.JOB_HANDLES:
+            return await self._tables.put_job(self._queue, text, delay, key)
+        if level < 3:
             raise Rejected("delay= needs level 3, which the cluster reaches once all members run raftfast 0.3")
+        await self._tables.push_later(self._queue, text, delay)
+        return 0
+
+    async def cancel(self, id: int) -> bool:
+        """Removes a job that is due, is delayed or pauses after an attempt. Raises Rejected below level 4.
+
+        Returns False if a worker has the job, or if it is done or has failed.
+        """
+        _check_id(id)
+        require_handles(self._access.running().member.next_level, "cancel")
+        return await self._tables.cancel_job(self._queue, str(id))
 
     @asynccontextmanager
     async def take(
@@ -105,6 +127,7 @@ class SharedQueue(Typed[T]):
         When the body ends, the job is removed for good. If the body raises, the job is due again after `pause` seconds.
         The pause doubles with each attempt, up to `max_pause`. If the process dies, the pause begins after `ttl`
         seconds. If the body is cancelled, there is no pause. After `max_attempts` attempts the job is kept in `failed`.
+        An attempt that a graceful stop ends does not count toward that limit.
 
         If this node can't reach the cluster for `ttl` seconds, or closes, the body is cancelled, and LeaseLost is
         raised. Another worker then does the job too. See `Job` for how a database refuses the second result.
@@ -173,8 +196,14 @@ class SharedQueue(Typed[T]):
         ]
 
     async def retry(self, id: int) -> bool:
-        """Appends a failed job to the queue, with attempts from 1 again. Returns False if it is not in `failed`."""
-        return await self._may_have_failed(id) and await self._tables.retry_job(self._queue, str(id))
+        """Appends a failed job to the queue, with attempts from 1 again. Returns False if it is not in `failed`.
+
+        Raises Conflict if another job with the same key waits or runs.
+        """
+        answer = await self._may_have_failed(id) and await self._tables.retry_job(self._queue, str(id))
+        if not isinstance(answer, bool):
+            raise Conflict(f"job {id} stays failed, because job {answer} has the same key and waits or runs")
+        return answer
 
     async def delete(self, id: int) -> bool:
         """Deletes a failed job. Returns False if it is not in `failed`."""
@@ -182,8 +211,7 @@ class SharedQueue(Typed[T]):
 
     async def _may_have_failed(self, id: int) -> bool:
         """Returns False below level 3, where no job fails and other members lack the commands."""
-        if type(id) is not int:
-            raise TypeError(f"id must be the id of a job, not {type(id).__name__}")
+        _check_id(id)
         if self._tables.level() < 3:
             await self._access.barrier()
         return self._tables.level() >= 3
@@ -211,6 +239,11 @@ class SharedQueue(Typed[T]):
         return max(0, tables.between_commands(lambda: tables.count_due(names) + len(tables.table(names.later))))
 
 
+def _check_id(id: object) -> None:
+    if type(id) is not int:
+        raise TypeError(f"id must be the id of a job, not {type(id).__name__}")
+
+
 class Job(Held, Generic[T]):
     """An item that this worker has taken from a queue. Returned by `SharedQueue.take`.
 
@@ -220,7 +253,7 @@ class Job(Held, Generic[T]):
     - `id` is the same each time that the item is taken. Store it in a unique column, in the transaction of the result.
     - `token` is greater each time. Refuse a write if a greater one was stored.
 
-    `attempt` is 1 the first time. Each attempt that began counts, however it ended.
+    `attempt` is 1 the first time. It counts each start, also one that does not count toward `max_attempts`.
     """
 
     def __init__(self, workers: Workers, offer: Offer, item: T, policy: RetryPolicy) -> None:
@@ -228,7 +261,14 @@ class Job(Held, Generic[T]):
         self.item = item
         self.id = int(offer.key)
         self.token = offer.token
-        self.attempt = self._access.tables.attempts(workers.names, offer.key)[0] + 1
+        self.attempt = 1
+        self._counted = 1
+        """The number of this attempt among those that count toward `max_attempts`."""
+        tables = workers.access.tables
+        if offer.key in tables.table(workers.names.attempts):
+            self.attempt += tables.attempts(workers.names, offer.key)[0]
+            self._counted += tables.counted_attempts(workers.names, offer.key)
+        self._is_handed_back = False
         self._workers = workers
         self._offer = offer
         self._policy = policy
@@ -236,12 +276,16 @@ class Job(Held, Generic[T]):
         self._keep(offer.fetch.sent)
         workers.jobs[offer.key, self.token] = self
 
+    @property
+    def _is_stopped(self) -> bool:
+        return self._is_handed_back or self._access.tables.is_closing
+
     def _lost(self) -> LeaseLost:
-        why = "is given back, as the node closes" if self._access.tables.is_closing else "could not be renewed in time"
+        why = "is given back, as its worker stops" if self._is_stopped else "could not be renewed in time"
         return LeaseLost(f"a job of the queue {self._workers.queue} {why}: another worker may do it too")
 
     async def _propose_renewal(self) -> bool:
-        return await self._write_lease(self._policy.pause_after(self.attempt), self._ttl)
+        return await self._write_lease(self._policy.pause_after(self._counted), self._ttl)
 
     async def _write_lease(self, pause: str, ttl: float) -> bool:
         """Restarts the lease, and sets the pause that follows its end. Returns False if the job was lost."""
@@ -260,12 +304,15 @@ class Job(Held, Generic[T]):
     @property
     def _pause_if_stopped(self) -> str:
         """The pause if the worker is stopped: none. Only the first attempt keeps its place, since a job may hang."""
-        if self._policy.pause_after(self.attempt) == LAST:
+        is_excused = self._is_handed_back and self._access.tables.level() >= since.EXCUSED_ATTEMPTS
+        if not is_excused and self._policy.pause_after(self._counted) == LAST:
             return LAST
-        return FIRST if self.attempt == 1 else "0"
+        return FIRST if self._counted == 1 else "0"
 
     def _hand_back(self) -> None:
-        """Cancels the body and lets the lease end soon, because the node closes."""
+        """Cancels the body and lets the lease end soon, because the worker stops. The attempt does not count."""
+        self._is_handed_back = True
+        excuse(self._access.tables, self._workers.queue, [(self._offer.key, self.token)])
         self._end_lease()
         with suppress(NodeClosed):
             self._hold_until(0.0, self._access.running())
@@ -281,6 +328,7 @@ class Job(Held, Generic[T]):
             return
         self._is_finishing = True
         if error is not None:
+            note_interruption(self._access.tables, self._workers.queue, self._offer.key, self.token, error)
             await self._fail(error)
             return
         try:
@@ -314,6 +362,9 @@ class Job(Held, Generic[T]):
             raise self._lost()
 
     def _send_confirmation(self) -> Awaitable[bool]:
+        offer = self._offer
+        if self._access.tables.level() >= since.JOB_TURNS:
+            return self._workers.confirmations.confirm(offer.key, self.token, rejoins=offer.fetch.leaves_line)
         if (released := self._workers.released) is not None:
             return released.confirm(self._offer.key, self.token)
         return self._access.tables.confirm_job(self._workers.queue, self._offer.key, self.token)
@@ -334,11 +385,11 @@ class Job(Held, Generic[T]):
         """Returns the call that ends the attempt. Repeating it has no effect."""
         workers = self._workers
         offer = self._offer
-        is_stopped = not isinstance(error, Exception) or self._access.tables.is_closing
+        is_stopped = not isinstance(error, Exception) or self._is_stopped
         if (released := workers.released) is not None:
             to_front = is_stopped or isinstance(error, LeaseLost)
             return partial(released.put_back, offer.key, offer.text, self.token, to_front=to_front)
-        pause = self._pause_if_stopped if is_stopped else self._policy.pause_after(self.attempt)
+        pause = self._pause_if_stopped if is_stopped else self._policy.pause_after(self._counted)
         text = "".join(format_exception_only(error)).strip()[:_MAX_ERROR_LENGTH]
         return partial(self._access.tables.fail_job, workers.queue, offer.key, self.token, pause, text)
 

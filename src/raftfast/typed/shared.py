@@ -104,13 +104,14 @@ class Shared(Generic[S]):
         return SharedDict(self._machine.access(), f"dict:{name}", kind)
 
     def transaction(self) -> AbstractAsyncContextManager[Transaction]:
-        """Changes several keys in several dicts together: all or none. The changes are committed when the body ends::
+        """Changes keys of several dicts and adds jobs to queues: all or none. It is committed when the body ends::
 
             async with node.transaction() as t:
                 accounts = t.dict("accounts", int)
                 notes = t.dict("notes", str)
                 accounts["ann"] -= 5
                 notes.set("ann", "has paid", ttl=60)
+                t.queue("receipts", str).put("ann")
 
         Raises Conflict if somebody changed a key that the body read. Nothing is changed then; run the body again to
         work with the current values. If the body raises, nothing is changed either.
