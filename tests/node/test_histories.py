@@ -128,3 +128,28 @@ async def test_numbers_grow_after_a_recovery_and_all_members_agree_on_them(tmp_p
         assert members[0].dict("kept", int).rev("key") == revision > numbers[-1]
         await members[0].abort()
         assert read_stored(Path(survivor.directory)).tables.rev("dict:kept", "key") == revision
+
+
+@on_a_loop
+async def test_worker_that_takes_over_shows_nothing_of_a_snapshot_of_another_history(tmp_path: Path) -> None:
+    async with site(tmp_path, 2, settings={"node_timeout": 0.5, "disk_reserve_bytes": 0}) as s:
+        await s.members[0].dict("prices", int).set("tea", 1)
+        await s.members[0].save_backup(tmp_path / "backup")
+        worker = await s.server(1, mode="auto")
+        prices = worker.dict("prices", int)
+        await prices.set("tea", 999)
+        changes = prices.watch()
+        assert (await anext(changes)).value == 999
+        watching = asyncio.ensure_future(anext(changes))
+
+        await s.members[0].abort()
+        shutil.rmtree(tmp_path / "server-1")  # without checks of the disk, its member does not write it again
+        await s.members[1].abort()
+        await until(lambda: worker.is_member)
+        await restore_backup(s, s.members[0], tmp_path)
+        async with asyncio.timeout(PATIENCE):
+            change, end = await asyncio.gather(watching, worker.wait_failed(), return_exceptions=True)
+
+        assert isinstance(end, ClusterRestored)
+        assert isinstance(change, NodeClosed | StopAsyncIteration)
+        assert prices["tea"] == 999

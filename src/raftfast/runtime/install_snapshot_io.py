@@ -258,8 +258,7 @@ class Transfers:
         member = self._member
 
         def restore() -> Restored | SnapshotError:
-            ahead = member.ahead
-            if name.last_included_index <= ahead.index and member.cluster_id == ahead.cluster_id:
+            if name.last_included_index <= member.ahead.index:
                 return Restored(member.sessions, Replacement())
             try:
                 return restore_state(self._storage, app, member.state_machine, member.config)

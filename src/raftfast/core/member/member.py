@@ -582,7 +582,6 @@ class Member(Context):
 
     def installed_state(self, state: ClusterState, sessions: Sessions) -> None:
         """Replaces the applied state, and closes the links of nodes that are not in the new one."""
-        self.ahead.check(self.cluster_id, state.lineage, self.raft.last_applied)
         gone = sorted(self.state.nodes.keys() - state.nodes.keys())  # sorted, so that all processes use the same order
         self.state = state
         self.sessions = sessions

@@ -135,7 +135,10 @@ class SnapshotReceiver:
     # ------------------------------------------------------------------ the install
 
     def on_complete(self, name: SnapshotName, head: bytes, app: Any) -> bool:
-        """Takes a complete snapshot whose checksum is right. Returns False if the caller can discard `app`."""
+        """Takes a complete snapshot whose checksum is right. Returns False if the caller can discard `app`.
+
+        Raises ClusterRestored if this process has inherited a state of another history, which then stays as it is.
+        """
         context = self._context
         if name != self.name or context.installing:
             return False
@@ -150,6 +153,7 @@ class SnapshotReceiver:
         except SnapshotError as error:
             self.on_refused(name, str(error))
             return False
+        context.ahead.check(context.cluster_id, self._state.lineage, name.last_included_index)
         context.installing = True
         context.orders.install = (name, app)
         return True
