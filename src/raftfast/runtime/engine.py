@@ -24,6 +24,7 @@ from raftfast.messages import AppendEntries, Publish
 
 from .client_driver import ClientDriver
 from .driver import Driver
+from .facts import NodeFacts
 from .net import Dialer, Link, PeerAuth
 from .opening import Opened
 from .procedures import Procedure
@@ -43,7 +44,7 @@ _MAX_STEP_SECONDS = 0.002
 """Seconds for which one turn may apply entries. The rest waits for the next turn."""
 
 
-class Engine:
+class Engine(NodeFacts):
     """Runs a driver on the event loop.
 
     `failed` gets an exception when the node must end: the storage failed, the state machine raised an error that stops
@@ -97,6 +98,7 @@ class Engine:
             self._writer = opened.storage.writer
             self.loop.add_reader(self._writer, self._on_written)
         self.member: Member = self.driver.member
+        self._member = self.member
         self.schedule = self.driver.schedule
         self.links = cast(dict[int, Link], self.driver.links)
         self.dialer = Dialer(self.driver, self.member.config, rng=self._rng, auth=self.auth)
@@ -108,12 +110,13 @@ class Engine:
         self.member.proposals.intake.serve(new_future, self.driver.request_turn)
         self.member.barriers.intake.serve(new_future, self.driver.request_reads)
 
+    def fail(self, error: BaseException) -> None:
+        self.driver.fail(error)
+
     # ------------------------------------------------------------------ a client
 
-    @property
-    def is_client(self) -> bool:
-        """Whether the node is a client now."""
-        return isinstance(self.member, FeedClient)
+    def client_programs(self) -> set[str]:
+        return self.driver.feeds.programs()
 
     async def say_goodbye(self) -> None:
         """Tells the client's member that it ends. The caller then stops the driver."""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, cast
 from raftfast.core.member import Member
 from raftfast.errors import NodeClosed
 from raftfast.runtime.engine import Engine
+from raftfast.runtime.facts import NodeFacts
 from raftfast.typed.containers import TableAccess
 from raftfast.typed.router import TABLES, Router
 
@@ -20,19 +21,18 @@ if TYPE_CHECKING:
 __all__ = ["Service"]
 
 
-class Service:
-    """The service on one node, during one life of that node: an event loop and access to the shared tables.
+class Service(NodeFacts):
+    """The service on one node, during one life of that node: an event loop and access to the shared tables."""
 
-    It stands in for an `Engine`.
-    """
+    loop: NodeLoop  # type: ignore[assignment]  # it has the calls that `typed` uses
 
     def __init__(self, node: SimulatedNode, next_number: Callable[[], int]) -> None:
         tables = cast(Router, node.state_machine).tables
         self.node = node
         self.loop = NodeLoop(node)
         self.closing = self.loop.create_future()
-        self.lease_clock = self.loop.time
-        self.member = cast(Member, node.member)
+        self.clock = self.lease_clock = self.loop.time
+        self.member = self._member = cast(Member, node.member)
         self._next_number = next_number
         tables.belong(self._propose)
         tables.begin(cast(Engine, self))
@@ -45,7 +45,10 @@ class Service:
 
     def log(self, severity: int, text: str) -> None:
         """Logs a line. An error of background work ends the run, because it is a fault of the code."""
-        self.node.log(logging.CRITICAL if severity >= logging.ERROR else severity, text)
+        if severity >= logging.ERROR:  # inside the task, the exception would not end the run
+            self.node.simulation.timeline.soon(self.node.log, logging.CRITICAL, text)
+        else:
+            self.node.log(severity, text)
 
     def _running(self) -> Engine:
         if not self.is_alive:

@@ -11,10 +11,8 @@ import asyncio
 from bisect import bisect_left
 from collections.abc import Callable
 
-from raftfast.core.member import Member
 from raftfast.runtime.background import repeat
-from raftfast.runtime.engine import Engine
-from raftfast.runtime.ready import leads
+from raftfast.runtime.facts import NodeFacts
 
 from .tables import Tables
 
@@ -64,7 +62,7 @@ class Ages:
 
         return age
 
-    async def keep(self, engine: Engine) -> None:
+    async def keep(self, facts: NodeFacts) -> None:
         """Writes marks while this member leads. Runs until it is cancelled.
 
         A new leader then shortens the lifetimes that it has counted only since its own start.
@@ -73,24 +71,23 @@ class Ages:
 
         async def step() -> None:
             nonlocal term
-            member = engine.member
             now = self._now()
-            if not (leads(member) and self._tables.is_waiting and self._tables.level() >= 3):
+            if not (facts.led_term and self._tables.is_waiting and self._tables.level() >= 3):
                 return
-            if term != member.raft.current_term:
-                new_term = member.raft.current_term
+            if term != facts.led_term:
+                new_term = facts.led_term
                 if await self._mark(now):  # all entries of earlier leaders are applied now
                     term = new_term
-                    await self._shorten_lifetimes(member, term)
+                    await self._shorten_lifetimes(facts, term)
             elif self._is_due(now):
                 await self._mark(now)
 
-        await repeat("record the age of keys", step, _POLL_SECONDS, engine.log)
+        await repeat("record the age of keys", step, _POLL_SECONDS, facts.log)
 
-    async def _shorten_lifetimes(self, member: Member, term: int) -> None:
+    async def _shorten_lifetimes(self, facts: NodeFacts, term: int) -> None:
         steps = self._tables.shorten_lifetimes(self.reader())
         # A follower may replace its tables in another thread.
-        while leads(member) and member.raft.current_term == term and next(steps, False):
+        while facts.led_term == term and next(steps, False):
             await asyncio.sleep(0)
 
     def _now(self) -> float:

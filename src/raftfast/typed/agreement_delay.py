@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 
-from raftfast.runtime.engine import Engine
+from raftfast.runtime.facts import NodeFacts
 from raftfast.version import since
 
 from .tables import Tables
@@ -21,36 +21,33 @@ _TABLE = "delays"
 class AgreementDelay:
     """The delay of the cluster, as one node knows it."""
 
-    def __init__(self, tables: Tables, engine: Engine) -> None:
+    def __init__(self, tables: Tables, facts: NodeFacts) -> None:
         self._tables = tables
-        self._engine = engine
+        self._facts = facts
         self._revs: dict[str, int] | None = None
         self._since = 0.0
 
     @property
     def seconds(self) -> float:
         """The longest delay of the members."""
-        member = self._engine.member
         table = self._tables.table(_TABLE)
-        listed = [float(table[node_id].text) for node_id in member.state.nodes if node_id in table]
-        return max([0.0 if self._engine.is_client else member.config.agreement_delay, *listed])
+        listed = [float(table[node_id].text) for node_id in self._facts.members if node_id in table]
+        return max([0.0 if self._facts.is_client else self._facts.config.agreement_delay, *listed])
 
     @property
     def is_listed(self) -> bool:
         """Whether the table has what this member can list."""
-        member = self._engine.member
-        if len(member.state.nodes) == 1 or self._tables.level() < since.AGREEMENT_DELAY:
+        if len(self._facts.members) == 1 or self._tables.level() < since.AGREEMENT_DELAY:
             return True
-        item = self._tables.table(_TABLE).get(member.node_id)
-        return member.config.agreement_delay == (0.0 if item is None else float(item.text))
+        item = self._tables.table(_TABLE).get(self._facts.node_id)
+        return self._facts.config.agreement_delay == (0.0 if item is None else float(item.text))
 
     async def list_own(self) -> None:
         """Lists this member's delay, and removes those of former members. Raises RaftError."""
         if not self.is_listed:
-            member = self._engine.member
-            own = float(member.config.agreement_delay)
-            gone = dict.fromkeys(self._tables.table(_TABLE).keys() - member.state.nodes.keys())
-            await self._tables.write(_TABLE, {}, {**gone, member.node_id: repr(own) if own else None}, 0.0)
+            own = float(self._facts.config.agreement_delay)
+            gone = dict.fromkeys(self._tables.table(_TABLE).keys() - self._facts.members.keys())
+            await self._tables.write(_TABLE, {}, {**gone, self._facts.node_id: repr(own) if own else None}, 0.0)
 
     def holds(self, revs: dict[str, int] | None) -> bool:
         """Returns whether the agreement must wait. Call it regularly.
@@ -58,7 +55,7 @@ class AgreementDelay:
         `revs` has the revisions at which the members published the new program, or is None if no agreement is due. The
         time begins again if they change, and while a member is down: the new program may be the cause.
         """
-        now = self._engine.clock()
+        now = self._facts.clock()
         if revs != self._revs or self._failed():
             self._revs = revs
             self._since = now
@@ -67,7 +64,7 @@ class AgreementDelay:
     def waits_for(self) -> str:
         """Returns what ends the delay, as text for people. It is empty if the delay is over."""
         seconds = self.seconds
-        left = seconds if self._revs is None else self._since + seconds - self._engine.clock()
+        left = seconds if self._revs is None else self._since + seconds - self._facts.clock()
         if left <= 0:
             return ""
         if left == math.inf:
@@ -77,4 +74,4 @@ class AgreementDelay:
         return f"{'up to ' if self._revs is None else ''}{math.ceil(left)} s more, or `raftfast agree`"
 
     def _failed(self) -> list[str]:
-        return [node.place or node.id for node in self._engine.member.state.nodes.values() if node.failed]
+        return [node.place or node.id for node in self._facts.members.values() if node.failed]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 
-from raftfast.runtime.engine import Engine
+from raftfast.runtime.facts import NodeFacts
 
 from .tables import Tables
 
@@ -27,9 +27,9 @@ def digest_of(program_text: str) -> str:
 class ClientPrograms:
     """The programs of the cluster's clients, as one member knows them. `own` is the digest of the member's program."""
 
-    def __init__(self, tables: Tables, engine: Engine, own: str) -> None:
+    def __init__(self, tables: Tables, facts: NodeFacts, own: str) -> None:
         self._tables = tables
-        self._engine = engine
+        self._facts = facts
         self._own = own
         self._seen_at: dict[str, float] = {}
         self._delayed_since: float | None = None
@@ -37,7 +37,7 @@ class ClientPrograms:
     @property
     def are_connected(self) -> bool:
         """Whether this member has a client with typed state."""
-        return bool(self._engine.driver.feeds.programs())
+        return bool(self._facts.client_programs())
 
     def _listed(self, node_id: str) -> set[str]:
         item = self._tables.table(_TABLE).get(node_id)
@@ -45,16 +45,15 @@ class ClientPrograms:
 
     async def list_own(self) -> None:
         """Updates this member's entry. Call it regularly while the member is ready. Raises RaftError."""
-        member = self._engine.member
-        now = self._engine.clock()
-        listed = self._listed(member.node_id)
+        now = self._facts.clock()
+        listed = self._listed(self._facts.node_id)
         seen_at = {digest: self._seen_at.get(digest, now) for digest in listed}
-        self._seen_at = seen_at | dict.fromkeys(self._engine.driver.feeds.programs(), now)
-        long_ago = now - _LINGER_SECONDS - 2 * member.config.node_timeout
+        self._seen_at = seen_at | dict.fromkeys(self._facts.client_programs(), now)
+        long_ago = now - _LINGER_SECONDS - 2 * self._facts.config.node_timeout
         recent = {digest for digest, at in self._seen_at.items() if at > long_ago}
         if recent != listed:
-            gone = dict.fromkeys(self._tables.table(_TABLE).keys() - member.state.nodes.keys())
-            await self._tables.write(_TABLE, {}, {**gone, member.node_id: " ".join(sorted(recent)) or None}, 0.0)
+            gone = dict.fromkeys(self._tables.table(_TABLE).keys() - self._facts.members.keys())
+            await self._tables.write(_TABLE, {}, {**gone, self._facts.node_id: " ".join(sorted(recent)) or None}, 0.0)
 
     @property
     def are_delaying(self) -> bool:
@@ -63,12 +62,11 @@ class ClientPrograms:
 
     def delay(self, *, is_due: bool) -> bool:
         """Returns whether an agreement must wait for clients. `is_due` says whether the members are ready for one."""
-        member = self._engine.member
-        digests = self._engine.driver.feeds.programs().union(*map(self._listed, member.state.nodes))
+        digests = self._facts.client_programs().union(*map(self._listed, self._facts.members))
         if not is_due or digests <= {self._own}:
             self._delayed_since = None
             return False
-        now = self._engine.clock()
+        now = self._facts.clock()
         if self._delayed_since is None:
             self._delayed_since = now
-        return now < self._delayed_since + member.config.client_grace
+        return now < self._delayed_since + self._facts.config.client_grace

@@ -22,7 +22,7 @@ from weakref import ref
 from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import LeaseLost, NodeClosed, RaftError
 from raftfast.runtime.background import Failures, until_done
-from raftfast.runtime.engine import Engine
+from raftfast.runtime.facts import NodeFacts
 
 from .containers import TableAccess
 from .queue_tables import JobTables
@@ -66,7 +66,7 @@ class Held:
         self._ttl = ttl
         self._pid = os.getpid()
         self._until = 0.0
-        """When the safe part of the time to live ends, by the engine's `lease_clock`. 0 if this is not held."""
+        """When the safe part of the time to live ends, by the node's `lease_clock`. 0 if this is not held."""
         self._renewing: asyncio.Handle | asyncio.Task[None] | None = None
         self._body: asyncio.Timeout | None = None
         self._failures: Failures | None = None
@@ -99,13 +99,13 @@ class Held:
     def _keep(self, sent: float) -> None:
         """Begins to renew the time to live, which started no earlier than `sent`."""
         self._stop_renewing()
-        engine = self._access.running()
+        facts = self._access.running()
         self._until = sent + _SAFE_PART * self._ttl
-        self._renew_later(engine, self._ttl / _RENEWALS)
+        self._renew_later(facts, self._ttl / _RENEWALS)
 
-    def _renew_later(self, engine: Engine, pause: float) -> None:
+    def _renew_later(self, facts: NodeFacts, pause: float) -> None:
         # A timer, because most jobs end before the first renewal, and a task for each would cost more.
-        self._renewing = engine.loop.call_later(pause, _start_renewing, ref(self), engine)
+        self._renewing = facts.loop.call_later(pause, _start_renewing, ref(self), facts)
 
     def _stop_renewing(self) -> None:
         if self._renewing is not None:
@@ -117,11 +117,11 @@ class Held:
 
     async def _renew_by(self, propose: Callable[[], Awaitable[bool]]) -> bool:
         renewing = self._renewing
-        engine = self._access.running()
-        sent = engine.lease_clock()
+        facts = self._access.running()
+        sent = facts.lease_clock()
         is_held = await propose()
         if self._until and renewing is self._renewing:
-            self._hold_until(sent + _SAFE_PART * self._ttl if is_held else 0.0, engine)
+            self._hold_until(sent + _SAFE_PART * self._ttl if is_held else 0.0, facts)
         return is_held
 
     async def _renew_despite_pause(self) -> bool:
@@ -130,27 +130,27 @@ class Held:
         That is safe if the time to live has not ended by then. No leader can have proposed the expiry yet, so the
         renewal comes first in the log, and makes any later expiry of the old revision void.
         """
-        member = self._access.running().member
-        interval = min(self._ttl / _CHECKS, member.config.heartbeat_interval)
+        facts = self._access.running()
+        interval = min(self._ttl / _CHECKS, facts.config.heartbeat_interval)
         renewal = asyncio.ensure_future(self._propose_renewal())
         keys: set[bytes] = set()
         try:
             while not (await asyncio.wait([renewal], timeout=interval))[0]:
-                if keys and member.will_apply(keys) and self._is_valid():
+                if keys and facts.will_apply(keys) and self._is_valid():
                     return True
-                if not member.pause.excuses(member.now):
+                if not facts.is_paused:
                     keys = set()
-                elif not keys and not member.proposals.has_unsent and not member.proposals.has_backlog:
-                    keys = {proposal.key for proposal in member.proposals.pending}  # the renewal is one of them
+                elif not keys:
+                    keys = facts.open_entries()  # the renewal is one of them
             return renewal.result()
         finally:
             renewal.cancel()
 
-    def _hold_until(self, until: float, engine: Engine) -> None:
+    def _hold_until(self, until: float, facts: NodeFacts) -> None:
         """Sets the end of the safe time, at which the body is cancelled. With 0, it is cancelled at once."""
         self._until = until
         if self._body is not None and not self._body.expired():
-            self._body.reschedule(engine.loop.time() + (until - engine.lease_clock() if until else 0.0))
+            self._body.reschedule(facts.loop.time() + (until - facts.lease_clock() if until else 0.0))
 
     async def __aenter__(self) -> Self:
         self._body = asyncio.timeout(self._left())
@@ -170,23 +170,23 @@ class Held:
             raise self._lost() from None
 
 
-def _start_renewing(weak: ref[Held], engine: Engine) -> None:
+def _start_renewing(weak: ref[Held], facts: NodeFacts) -> None:
     """Renews something that is still held. The weak reference frees a lock if its caller gave up waiting."""
     held = weak()
-    if held is not None and not engine.closing.done():
-        held._renewing = engine.loop.create_task(_renew(held, engine))
+    if held is not None and not facts.closing.done():
+        held._renewing = facts.loop.create_task(_renew(held, facts))
 
 
-async def _renew(held: Held, engine: Engine) -> None:
+async def _renew(held: Held, facts: NodeFacts) -> None:
     pause = held._ttl / _RENEWALS
     try:
         if not await held._renew_by(held._renew_despite_pause):
             return  # it expired: the body was cancelled, and `check` raises
     except Exception as error:
-        held._failures = held._failures or Failures("renew a lock or a job", engine.log)
+        held._failures = held._failures or Failures("renew a lock or a job", facts.log)
         held._failures.note(error)
         pause /= 10
-    held._renew_later(engine, pause)
+    held._renew_later(facts, pause)
 
 
 class Lease(Held):

@@ -19,8 +19,7 @@ from typing import Any
 
 from raftfast.errors import Dropped, InvariantViolation, RaftError, Rejected
 from raftfast.runtime.background import Failures, repeat, run_until
-from raftfast.runtime.engine import Engine
-from raftfast.runtime.ready import is_ready
+from raftfast.runtime.facts import NodeFacts
 
 from .agreement_delay import AgreementDelay
 from .client_programs import ClientPrograms, digest_of
@@ -46,10 +45,10 @@ _log = logging.getLogger("raftfast.node")
 class Versions:
     """The programs that the members of this node's cluster have published."""
 
-    def __init__(self, tables: Tables, engine: Engine, state: State) -> None:
+    def __init__(self, tables: Tables, facts: NodeFacts, state: State) -> None:
         """Starts publishing the program of `state`."""
         self._tables = tables
-        self._engine = engine
+        self._facts = facts
         self._state = state._inner
         self._forms = state._inner.forms
         self._own = self._forms.program
@@ -58,33 +57,33 @@ class Versions:
         self._specs: dict[bytes, CommandSpec] | None = None
         """The commands as all members can read them. None if a published program has changed since."""
         self._has_tried = False
-        self._failures = Failures("publish the program", engine.log)
+        self._failures = Failures("publish the program", facts.log)
         self._recording = asyncio.Lock()
-        self._clients = ClientPrograms(tables, engine, digest_of(self._text))
-        self._delay = AgreementDelay(tables, engine)
+        self._clients = ClientPrograms(tables, facts, digest_of(self._text))
+        self._delay = AgreementDelay(tables, facts)
         self._is_held = False
         self._name = name_of(self._own)
         self._names: dict[str, str | None] = {}
         """The names of the programs by member id, and that of the agreed one. Emptied if one has changed."""
         self._logged: Programs | None = None
-        tables.listen(_TABLE, self._changed, engine.closing)
-        tables.listen(PROGRAM, self._changed, engine.closing)
+        tables.listen(_TABLE, self._changed, facts.closing)
+        tables.listen(PROGRAM, self._changed, facts.closing)
         self._changed()
-        run_until(engine.closing, self._keep_publishing())
+        run_until(facts.closing, self._keep_publishing())
 
     @property
     def is_published(self) -> bool:
         """Whether this program is published, need not be, or could not be when this node tried."""
-        return self._has_tried or self._engine.is_client or self._is_alone or self._is_written
+        return self._has_tried or self._facts.is_client or self._is_alone or self._is_written
 
     @property
     def _is_written(self) -> bool:
-        item = self._tables.table(_TABLE).get(self._engine.member.node_id)
+        item = self._tables.table(_TABLE).get(self._facts.node_id)
         return item is not None and item.text.endswith(f" {self._text}")
 
     @property
     def _is_alone(self) -> bool:
-        return len(self._engine.member.state.nodes) == 1
+        return len(self._facts.members) == 1
 
     def _changed(self) -> None:
         self._specs = None
@@ -95,16 +94,16 @@ class Versions:
 
     async def encode(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Returns a command as all members can read it. Raises Rejected if it uses something that one of them lacks."""
-        give_up_at = self._engine.clock() + self._engine.member.config.proposal_timeout + 2 * _RETRY_SECONDS
+        give_up_at = self._facts.clock() + self._facts.config.proposal_timeout + 2 * _RETRY_SECONDS
         if self._recording.locked():
             async with self._recording:
                 pass
         while self._forms.agreed is None:
-            if not self._engine.is_client:
+            if not self._facts.is_client:
                 await self._record()
-            elif self._engine.clock() < give_up_at:
+            elif self._facts.clock() < give_up_at:
                 await asyncio.sleep(_RETRY_SECONDS / 10)
-                self._engine.member.refuse_if_closed()
+                self._facts.refuse_if_closed()
             else:
                 raise Rejected("the members have agreed on no program: start them with the same state= as this client")
         try:
@@ -160,7 +159,7 @@ class Versions:
                 return Rejected(f"{place} runs another version of the program that lacks {error}: update it first")
         if self._runs_one_program(self.programs()) and (end := self._delay.waits_for()):
             return Rejected(f"{lacking} can't be used until the cluster has agreed on this program: it waits for {end}")
-        who = "members and clients" if self._engine.is_client or self._clients.are_delaying else "members"
+        who = "members and clients" if self._facts.is_client or self._clients.are_delaying else "members"
         return Rejected(f"{lacking} can't be used until all {who} run the same version of the program: update them")
 
     # ------------------------------------------------------------------ what the members have
@@ -175,21 +174,19 @@ class Versions:
 
     def _others(self) -> Iterator[tuple[str, Program]]:
         """Yields the address and the program of each other member that has published one."""
-        member = self._engine.member
-        for node in member.state.nodes.values():
+        for node in self._facts.members.values():
             program = self._published(node.id)
-            if node.id != member.node_id and program is not None:
+            if node.id != self._facts.node_id and program is not None:
                 yield str(node.place), program
 
     def programs(self) -> Programs:
         """Returns which programs the members run, and how far the agreement is."""
-        member = self._engine.member
-        nodes = member.state.nodes
+        nodes = self._facts.members
         names = self._names
         for key in {AGREED, *nodes} - names.keys():
             program = self._forms.agreed if key == AGREED else self._published(key)
             names[key] = None if program is None else name_of(program)
-        names[member.node_id] = self._name
+        names[self._facts.node_id] = self._name
         members = {node.place or node.id: name for node in nodes.values() if (name := names[node.id])}
         programs = Programs(self._name, names[AGREED], dict(sorted(members.items())))
         if programs.agreed is None or set(members.values()) <= {programs.agreed}:
@@ -201,7 +198,7 @@ class Versions:
 
     def _runs_one_program(self, programs: Programs) -> bool:
         names = list(programs.members.values())
-        return len(names) == len(self._engine.member.state.nodes) and len(set(names)) == 1
+        return len(names) == len(self._facts.members) and len(set(names)) == 1
 
     def _log_programs(self) -> None:
         programs = self.programs()
@@ -211,12 +208,12 @@ class Versions:
     # ------------------------------------------------------------------ publishing
 
     async def _keep_publishing(self) -> None:
-        await repeat("publish the program", self._publish_if_due, _RETRY_SECONDS, self._engine.log)
+        await repeat("publish the program", self._publish_if_due, _RETRY_SECONDS, self._facts.log)
 
     async def _publish_if_due(self) -> None:
-        if is_ready(self._engine.member):
+        if self._facts.is_ready:
             self._log_programs()
-        if not is_ready(self._engine.member) or self._engine.is_client:
+        if not self._facts.is_ready or self._facts.is_client:
             return
         try:
             await self._clients.list_own()
@@ -226,7 +223,7 @@ class Versions:
             try:
                 await self.publish()
             except InvariantViolation as error:
-                self._engine.driver.fail(error)
+                self._facts.fail(error)
 
     async def publish(self) -> None:
         """Publishes this program, and records it as the agreed one if all members have it.
@@ -236,7 +233,7 @@ class Versions:
         """
         if self._forms.agreed is not None and not self._is_done():
             self._forms.check_additions(self._forms.agreed)
-        if self._engine.is_client:
+        if self._facts.is_client:
             return
         self._log_programs()
         try:
@@ -256,7 +253,6 @@ class Versions:
 
     async def _write_own(self) -> None:
         """Publishes this program, and removes the entries of former members."""
-        member = self._engine.member
         table = self._tables.table(_TABLE)
         shapes = {shape_of(spec, self._own.commands[spec.verb]) for spec in self._commands.values()}
         for item in table.values():  # members with raftfast 0.1 call only what is listed here
@@ -264,9 +260,9 @@ class Versions:
             if not last.startswith("{"):
                 readable = program_of(self._own, self._commands, [*older, last]).commands
                 shapes.update(shape for shape in (*older, last) if shape.partition(":")[0] in readable)
-        gone = dict.fromkeys(table.keys() - member.state.nodes.keys())
+        gone = dict.fromkeys(table.keys() - self._facts.members.keys())
         text = " ".join([*sorted(shapes), self._text])
-        await self._tables.write(_TABLE, {}, {**gone, member.node_id: text}, 0.0)
+        await self._tables.write(_TABLE, {}, {**gone, self._facts.node_id: text}, 0.0)
 
     # ------------------------------------------------------------------ agreeing
 
@@ -300,9 +296,9 @@ class Versions:
     async def _record(self, *, is_confirmed: bool = False) -> None:
         """Records the program that the cluster agrees on, if it is another one than before."""
         async with self._recording:
-            program = None if self._engine.is_client else self._next()
+            program = None if self._facts.is_client else self._next()
             tables = self._tables
-            published = {node_id: tables.rev(_TABLE, node_id) for node_id in self._engine.member.state.nodes}
+            published = {node_id: tables.rev(_TABLE, node_id) for node_id in self._facts.members}
             if (not is_confirmed and self._must_wait(program, published)) or program is None:
                 return
             agreed = {AGREED: tables.rev(PROGRAM, AGREED)}
@@ -324,7 +320,7 @@ class Versions:
         others = list(self._others())
         if agreed is None:
             return self._first([other for _, other in others])
-        if len(others) < len(self._engine.member.state.nodes) - 1:
+        if len(others) < len(self._facts.members) - 1:
             return None
         if not all(is_same(self._own, other) for _, other in others):
             return None
@@ -333,7 +329,7 @@ class Versions:
 
     def _recordable(self) -> Program:
         """Returns this program with defaults that all members can read."""
-        return self._forms.program_at(self._engine.member.next_level)
+        return self._forms.program_at(self._facts.next_level)
 
     def _first(self, others: list[Program]) -> Program:
         """Returns the first program that a cluster agrees on: what all members have."""

@@ -1,0 +1,91 @@
+"""What the layer `typed` may know of a running node. The engine provides it, and so does the simulator."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+
+from raftfast.config import Config
+from raftfast.core.member import FeedClient, Member
+from raftfast.core.metadata.members import ClusterMember
+
+from .ready import is_ready, leads
+
+__all__ = ["NodeFacts"]
+
+
+class NodeFacts:
+    """The event loop and the clocks of a running node, and its place in the cluster.
+
+    A client may become a member while it runs, so do not keep what a property has returned.
+    """
+
+    loop: asyncio.AbstractEventLoop
+    closing: asyncio.Future[None]
+    """Done as soon as the node begins to end."""
+    clock: Callable[[], float]
+    lease_clock: Callable[[], float]
+    """A clock that also runs while the machine is suspended."""
+    log: Callable[[int, str], None]
+    _member: Member
+
+    @property
+    def config(self) -> Config:
+        return self._member.config
+
+    @property
+    def node_id(self) -> str:
+        return self._member.node_id
+
+    @property
+    def members(self) -> Mapping[str, ClusterMember]:
+        """The members of the cluster by id, as far as this node has applied the log."""
+        return self._member.state.nodes
+
+    @property
+    def is_client(self) -> bool:
+        """Whether the node is a client now."""
+        return isinstance(self._member, FeedClient)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the node serves calls."""
+        return is_ready(self._member)
+
+    @property
+    def led_term(self) -> int:
+        """The term in which this node is the leader; 0 if it is not."""
+        return self._member.raft.current_term if leads(self._member) else 0
+
+    @property
+    def next_level(self) -> int:
+        """The level at which the next command will be applied."""
+        return self._member.next_level
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether this member applies nothing for a while, with the consent of the others (PROTOCOL 7.1)."""
+        return self._member.pause.excuses(self._member.now)
+
+    def open_entries(self) -> set[bytes]:
+        """Returns the identities of this node's entries whose outcome is open. Empty until all of them were sent."""
+        proposals = self._member.proposals
+        if proposals.has_unsent or proposals.has_backlog:
+            return set()
+        return {proposal.key for proposal in proposals.pending}
+
+    def will_apply(self, keys: set[bytes]) -> bool:
+        """Returns True only if entries with all these identities are committed and take effect."""
+        return self._member.will_apply(keys)
+
+    def refuse_if_closed(self) -> None:
+        """Raises the error that a call gets if the node has ended."""
+        self._member.refuse_if_closed()
+
+    def client_programs(self) -> set[str]:
+        """Returns the digests of the programs that this member's clients run."""
+        raise NotImplementedError
+
+    def fail(self, error: BaseException) -> None:
+        """Ends the node because of `error`."""
+        raise NotImplementedError
