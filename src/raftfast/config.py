@@ -114,7 +114,7 @@ class Config:
     """Maximum number of clients that are connected to this member."""
 
     client_grace: Seconds[float] = _default(60.0)
-    """Seconds for which clients that run another program delay the agreement on the program that all members run."""
+    """Seconds that an update waits for clients with the old program."""
 
     agreement_delay: Seconds[float] = _default(0.0)
     """Seconds for which all members must run a new program before the cluster agrees on it.

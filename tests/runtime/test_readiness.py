@@ -65,7 +65,7 @@ def test_member_stays_ready_until_it_is_behind_for_a_node_timeout() -> None:
     world.form("abc")
     c = world["c"].member
     run = c.applier.run
-    c.applier.run = lambda now, is_over: False  # type: ignore[method-assign]
+    c.applier.run = lambda now, is_time_up: False  # type: ignore[method-assign]
     write(world, 1)
     world.run(0.8 * T)
     assert c.raft.last_applied < c.raft.commit_index
@@ -87,7 +87,7 @@ def test_nobody_is_ready_after_a_restart_of_all_before_it_has_applied_the_old_lo
         host.crash()
     for host in world.hosts.values():
         host.start()
-        host.member.applier.run = lambda now, is_over: False  # type: ignore[method-assign]
+        host.member.applier.run = lambda now, is_time_up: False  # type: ignore[method-assign]
     members = [host.member for host in world.hosts.values()]
     for _ in range(round(5 * T / 0.02)):
         world.run(0.02)
@@ -115,7 +115,7 @@ def test_new_leader_is_ready_only_with_all_that_earlier_leaders_committed() -> N
     world.form("abc")
     world.run(0.2)
     b = world["b"].member
-    b.applier.run = lambda now, is_over: False  # type: ignore[method-assign]
+    b.applier.run = lambda now, is_time_up: False  # type: ignore[method-assign]
     write(world, 1)
     assert world["a"].member.raft.transfer_to(b.node_id, world.now)
     world["a"].driver.schedule()

@@ -204,7 +204,7 @@ class Host:
         if not self.thread.on_messages(link, [message]):
             self.driver.link_messages(link, [message])
 
-    def is_over(self, began: float) -> bool:
+    def is_time_up(self, began: float) -> bool:
         return False
 
     def dial(self, targets: Mapping[str, tuple[str, int]]) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from raftfast.config import Config
 from raftfast.core.apply_pause import ApplyPause
-from raftfast.core.consensus.base import Core
+from raftfast.core.consensus.base import RaftState
 from raftfast.core.member import Member
 from raftfast.core.replication import install_snapshot_sender
 from raftfast.runtime.ready import is_ready
@@ -73,7 +73,7 @@ def slow_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
 def ready_by_own_commit_index(monkeypatch: pytest.MonkeyPatch) -> None:
     """A member is ready while it has applied all that it knows to be committed."""
     monkeypatch.setattr(
-        Core, "keeps_up", lambda raft, now: raft.has_established_leader and raft.last_applied == raft.commit_index
+        RaftState, "keeps_up", lambda raft, now: raft.has_established_leader and raft.last_applied == raft.commit_index
     )
 
 

@@ -24,7 +24,7 @@ from raftfast.records import SLOTS, NodeRecord, NodesConf
 from raftfast.runtime import storage
 from raftfast.runtime.opening import check_folder
 from raftfast.typed.router import state_command
-from raftfast.version import LEVELS
+from raftfast.version import LEVELS, since
 
 from .text import printable
 
@@ -128,7 +128,7 @@ def _print_backup(file: Path, as_json: bool) -> int:
     head = backup.head
     click.echo(f"{printable(str(file))}: sound")
     click.echo(f"  backup     state at index {head.index}, term {head.term}, cluster {head.cluster_id or '-'}")
-    if level > 1:
+    if level >= since.OWN_RULES:
         needed = f"raftfast {LEVELS[level]} or newer" if level in LEVELS else "a newer raftfast"
         click.echo(f"  level      {level}, which needs {needed}")
     click.echo(f"  nodes      {len(nodes.splitlines())}")

@@ -13,7 +13,6 @@ from typing import Protocol
 
 __all__ = [
     "BLANK",
-    "FILL_LEVEL",
     "MAX_FILLER_BYTES",
     "SEAL",
     "SEAL_BYTES",
@@ -27,8 +26,6 @@ __all__ = [
 
 Crc64 = Callable[[bytes, int], int]
 
-FILL_LEVEL = 3
-"""The level from which a node with a state machine fills its file."""
 
 SECTOR_BYTES = 512
 """The unit that a disk writes as a whole, also in a power cut."""

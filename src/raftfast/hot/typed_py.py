@@ -132,7 +132,7 @@ class Executor:
         self.level = level
         """Returns the level that the cluster has agreed on."""
         self.index = 0
-        """Log index of the last command."""
+        """Number of the last command."""
         self.applying = 0
         """Id of the thread that is applying a command; 0 if none is."""
 

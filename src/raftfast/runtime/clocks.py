@@ -10,6 +10,7 @@ import re
 import time
 
 from raftfast.messages import Module
+from raftfast.version import since
 
 from .background import repeat, run_until
 from .engine import Engine
@@ -21,9 +22,6 @@ _MODULE = int.from_bytes(b"raftclck")
 _QUESTION = 0
 _ANSWER = 1
 _NUMBER = re.compile(rb"\d{1,19}")
-
-_LEVEL = 3
-"""Members that know this level answer."""
 
 _INTERVAL = 10.0
 """Seconds between two questions to a member."""
@@ -58,7 +56,8 @@ class ClockWatch:
         links = {
             node_id: info.link
             for node_id, info in member.links.outbound.items()
-            if info.level >= _LEVEL and (leader_id in (member.node_id, node_id) or node_id in self._reported)
+            if info.level >= since.CLOCK_CHECKS
+            and (leader_id in (member.node_id, node_id) or node_id in self._reported)
         }
         self.offsets = {each: offset for each, offset in self.offsets.items() if each in links}
         question = Module(_MODULE, _QUESTION, b"%d" % (self._engine.lease_clock() * 1e6))

@@ -15,9 +15,9 @@ from typing import Any
 from raftfast.core.member import Capture, Member
 from raftfast.core.severity import CRITICAL, WARNING
 from raftfast.errors import SnapshotError, StorageError
-from raftfast.hot.nodesconf_filled import FILL_LEVEL
 from raftfast.records import AppFile, StoredState
 from raftfast.statemachine import LeveledMachine, StateMachine
+from raftfast.version import since
 
 from .disk_space import DiskSpace
 from .group_commit import Rewrite
@@ -306,7 +306,7 @@ class Compaction:
 
     def _is_filled_at(self, level: int) -> bool:
         """Returns whether the file is filled ahead at a level. That of the control plane stays as Valkey reads it."""
-        return level >= FILL_LEVEL and self._member.state_machine is not None
+        return level >= since.FILLED_FILES and self._member.state_machine is not None
 
     def _fill_ahead(self) -> None:
         """Makes the file a filled one now, because the next compaction may be far away. It needs no snapshot."""

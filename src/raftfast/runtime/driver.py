@@ -362,7 +362,7 @@ class Driver:
             now = world.clock()
         first = member.raft.last_applied
         began = world.processor_clock()
-        more = self._run_in_command_context(member.applier.run, now, world.is_over)
+        more = self._run_in_command_context(member.applier.run, now, world.is_time_up)
         while member.applier.deferred:
             self._run_paused(member.applier.deferred.pop(0))
             more = True
@@ -553,7 +553,7 @@ class Driver:
             link = self.links.get(number)
             if link is not None:
                 link.send_many(messages)
-            if self.world.is_over(began):
+            if self.world.is_time_up(began):
                 break
         self._unsent = dict(waiting)
 

@@ -214,7 +214,7 @@ class Engine(NodeFacts):
         else:
             self._on_appended(result, None)
 
-    def is_over(self, began: float) -> bool:
+    def is_time_up(self, began: float) -> bool:
         return self.clock() - began > _MAX_STEP_SECONDS
 
     def answer(self, answers: list[tuple[Any, Any, Exception | None]]) -> None:

@@ -93,7 +93,7 @@ class World(Protocol):
         for these.
         """
 
-    def is_over(self, began: float, /) -> bool:
+    def is_time_up(self, began: float, /) -> bool:
         """Returns whether the work that began then has blocked the loop long enough.
 
         The rest waits for the next turn.

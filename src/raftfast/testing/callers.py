@@ -17,6 +17,7 @@ from raftfast.typed.locks import Lease, Lock, singleton
 from raftfast.typed.queue_workers import hand_back
 from raftfast.typed.router import TABLES
 from raftfast.typed.tables import Tables
+from raftfast.version import since
 
 from .faults import draw_config, draw_faults
 from .invariants import BrokenInvariant
@@ -223,8 +224,9 @@ class Callers:
     def _check_expiry(self) -> None:
         """Checks that a key expires in time, although each member restarts more often than its time to live."""
         simulation = self.simulation
-        if not simulation.run_until(lambda: all(each.member.state.level >= 3 for each in self._alive()), 100.0):
-            simulation.fail("the cluster does not reach level 3")
+        level = since.KEY_AGES
+        if not simulation.run_until(lambda: all(each.member.state.level >= level for each in self._alive()), 100.0):
+            simulation.fail(f"the cluster does not reach level {level}")
         service = self._alive()[0]
         setting = service.loop.create_task(SharedDict(service.access, "dict:long", int).set("", 0, ttl=_LONG_TTL))
         simulation.run_until(setting.done, 100.0)

@@ -10,6 +10,7 @@ from collections import OrderedDict
 
 from raftfast.core.metadata.entries import Entry, Failover, NodeJoin, SetReplicaOf, SlotChange
 from raftfast.core.metadata.state import ClusterState
+from raftfast.version import since
 
 __all__ = ["BrokenInvariant", "SessionOracle", "ShardOracle"]
 
@@ -42,14 +43,14 @@ class SessionOracle:
     def learn(self, line: bytes, index: int, level: int) -> None:
         """Records a committed entry of commands: `<term> <TYPE> <identity> ...`."""
         client, _, sequence = line.split(b" ", 3)[2].partition(b":")
-        if client in self.open and level >= 3 and int(sequence) == (1 << 64) - 1:
+        if client in self.open and level >= since.CLOSED_SESSIONS and int(sequence) == (1 << 64) - 1:
             self._close_for_good(client)
         elif client in self.open:
             self.open.move_to_end(client)
         elif sequence == b"0":
             stamp = int(client[:16], 16)
             self._stamps[client] = stamp if stamp < index else 0
-            if level >= 3:
+            if level >= since.CLOSED_SESSIONS:
                 self._open_once(client, index)
             else:
                 self._open(client)

@@ -592,7 +592,7 @@ class SimulatedNode:
             self._timeline.soon(self._arrive, self.life, self._deliver_messages, (end, rest))
         return taken, begun
 
-    def is_over(self, began: float) -> bool:
+    def is_time_up(self, began: float) -> bool:
         return self.simulation.is_over()
 
     def turn_is_over(self) -> bool:

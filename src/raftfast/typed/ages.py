@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 from raftfast.runtime.background import repeat
 from raftfast.runtime.facts import NodeFacts
+from raftfast.version import since
 
 from .tables import Tables
 
@@ -72,7 +73,7 @@ class Ages:
         async def step() -> None:
             nonlocal term
             now = self._now()
-            if not (facts.led_term and self._tables.is_waiting and self._tables.level() >= 3):
+            if not (facts.led_term and self._tables.is_waiting and self._tables.level() >= since.KEY_AGES):
                 return
             if term != facts.led_term:
                 new_term = facts.led_term

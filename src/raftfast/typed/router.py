@@ -36,7 +36,7 @@ AGREED = "agreed"
 """The table and the key with the program that the cluster has agreed on."""
 
 _SKIP = "RAFTFAST_SKIP"
-"""Environment variable with the log indexes of commands to skip, because applying them ends every member."""
+"""Environment variable with the numbers of commands to skip, because applying them ends every member."""
 
 _log = logging.getLogger("raftfast.node")
 

@@ -149,7 +149,7 @@ def command(function: Callable[..., Any] | None = None, /, *, raises: Declared =
     return functools.partial(Command, raises=raises) if function is None else Command(function, raises)
 
 
-class _Inner(typed.Executor):
+class StateInternals(typed.Executor):
     """The internals of a state, kept apart from its fields."""
 
     __slots__ = ("adapt", "calls", "link", "link_many", "made_with", "mistakes", "plan", "stand_in", "writable")
@@ -321,7 +321,7 @@ class State(StateMachine):
 
     __slots__ = ("_inner",)
 
-    _inner: _Inner
+    _inner: StateInternals
 
     __raftfast_version__: ClassVar[int] = 1
 
@@ -337,7 +337,7 @@ class State(StateMachine):
         """Raises TypeError if the class has a field or command that can't be replicated, or for a wrong argument."""
         plan = _plan_of(cls)
         self = super().__new__(cls)
-        _set(self, "_inner", _Inner(self, plan, (args, kwargs)))
+        _set(self, "_inner", StateInternals(self, plan, (args, kwargs)))
         vars(self).update({name: plan.fields[name].copy(value) for name, value in plan.values.items()})
         if cls.__init__ is object.__init__:
             vars(self).update(_given_fields(plan, args, kwargs))

@@ -71,11 +71,11 @@ class Gauge:
     def __init__(self, host: Host) -> None:
         self.worked, self.longest, self._depth, self._looked = 0.0, (0.0, ""), 0, 0.0
         self._host = host
-        host.is_over, host.clock = self._is_over, self._clock  # type: ignore[method-assign]
+        host.is_time_up, host.clock = self._is_time_up, self._clock  # type: ignore[method-assign]
         for name in _STEPS:
             setattr(host.driver, name, self._timed(name, getattr(host.driver, name)))
 
-    def _is_over(self, began: float) -> bool:
+    def _is_time_up(self, began: float) -> bool:
         """Works as in a real node, but counts processor time since the last call of `clock`."""
         return time.thread_time() - self._looked > 0.002
 

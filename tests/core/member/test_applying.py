@@ -60,7 +60,7 @@ def test_entries_get_more_commands_if_each_entry_is_applied_quickly(
     member = host.member
     member.proposals.intake.max_entry_commands = 8
 
-    def run(now: float, is_over: object) -> bool:
+    def run(now: float, is_time_up: object) -> bool:
         member.raft.last_applied += entries
         world.now += milliseconds / 1000
         host.processor_clock = lambda: busy / 1000  # type: ignore[method-assign]

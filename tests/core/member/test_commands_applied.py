@@ -186,7 +186,7 @@ def test_entry_is_applied_as_a_whole_even_if_the_time_is_used_up() -> None:
     a = world["a"]
     apply, seen = a.member.applier.run, set()
 
-    def one_at_a_time(now: float, is_over: object) -> bool:
+    def one_at_a_time(now: float, is_time_up: object) -> bool:
         before = a.member.raft.last_applied
         more = apply(now, lambda began: True)
         assert a.member.raft.last_applied <= before + 1

@@ -24,7 +24,7 @@ from .voters import VoterHistory
 if TYPE_CHECKING:
     from raftfast.hot import RaftLog
 
-__all__ = ["Core", "RandomSource", "Standing"]
+__all__ = ["RaftState", "RandomSource", "Standing"]
 
 
 _COMMANDS = tuple(sorted(RAW_TYPES))
@@ -45,7 +45,7 @@ class Standing(enum.Enum):
     REMOVED = "removed"
 
 
-class Core:
+class RaftState:
     """The variables of one node's Raft. `Raft` is the complete state machine and lists the invariants."""
 
     def __init__(

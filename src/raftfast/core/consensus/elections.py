@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from raftfast.messages import Message, PreVote, PreVoteRequest, Role, TimeoutNow, Vote, VoteRequest
 
-from .base import Core, Standing
+from .base import RaftState, Standing
 from .leading import Leadership
 from .update import Send
 from .voters import is_majority
@@ -30,7 +30,7 @@ _DISTRUST_TIMEOUTS = 20
 """Node timeouts after such a cut in which only silence leads to an election."""
 
 
-class Elections(Core):
+class Elections(RaftState):
     """The part of Raft that decides whom a node follows, how it votes, and when it campaigns and leads."""
 
     def _adopt_term(self, term: int) -> None:

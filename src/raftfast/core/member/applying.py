@@ -63,8 +63,8 @@ class Applier:
             if is_there:
                 self._callback()
 
-    def run(self, now: float, is_over: Callable[[float], bool]) -> bool:
-        """Applies committed entries until `is_over(now)`. Returns whether another turn is due.
+    def run(self, now: float, is_time_up: Callable[[float], bool]) -> bool:
+        """Applies committed entries until `is_time_up(now)`. Returns whether another turn is due.
 
         That is so if more entries are committed, or if an entry was applied that may cause more than answers. An entry
         is applied as a whole, so a reader never sees a state between two indexes.
@@ -86,7 +86,7 @@ class Applier:
         if first <= ahead:  # no command may reach the inherited state before its history is checked
             end = min(end, ahead + 1)
         for line in raft.log.lines(first, max(first, end)):  # an installed snapshot may be newer than `_callback_index`
-            if last >= first and (self.deferred or is_over(now)):
+            if last >= first and (self.deferred or is_time_up(now)):
                 break
             last = index = last + 1
             try:

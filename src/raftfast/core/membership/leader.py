@@ -36,6 +36,7 @@ from raftfast.core.replication.proposals import Proposals
 from raftfast.errors import Conflict, EntryError, Rejected, StorageError
 from raftfast.hot import batch as hot_batch
 from raftfast.messages import Reject
+from raftfast.version import since
 
 from .policy import LeaderView, failovers, failure_entries, nodes_to_forget, refusal_of_join, voter_entry
 from .shortage import Shortage
@@ -130,13 +131,13 @@ class LeaderWork:
         if guarded.term == self._context.raft.current_term:
             self.on_propose(link, guarded.entry, now, guarded.since)
 
-    def on_propose(self, link: int, raw: bytes, now: float, since: int | None = None) -> None:
+    def on_propose(self, link: int, raw: bytes, now: float, applied: int | None = None) -> None:
         """Takes a proposal that a member forwards."""
         raft = self._context.raft
         if not raft.is_leader:
             self._context.count("proposals_not_leading")
             return
-        request = _ProposalRequest(raw, link, since)
+        request = _ProposalRequest(raw, link, applied)
         config = self._context.config
         opens = opens_client(raw)  # always accepted, because the client's later commands have no effect without it
         if self.is_overfull and not opens:
@@ -244,9 +245,9 @@ class LeaderWork:
     def _has_newer_info(self, node_id: str, request: _ProposalRequest) -> bool:
         """Returns whether the log has a NODE_INFO of the node that the proposer had not applied (PROTOCOL 6.2)."""
         prefix = b"NODE_INFO " + node_id.encode()
-        since = request.since
-        return since is not None and any(
-            at > since and raw.startswith(prefix) for raw, (at, _) in self._appended.items()
+        known = request.since
+        return known is not None and any(
+            at > known and raw.startswith(prefix) for raw, (at, _) in self._appended.items()
         )
 
     def _forget_appended(self, now: float) -> None:
@@ -265,7 +266,7 @@ class LeaderWork:
         if error is not None:
             raise error
         refusal = state.legacy_refusal(entry)
-        if refusal and state.level == 1 and not self.has_foreign_member:
+        if refusal and state.level < since.OWN_RULES and not self.has_foreign_member:
             raise Rejected(refusal)
 
     def _check_commands(self, raw: bytes) -> None:

@@ -18,6 +18,7 @@ from raftfast.core.replication.links import MEET_TARGET, LinkInfo, Links
 from raftfast.core.replication.proposals import Proposals
 from raftfast.errors import MeetError
 from raftfast.messages import AddMe, Meet, MeetRejected, Message, Welcome
+from raftfast.version import since
 
 from .lifecycle import FORGOTTEN, Lifecycle
 from .peers import Peers
@@ -116,7 +117,9 @@ class Meetings:
 
     def _cannot_apply(self, info: LinkInfo) -> bool:
         """Returns whether the peer would stop at an entry of our log (PROTOCOL 8)."""
-        return info.is_valkey and (self._context.state_machine is not None or self._context.state.level > 1)
+        return info.is_valkey and (
+            self._context.state_machine is not None or self._context.state.level >= since.OWN_RULES
+        )
 
     def on_link_lost(self, info: LinkInfo, reason: str) -> None:
         """Handles the end of a link. Our MEET on it has failed, unless it was answered or the other node is already a

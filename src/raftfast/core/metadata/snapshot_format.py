@@ -13,7 +13,7 @@ from typing import Final
 
 from raftfast.errors import EntryError, ParseError, SnapshotError
 from raftfast.hot import nodesconf
-from raftfast.version import LEVEL
+from raftfast.version import LEVEL, since
 
 from .sessions import Sessions
 from .state import ClusterState
@@ -45,7 +45,7 @@ def node_lines(state: ClusterState, *, with_stamps: bool = True) -> bytes:
     Above level 1, the line `level <level>` comes first. `stamps <lineage>` follows it if there are any. Equal states
     give equal bytes.
     """
-    level = b"level %d\n" % state.level if state.level > 1 else b""
+    level = b"level %d\n" % state.level if state.level >= since.OWN_RULES else b""
     stamps = b"stamps %s\n" % state.lineage.text.encode() if with_stamps and state.lineage.stamps else b""
     return level + stamps + b"".join(nodesconf.format_node_line(record) + b"\n" for record in state.records())
 

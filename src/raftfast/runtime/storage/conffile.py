@@ -12,9 +12,8 @@ from dataclasses import replace
 
 from raftfast.errors import InvariantViolation, ParseError
 from raftfast.hot import nodesconf
-from raftfast.hot.nodesconf_filled import FILL_LEVEL
 from raftfast.records import AppFile, HardState, NodeRecord, NodesConf, StoredState
-from raftfast.version import LEVELS
+from raftfast.version import LEVELS, since
 
 from .disk import PIECE_BYTES, error_at
 
@@ -168,7 +167,7 @@ def head_of(stored: StoredState, hard: HardState, salt: int = 0) -> bytes:
         "raftLeader": stored.raft_leader,
         "clusterId": stored.cluster_id,
         "joining": 1 if stored.joining else None,
-        "level": stored.level if stored.level > 1 else None,
+        "level": stored.level if stored.level >= since.OWN_RULES else None,
         "fillSalt": f"{salt:016x}" if salt else None,
         "stamps": stored.stamps or None,
     }
@@ -183,7 +182,7 @@ def head_of(stored: StoredState, hard: HardState, salt: int = 0) -> bytes:
 
 def _flagged_nodes(stored: StoredState) -> tuple[NodeRecord, ...]:
     """Returns the node lines. Above level 1, the node's own line names the release that the file needs."""
-    highest = max(stored.level, FILL_LEVEL if stored.is_filled else 1)
+    highest = max(stored.level, since.FILLED_FILES if stored.is_filled else 1)
     needed = tuple(f"needs-raftfast-{release}" for level, release in LEVELS.items() if level <= highest)[-1:]
     return tuple(
         replace(node, flags=(*node.flags, *needed)) if needed and "myself" in node.flags else node

@@ -106,7 +106,7 @@ async def _expiry_times(server: ServerConnection, key: bytes, fields: Sequence[b
 
 
 def _stream(answer: list[Any]) -> Any:
-    """Returns what was replicated of a stream, a consumer group or a consumer."""
+    """Returns the fields of a stream, a consumer group or a consumer that must be equal on all servers."""
     return {
         name: [_stream(each) for each in value] if name in (b"groups", b"consumers") else value
         for name, value in _fields(answer).items()

@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from raftfast.errors import RaftError, Rejected
 from raftfast.node import Node
+from raftfast.version import since
 
 from .advice import concerns
 from .comparison import Comparison
@@ -34,7 +35,6 @@ _TICK_SECONDS = _ASK_SECONDS / 4
 _LASTING_SECONDS = 3.0
 """Seconds after which a concern is logged."""
 
-_LINEAGE_LEVEL = 3
 _REJECTED_SECONDS = 2.0
 """Seconds for which the leader does without the lineage after the cluster has rejected a command."""
 
@@ -204,7 +204,7 @@ class Governor:
 
     def _keeps_lineage(self) -> bool:
         return bool(self.group.lineage.histories) or (
-            time.monotonic() >= self._rejected_until and self.node.status().level >= _LINEAGE_LEVEL
+            time.monotonic() >= self._rejected_until and self.node.status().level >= since.LINEAGE
         )
 
     async def _decide(self, decision: Decision) -> bool:

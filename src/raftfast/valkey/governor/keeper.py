@@ -56,7 +56,7 @@ class Keeper:
                 return Report(self._carried_out, server)
             is_new = self._carried_out < epoch
             told = orders(group, self._address, server, is_new=is_new, has_primary_ended=has_primary_ended)
-            if epoch != group.epoch or (told and not await self._give(told, epoch)):
+            if epoch != group.epoch or (told and not await self._send_orders(told, epoch)):
                 return Report(self._carried_out, server)
             if told:
                 server = await self._connection.ask()
@@ -76,7 +76,7 @@ class Keeper:
             self._trouble.note(f"the server {self._address} does not answer")
         return Report(self._carried_out, None)
 
-    async def _give(self, told: Orders, epoch: int) -> bool:
+    async def _send_orders(self, told: Orders, epoch: int) -> bool:
         """Sends orders to the server. Stops and returns False if the group has made another decision meanwhile."""
         if self._carried_out == epoch:
             _log.warning("the server %s was changed by hand: restoring its role and settings", self._address)

@@ -14,6 +14,7 @@ from hashlib import sha1
 from raftfast.valkey.resp.numbers import integer
 from raftfast.valkey.resp.replies import OK, ReplyError, Value
 from raftfast.valkey.resp.table import KeyCount
+from raftfast.version import since
 
 from . import generic, hashes, lists, sets, sorted_sets, strings
 from .common import MAX_KEY_BYTES
@@ -325,7 +326,7 @@ def eval_(db: Keyspace, script: bytes, numkeys: KeyCount, *arguments: bytes) -> 
 @log_command("write")
 def scriptload(db: Keyspace, script: bytes) -> Value:
     """Keeps the text of a script on all members. Returns its SHA-1."""
-    if db.cluster_level() < 2:
+    if db.cluster_level() < since.STORED_SCRIPTS:
         raise ReplyError("ERR unknown command 'SCRIPTLOAD'")
     digest = digest_of(script)
     if digest not in db.scripts and sum(map(len, db.scripts.values())) + len(script) > _MAX_LOADED_BYTES:

@@ -6,6 +6,7 @@ from raftfast.runtime.patterns import MAX_PATTERN_BYTES
 from raftfast.valkey.resp.numbers import MAX_INT64, integer, parse_int
 from raftfast.valkey.resp.replies import OK, ReplyError, StatusReply, Value, text
 from raftfast.valkey.resp.table import Key
+from raftfast.version import since
 
 from .collection import Collection
 from .common import cursor_of, options_of
@@ -200,7 +201,7 @@ def pexpireat(db: Keyspace, key: Key, millisecond: bytes, *options: bytes) -> Va
 
 
 def _set_expiry(
-    db: Keyspace, name: str, key: bytes, number: bytes, options: tuple[bytes, ...], unit: int, since: int
+    db: Keyspace, name: str, key: bytes, number: bytes, options: tuple[bytes, ...], unit: int, origin: int
 ) -> Value:
     given = {option.upper() for option in options}
     for option in options:
@@ -211,9 +212,9 @@ def _set_expiry(
     if given >= {b"GT", b"LT"}:
         raise ReplyError("ERR GT and LT options at the same time are not compatible")
     milliseconds = integer(number) * unit
-    end = milliseconds + since
+    end = milliseconds + origin
     # Below level 2, only `end` is checked. That may delete a key by mistake, but older members do the same.
-    is_given_too_small = milliseconds < -MAX_INT64 - 1 and db.cluster_level() >= 2
+    is_given_too_small = milliseconds < -MAX_INT64 - 1 and db.cluster_level() >= since.EXPIRY_RANGE
     if is_given_too_small or not -MAX_INT64 - 1 <= end <= MAX_INT64:
         raise ReplyError(f"ERR invalid expire time in '{name}' command")
     if db.find(key) is None:
@@ -260,8 +261,8 @@ def pexpiretime(db: Keyspace, key: Key) -> Value:
     return _time_to_expiry(db, key, 1, 0)
 
 
-def _time_to_expiry(db: Keyspace, key: bytes, unit: int, since: int) -> int:
+def _time_to_expiry(db: Keyspace, key: bytes, unit: int, origin: int) -> int:
     if db.find(key) is None:
         return -2
     end = db.end_of(key)
-    return -1 if end is None else (end - since + unit // 2) // unit
+    return -1 if end is None else (end - origin + unit // 2) // unit

@@ -25,6 +25,7 @@ from raftfast.valkey.resp import OK, KeyCount, ReplyError, Row, Value, find, int
 from raftfast.valkey.server.command import Client, ClientCommand, PortState, commands, refusal_of, refuse_if_not_allowed
 from raftfast.valkey.server.request_parser import Reply
 from raftfast.valkey.store import SCRIPTS, KeyValueStore, View, check_pattern, digest_of
+from raftfast.version import since
 
 from .interpreter import CompileError, Interpreter
 from .key_commands import as_transaction, propose_and_wait
@@ -167,8 +168,8 @@ class ScriptRunner:
                 await self._run_job(job, view)
             if len(view.used) > _MAX_KEYS:
                 raise ReplyError(f"ERR a script may use at most {_MAX_KEYS} keys")
-            unknown = {key for key, since in view.used.items() if since is None}
-            used = {key: since for key, since in view.used.items() if since is not None}
+            unknown = {key for key, index in view.used.items() if index is None}
+            used = {key: index for key, index in view.used.items() if index is not None}
             if unknown or self._have_changed(used):
                 continue
             if not view.changes:
@@ -181,7 +182,7 @@ class ScriptRunner:
     def _have_changed(self, keys: dict[bytes, int]) -> bool:
         """Returns whether a key has changed since the log index that is given for it."""
         watched = self._store.watched
-        return any(watched.get(key, since + 1) > since for key, since in keys.items())
+        return any(watched.get(key, index + 1) > index for key, index in keys.items())
 
     # -- one job -----------------------------------------------------------------------------------------------------
 
@@ -194,8 +195,8 @@ class ScriptRunner:
         job.replies = [await self._run_line(job, view, line) for line in job.lines]
         if size_of(job.replies) > self._port.limits.max_reply_bytes:
             raise ReplyError("ERR the reply is too large")
-        for key, since in job.watched.items():
-            view.used.setdefault(key, since)
+        for key, index in job.watched.items():
+            view.used.setdefault(key, index)
 
     async def _run_line(self, job: _Job, view: View, line: list[bytes]) -> Value:
         if not needs_lua(line):
@@ -325,6 +326,7 @@ async def script_load(client: Client, script: bytes) -> Reply:
         return digest
     await client.port.scripts.check(script)
     reply = await propose_and_wait(client, [b"SCRIPTLOAD", script])
-    if client.store.cluster_level() >= 2:  # asked afterwards, because the first command of a node alone raises it
+    # The level is asked afterwards, because the first command of a node alone raises it.
+    if client.store.cluster_level() >= since.STORED_SCRIPTS:
         return reply
     return cast(bytes, client.port.scripts.remember(script))  # older members can't keep it
