@@ -13,11 +13,12 @@ from hypothesis import HealthCheck, Phase, given, settings
 import raftfast
 from raftfast import blocking, hot
 from raftfast.typed import encoding
-from raftfast.typed.encoding import LAST_LEVEL, Unwritten
+from raftfast.typed.encoding import Unwritten
 from raftfast.typed.program import common, with_recorded_defaults
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
 from raftfast.typed.tables import Item, Tables
 from raftfast.typed.values import SetIndex, values_of
+from raftfast.version import since
 from twins import IMPLEMENTATIONS, load_twin
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("codec")]
@@ -57,7 +58,7 @@ def test_shared_values_of_each_release_are_read_by_all_later_ones(drawn: list[Re
         writer = values_of(old.hint)
         for outline in old.outlines:
             value = old.place.value(outline)
-            key, text = writer.key(value), writer.write(value, LAST_LEVEL)
+            key, text = writer.key(value), writer.write(value, since.LATEST_VALUES)
             for new in drawn[at:]:
                 reader = values_of(new.hint)
                 assert described([reader.read(text)]) == wanted(new, [outline])
@@ -67,7 +68,7 @@ def test_shared_values_of_each_release_are_read_by_all_later_ones(drawn: list[Re
 
 def member(release: Release, log: list[bytes], stored: Router | None = None) -> Any:
     router = Router(state_of(release))
-    router.cluster_level = lambda: LAST_LEVEL
+    router.cluster_level = lambda: since.LATEST_VALUES
     if stored is not None:
         router.restore(stored.snapshot())
     for index, command in enumerate(log, 1):

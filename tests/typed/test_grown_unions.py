@@ -21,12 +21,13 @@ import raftfast
 from node_cluster import CONFIG, error_of
 from raftfast import InvariantViolation, Rejected, State
 from raftfast.testing import Cluster
-from raftfast.typed.encoding import LAST_LEVEL, Unreadable
+from raftfast.typed.encoding import Unreadable
 from raftfast.typed.fitting import warn_of_rival
 from raftfast.typed.program import is_same, with_recorded_defaults
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
 from raftfast.typed.tables import Tables
 from raftfast.typed.values import values_of
+from raftfast.version import since
 
 
 @dataclass
@@ -59,7 +60,7 @@ def chat(hint: Any) -> Any:
 
 def member(hint: Any, stored: Router | None = None) -> Any:
     router = Router(chat(hint))
-    router.cluster_level = lambda: LAST_LEVEL
+    router.cluster_level = lambda: since.LATEST_VALUES
     if stored is not None:
         router.restore(stored.snapshot())
     return router
@@ -94,7 +95,7 @@ def test_both_releases_read_each_others_shared_values(before: Any, after: Any, v
     old, new = values_of(before), values_of(after)
     assert repr(new.read(old.write(value, 3))) == repr(value)
     if after not in (float | int, dict[str | None, int]):  # these have another form for the value
-        assert repr(old.read(new.write(value, LAST_LEVEL))) == repr(value)
+        assert repr(old.read(new.write(value, since.LATEST_VALUES))) == repr(value)
 
 
 @pytest.mark.parametrize(("before", "after", "value"), UPDATES, ids=str)
@@ -117,7 +118,7 @@ def test_state_keeps_the_old_form_until_the_agreement_and_can_go_back_afterwards
 
 def test_stored_names_of_a_release_are_still_written() -> None:
     values = values_of(str | list[Text | Image])
-    assert values.write([Image("a")], LAST_LEVEL) == ' ["list[Image|Text]",[["Image",{"url":"a"}]]]'
+    assert values.write([Image("a")], since.LATEST_VALUES) == ' ["list[Image|Text]",[["Image",{"url":"a"}]]]'
 
 
 @pytest.mark.parametrize(
@@ -132,7 +133,7 @@ def test_stored_names_of_a_release_are_still_written() -> None:
 )
 def test_old_release_names_a_type_that_it_lacks(before: Any, after: Any, value: Any, lacking: str) -> None:
     with pytest.raises(Unreadable, match=f"has the type {lacking}, which this version of the program lacks"):
-        values_of(before).read(values_of(after).write(value, LAST_LEVEL))
+        values_of(before).read(values_of(after).write(value, since.LATEST_VALUES))
 
 
 def test_union_without_the_stored_type_is_refused() -> None:
@@ -144,7 +145,7 @@ def test_union_without_the_stored_type_is_refused() -> None:
 
 def test_two_types_that_can_read_an_old_value_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     warn_of_rival.cache_clear()
-    text = values_of(Image).write(Image("a"), LAST_LEVEL)
+    text = values_of(Image).write(Image("a"), since.LATEST_VALUES)
     assert values_of(Text | Image).read(text) == Image("a")
     assert not caplog.messages
     assert [values_of(Audio | Image).read(text) for _ in range(2)] == [Audio("a")] * 2
@@ -202,7 +203,7 @@ def test_shared_value_may_have_the_value_of_an_enum_in_place_of_its_name() -> No
 def with_factory(hint: Any, factory: Any) -> Any:
     """Reads a value that was stored before its class had the field `added`."""
     new = make_dataclass("Text", [("words", str), ("added", hint, field(default_factory=factory))])
-    return values_of(new).read(values_of(Text).write(Text("a"), LAST_LEVEL)).added
+    return values_of(new).read(values_of(Text).write(Text("a"), since.LATEST_VALUES)).added
 
 
 @pytest.mark.parametrize("has_profiler", [False, True])

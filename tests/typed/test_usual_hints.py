@@ -23,9 +23,10 @@ import raftfast
 from raftfast.testing.drawing import value_of
 from raftfast.typed import encoding
 from raftfast.typed.builtin_types import HOOKS
-from raftfast.typed.encoding import LAST_LEVEL, Dialect, Form, Unreadable, Unwritten, form_of, packed
+from raftfast.typed.encoding import Dialect, Form, Unreadable, Unwritten, form_of, packed
 from raftfast.typed.trees import common_tree
 from raftfast.typed.values import values_of
+from raftfast.version import since
 from twins import IMPLEMENTATIONS, load_twin
 
 if TYPE_CHECKING:
@@ -131,7 +132,11 @@ def test_values_are_read_as_they_were_written(hint: Any, values: list[Any], twin
     for value in [*values, *(value_of(hint, Random(seed)) for seed in range(6))]:
         text = form.write(value)
         assert b"".join(form.pieces(value, size=8)) == packed(text)
-        read = (form.decode(text), form.decode_pieces([packed(text)], 8), shared.read(shared.write(value, LAST_LEVEL)))
+        read = (
+            form.decode(text),
+            form.decode_pieces([packed(text)], 8),
+            shared.read(shared.write(value, since.LATEST_VALUES)),
+        )
         for found in (*read, form.copy(value)):
             assert (type(found), found) == (type(value), value)
 
@@ -162,7 +167,7 @@ def test_hook_of_the_program_comes_first_and_keeps_its_stored_form(request: pyte
 
 
 def test_errors_do_not_show_a_secret() -> None:
-    token = values_of(pydantic.SecretStr).write(pydantic.SecretStr("hunter2"), LAST_LEVEL)
+    token = values_of(pydantic.SecretStr).write(pydantic.SecretStr("hunter2"), since.LATEST_VALUES)
     for call in (
         lambda: form_of(pydantic.Secret[Literal["a"]]).write(pydantic.Secret("hunter2")),
         lambda: form_of(Literal["a"]).write(pydantic.SecretStr("hunter2")),

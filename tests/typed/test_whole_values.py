@@ -16,16 +16,17 @@ import pytest
 
 import raftfast
 from raftfast import State
-from raftfast.typed.encoding import LAST_LEVEL, Form, packed
+from raftfast.typed.encoding import Form, packed
 from raftfast.typed.router import OWN, Router
 from raftfast.typed.values import values_of
+from raftfast.version import since
 from twins import IMPLEMENTATIONS, load_twin
 
 
 def again(hint: Any, value: Any) -> Any:
     """Returns a value as a dict gives it back. Checks that both twins write and read it alike, also in pieces."""
     values = values_of(hint)
-    found = values.read(values.write(value, LAST_LEVEL))
+    found = values.read(values.write(value, since.LATEST_VALUES))
     text = values.form.write(value)
     for twin in IMPLEMENTATIONS:
         form = Form(hint, twin=load_twin(twin, "codec"))
@@ -185,13 +186,16 @@ def test_only_a_value_that_would_lose_data_is_refused_and_only_at_the_call(whole
     put.__annotations__["value"] = hint
     state = type("Own", (State,), {"__annotations__": {"last": hint}, "put": raftfast.command(put)})
     assert vars(again(kind, whole)) == vars(whole)
-    for write in (lambda value: values_of(hint).write(value, LAST_LEVEL), lambda value: state.put.encode(value=value)):
+    for write in (
+        lambda value: values_of(hint).write(value, since.LATEST_VALUES),
+        lambda value: state.put.encode(value=value),
+    ):
         with pytest.raises(
             ValueError, match=rf"\['a'\]\[1\] can't be stored: this {kind.__name__} would lose its {lost};"
         ):
             write({"a": (1, lossy)})
     router = Router(state())
-    router.cluster_level = lambda: LAST_LEVEL
+    router.cluster_level = lambda: since.LATEST_VALUES
     router.apply(1, OWN + state.put.encode({"a": (whole,)}))
     assert b'"last"' in b"".join(router.snapshot())
 
@@ -292,11 +296,11 @@ def test_row_of_sqlmodel_is_read_as_a_row_without_a_session() -> None:
         session.add(row)
         session.commit()
         values = values_of(user)
-        found = values.read(values.write(row, LAST_LEVEL))
+        found = values.read(values.write(row, since.LATEST_VALUES))
         found.name = "Ann"
         session.merge(found)
         session.commit()
         assert session.get(user, 1).name == "Ann"
     engine.dispose()
     with pytest.raises(ValueError, match="this User would lose its relationship team"):
-        values.write(user(name="bob", team=Team()), LAST_LEVEL)
+        values.write(user(name="bob", team=Team()), since.LATEST_VALUES)

@@ -8,13 +8,11 @@ from collections.abc import Collection
 from raftfast.config import Config
 from raftfast.messages import Module
 
-__all__ = ["NOTICE_LEVEL", "PAUSE_NOTICE", "ApplyPause"]
+__all__ = ["PAUSE_NOTICE", "ApplyPause"]
 
 PAUSE_NOTICE = Module(int.from_bytes(b"raftstop"), 0, b"")
 """The message that a member sends to the others at each heartbeat while it pauses."""
 
-NOTICE_LEVEL = 3
-"""The level that a peer must announce to get that notice."""
 
 _NOTICE_HEARTBEATS = 3
 """Heartbeats for which a notice holds."""

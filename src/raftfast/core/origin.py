@@ -10,11 +10,11 @@ from dataclasses import dataclass, field, replace
 from raftfast.errors import EntryError, StorageError
 from raftfast.hot import nodesconf
 from raftfast.records import Address, HardState, NodeRecord, NodesConf, OpenSlots
+from raftfast.version import since
 
 from .consensus import Standing
 from .metadata.entries import NodeJoin, parse_entry
 from .metadata.members import canonical_address
-from .metadata.snapshot_format import UNNAMED_LEVEL
 from .metadata.state import ClusterState
 
 __all__ = ["Identity", "Origin", "PeerNames", "place_of"]
@@ -141,7 +141,7 @@ class Origin:
         else:
             standing = Standing.REMOVED if removed else Standing.MEMBER
             standing = Standing.JOINER if number.get("joining") else standing
-            is_unnamed = standing is Standing.JOINER and number.get("level", 1) >= UNNAMED_LEVEL
+            is_unnamed = standing is Standing.JOINER and number.get("level", 1) >= since.UNNAMED_JOINERS
             without_me = is_unnamed or (removed and _only_keeps_the_id(myself, conf))
             lines = [record for record in conf.nodes if not (without_me and record is myself)]
             try:

@@ -17,7 +17,7 @@ from raftfast.core.replication.feed_messages import BEGIN, PIECE, WINDOW_BYTES, 
 from raftfast.core.replication.outgoing_snapshots import OutgoingSnapshot
 from raftfast.messages import AppendEntries
 
-from .install_snapshot_io import Transfers
+from .install_snapshot_io import SnapshotIO
 from .storage import SnapshotCheck
 from .world import Link, World
 
@@ -31,7 +31,7 @@ class StreamOwner(Protocol):
     """The parts and calls of the driver that a `Stream` uses."""
 
     member: Member
-    transfers: Transfers
+    transfers: SnapshotIO
     world: World
 
     def schedule(self) -> None: ...

@@ -34,7 +34,7 @@ from .command_context import new_command_context
 from .compaction import Compaction
 from .disk_space import DiskMonitor, DiskSpace
 from .group_commit import Rewrite, join_jobs
-from .install_snapshot_io import Transfers
+from .install_snapshot_io import SnapshotIO
 from .log_messages import NodeLog
 from .storage import Storage
 from .world import Link, Worker, World
@@ -124,7 +124,7 @@ class Driver:
         """When the write in progress began."""
         self.disk = DiskMonitor(self, member, space, world, self._on_disk_checked)
         self.compaction = self._compaction_class(self, member, storage, space, world, self._node_log, extra_vars or {})
-        self.transfers = Transfers(self, member, storage, space, world, self.compaction)
+        self.transfers = SnapshotIO(self, member, storage, space, world, self.compaction)
         self.feeds = Feeds(self, self._wake)
 
     # ------------------------------------------------------------------ commands

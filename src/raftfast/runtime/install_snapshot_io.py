@@ -12,7 +12,7 @@ from functools import partial
 from typing import TypeVar
 
 from raftfast.core.member import Capture, Member, Orders, PieceRead, PieceWrite
-from raftfast.core.metadata.snapshot_format import UNNAMED_LEVEL, node_lines
+from raftfast.core.metadata.snapshot_format import node_lines
 from raftfast.core.metadata.state import ClusterState
 from raftfast.core.orders import SnapshotName, SnapshotOrder
 from raftfast.core.replication.outgoing_snapshots import OutgoingSnapshot
@@ -20,6 +20,7 @@ from raftfast.core.severity import WARNING
 from raftfast.errors import InvariantViolation, SnapshotError, StorageError
 from raftfast.records import AppFile, StoredState
 from raftfast.statemachine import Replacement
+from raftfast.version import since
 
 from .compaction import Compaction
 from .disk_space import DiskSpace
@@ -27,7 +28,7 @@ from .opening import Restored, restore_state
 from .storage import IncomingSnapshot, SnapshotCheck, SnapshotFile, Storage
 from .world import Jobs, World
 
-__all__ = ["Transfers"]
+__all__ = ["SnapshotIO"]
 
 _T = TypeVar("_T")
 
@@ -36,7 +37,7 @@ def _head_of(stored: StoredState) -> bytes:
     return node_lines(ClusterState.from_records(stored.nodes, stored.level, stored.stamps))
 
 
-class Transfers:
+class SnapshotIO:
     """The snapshots of one node.
 
     Invariant: at most one snapshot is being received, and its pieces are written in order.
@@ -83,7 +84,9 @@ class Transfers:
         """Opens the stored state if it will do, which costs neither a pause nor a second file. Otherwise builds."""
         member = self._member
         stored = self._storage.stored_state
-        is_usable = stored.level >= UNNAMED_LEVEL and not stored.joining and stored.cluster_id == member.cluster_id
+        is_usable = (
+            stored.level >= since.UNNAMED_JOINERS and not stored.joining and stored.cluster_id == member.cluster_id
+        )
         is_recent = stored.last_applied >= max(order.least_index, member.raft.log.boundary_index)
         if not (is_usable and is_recent) or stored.app in (None, member.outgoing_snapshots.failed_app):
             self._build(order)

@@ -108,7 +108,7 @@ def transfer_leadership(driver: Driver, to: str | None) -> Procedure[str]:
 
 
 def lend_snapshot(driver: Driver) -> Procedure[tuple[Capture, SnapshotFile]]:
-    """Writes the applied state to a file, which is kept until `Transfers.release_snapshot` or until the node ends.
+    """Writes the applied state to a file, which is kept until `SnapshotIO.release_snapshot` or until the node ends.
 
     Raises StorageError if the disk has no space or the file can't be written. The node continues.
     """

@@ -153,7 +153,8 @@ class JobCallers:
 
     async def _misbehave(self, service: Service, kind: str, ttl: float) -> None:
         node = service.node
-        can_harm = not self.is_calm and service.access.tables.level() >= 3  # else nothing limits the harm
+        is_harm_limited = service.access.tables.level() >= since.JOB_ATTEMPTS
+        can_harm = not self.is_calm and is_harm_limited
         if kind == "hangs":
             await asyncio.sleep(1.5)
         elif kind == "freezes" and can_harm:

@@ -19,7 +19,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from raftfast.runtime.background import RETRY_PAUSE, Failures
-from raftfast.runtime.engine import Engine
+from raftfast.runtime.facts import NodeFacts
 
 __all__ = ["BackgroundWork", "Runner", "Work", "check_function", "name_of"]
 
@@ -71,18 +71,18 @@ def check_function(function: Callable[..., Any], counts: tuple[int, ...], *, in_
 class Runner:
     """A task that repeats the step of a work. No error ends it."""
 
-    def __init__(self, work: Work, engine: Engine, context: contextvars.Context) -> None:
+    def __init__(self, work: Work, facts: NodeFacts, context: contextvars.Context) -> None:
         self.work = work
         self.is_busy = False
         """Set by the step once it has something to finish. Until then a stop cancels it at once."""
         self._is_stopping = False
         self._calls: SimpleQueue[tuple[Future[BaseException | None], tuple[Any, ...]] | None] | None = None
-        self.task = engine.loop.create_task(self._repeat(engine), context=context.copy())
+        self.task = facts.loop.create_task(self._repeat(facts), context=context.copy())
 
-    async def _repeat(self, engine: Engine) -> None:
-        failures = Failures(f"run {self.work.title}", engine.log)
+    async def _repeat(self, facts: NodeFacts) -> None:
+        failures = Failures(f"run {self.work.title}", facts.log)
         try:
-            while not (self._is_stopping or engine.closing.done() or self.task.cancelling()):
+            while not (self._is_stopping or facts.closing.done() or self.task.cancelling()):
                 try:
                     await self.work.step(self)
                     failures.clear()
@@ -147,8 +147,8 @@ class Runner:
 class _Crew:
     """The runners of one run of a node."""
 
-    def __init__(self, engine: Engine) -> None:
-        self.engine = engine
+    def __init__(self, facts: NodeFacts) -> None:
+        self.facts = facts
         self._context = contextvars.copy_context()
         self._runners: dict[Work, list[Runner]] = {}
         self._is_stopping = False
@@ -161,7 +161,7 @@ class _Crew:
                 runner.stop()
         for work in wanted:
             if not (work in self._runners or self._is_stopping):
-                self._runners[work] = [Runner(work, self.engine, self._context) for _ in range(work.concurrency)]
+                self._runners[work] = [Runner(work, self.facts, self._context) for _ in range(work.concurrency)]
 
     def _alive(self) -> dict[asyncio.Task[None], Runner]:
         return {each.task: each for runners in self._runners.values() for each in runners if not each.task.done()}
@@ -180,7 +180,7 @@ class _Crew:
             for task in self._alive():
                 task.cancel()
         if ending := self._alive():  # with a limit, because a function may ignore its cancellation
-            await asyncio.wait(ending, timeout=self.engine.member.config.node_timeout)
+            await asyncio.wait(ending, timeout=self.facts.config.node_timeout)
 
 
 class BackgroundWork:
@@ -204,11 +204,11 @@ class BackgroundWork:
         self._works[work.title] = work
         if (crew := self._crew) is not None:
             with suppress(RuntimeError):  # the loop has closed, and the node with it
-                crew.engine.loop.call_soon_threadsafe(crew.match, self._works)
+                crew.facts.loop.call_soon_threadsafe(crew.match, self._works)
 
-    def start(self, engine: Engine) -> None:
+    def start(self, facts: NodeFacts) -> None:
         """Starts all works, and those that are added until `stop`."""
-        self._crew = _Crew(engine)
+        self._crew = _Crew(facts)
         self._crew.match(self._works)
 
     async def stop(self, patience: float) -> None:

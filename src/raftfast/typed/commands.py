@@ -10,9 +10,9 @@ from typing import Any, NamedTuple, get_type_hints
 from raftfast.errors import InvariantViolation
 from raftfast.hot import codec, typed
 from raftfast.hot.codec_shapes import TupleShape
+from raftfast.version import since
 
 from .encoding import (
-    LAST_LEVEL,
     MAX_DEPTH,
     MAX_STORED_DEPTH,
     Dialect,
@@ -100,7 +100,7 @@ class CommandSpec(typed.Spec):
             if form.may_lose:
                 form.check(value, f"{self.verb}(): {name}")
 
-    def tree(self, level: int = LAST_LEVEL) -> dict[str, list[Any]]:
+    def tree(self, level: int = since.LATEST_VALUES) -> dict[str, list[Any]]:
         """Returns the types and defaults of the arguments, as in a `Program`."""
         return {
             name: [form.at(level).tree, *_default_of(self.signature.parameters[name], form.at(level))]

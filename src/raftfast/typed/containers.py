@@ -18,7 +18,7 @@ from weakref import WeakKeyDictionary
 from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import ClusterReset, Conflict, Rejected
 from raftfast.hot import typed
-from raftfast.runtime.engine import Engine
+from raftfast.runtime.facts import NodeFacts
 from raftfast.version import since
 
 from .queue_puts import Puts, TransactionQueue, require_handles
@@ -73,8 +73,8 @@ class TableAccess(NamedTuple):
     """The tables of a node, and the calls that the ready-made types make on it."""
 
     tables: JobTables
-    running: Callable[[], Engine]
-    """Returns the node's engine. Raises NodeClosed if the node is not running."""
+    running: Callable[[], NodeFacts]
+    """Returns the node's facts. Raises NodeClosed if the node is not running."""
     barrier: Callable[[], Awaitable[None]]
     gate: Gate = Gate()
 
@@ -134,7 +134,7 @@ class Typed(_Shared, Generic[T]):
         first_level = self._values.first_level
         level = self._tables.level() if first_level else 0
         if level < first_level:
-            level = self._access.running().member.next_level
+            level = self._access.running().next_level
         return self._values.write(value, level)
 
 
@@ -184,7 +184,7 @@ class SharedDict(Typed[T]):
             amount = self._read(self._values.form.write(amount, "amount"))
         lifetime = 0.0 if ttl is None else checked_seconds("ttl", ttl)
         tables = self._tables
-        if tables.level() < since.INCREASE and self._access.running().member.next_level < since.INCREASE:
+        if tables.level() < since.INCREASE and self._access.running().next_level < since.INCREASE:
             raise Rejected("add() needs level 4, which the cluster reaches once all members run raftfast 0.4")
         total: N = self._values.form.decode(await tables._inner.submit(_INCREASE, (self._name, key, amount, lifetime)))
         return total
@@ -253,7 +253,7 @@ class SharedDict(Typed[T]):
         if type(key) is not str:
             _check_read_key(key)
         # This is `Node.barrier` written out, because a second coroutine makes each read about a fifth slower.
-        member = self._access.running().member
+        member = self._access.running()._member
         identity = member.identity
         await member.barriers.intake.submit(b"")
         if member.identity.node_id != identity.node_id:
@@ -435,7 +435,7 @@ async def transaction(access: TableAccess) -> AsyncIterator[Transaction]:
     for name, whole in wholes.items():
         if len(whole) != counts[name]:
             raise Conflict(f"{name.partition(':')[2]} has got or lost keys")
-        if tables.level() >= 3:
+        if tables.level() >= since.REVISION_SUMS:
             sums[name] = typed.rev_sum(whole.values())
         else:
             t._parts[name].read = whole | t._parts[name].read
@@ -444,7 +444,7 @@ async def transaction(access: TableAccess) -> AsyncIterator[Transaction]:
         key, rev = await t._puts.commit(tables, counts, sums, writes)
     elif sums:
         key, rev = await tables.write_unchanged(counts, sums, writes)
-    elif counts and tables.level() >= 2:
+    elif counts and tables.level() >= since.COUNTED_WRITES:
         key, rev = await tables.write_counted(counts, writes)
     else:  # a member with raftfast 0.1 would miss a key that is added after this check
         key, rev = tables.other_count(counts) or await tables.write_all(writes)
@@ -468,7 +468,7 @@ class Transaction:
 
     def queue(self, name: str, kind: TypeForm[T]) -> TransactionQueue[T]:
         """Returns the queue that `Node.queue` returns for this name, to add jobs. Raises Rejected below level 4."""
-        require_handles(self._access.running().member.next_level, "a queue in a transaction")
+        require_handles(self._access.running().next_level, "a queue in a transaction")
         return TransactionQueue(name, Typed(self._access, f"queue:{name}", kind)._write, self._puts)
 
     def _of(self, shared: SharedDict[T]) -> TransactionDict[T]:
@@ -610,7 +610,7 @@ class TransactionDict(MutableMapping[str, T]):
 
     def __len__(self) -> int:
         part = self._part
-        if part.count is None and self._shared._tables.level() < 2:
+        if part.count is None and self._shared._tables.level() < since.COUNTED_WRITES:
             iter(self)  # members with raftfast 0.1 can check only keys, not their number
         if part.count is None:
             part.count = len(self._shared._table)

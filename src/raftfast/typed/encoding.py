@@ -34,17 +34,16 @@ from raftfast.hot.codec_shapes import (
     packed,
     parsed,
 )
+from raftfast.version import since
 
 from .builtin_types import HOOKS, SHAPES, Hook
 from .fitting import read_fitted
-from .hints import EXACT_LEVEL, LAST_LEVEL, MAX_DEPTH, MAX_STORED_DEPTH, Builder, Dialect, Unwritten
+from .hints import MAX_DEPTH, MAX_STORED_DEPTH, Builder, Dialect, Unwritten
 from .losses import LossCheck
 from .pieces import PIECE_BYTES, PieceReader, PieceWriter
 from .trees import Tree
 
 __all__ = [
-    "EXACT_LEVEL",
-    "LAST_LEVEL",
     "MAX_DEPTH",
     "MAX_STORED_DEPTH",
     "Dialect",
@@ -104,12 +103,12 @@ class Form:
     def at(self, level: int) -> Form:
         """Returns the form for a cluster at this level.
 
-        Below `EXACT_LEVEL`, it reads dataclasses with their constructors, as commands did in earlier releases. Read
-        everything else with the newest form, which can read the texts of all levels.
+        Below `since.EXACT_VALUES`, it reads dataclasses with their constructors, as commands did in earlier releases.
+        Read everything else with the newest form, which can read the texts of all levels.
         """
         if level >= self.first_level:
             return self
-        level = EXACT_LEVEL if level >= EXACT_LEVEL else 1
+        level = since.EXACT_VALUES if level >= since.EXACT_VALUES else 1
         if level not in self._earlier:
             self._earlier[level] = Form(self.hint, self._known, self._dialect._replace(level=level), self._twin)
         return self._earlier[level]

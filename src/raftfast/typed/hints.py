@@ -42,13 +42,8 @@ from .shape_trees import tree_of
 from .trees import NO_VALUE, Tree, closest, head_of, linked
 from .type_names import paired
 
-__all__ = ["EXACT_LEVEL", "LAST_LEVEL", "MAX_DEPTH", "MAX_STORED_DEPTH", "Builder", "Dialect", "Unwritten"]
+__all__ = ["MAX_DEPTH", "MAX_STORED_DEPTH", "Builder", "Dialect", "Unwritten"]
 
-EXACT_LEVEL = 3
-"""The level from which commands keep the laws. Below it, members do what raftfast 0.2 does."""
-
-LAST_LEVEL = since.WHOLE_VALUES
-"""The highest level that changes how values are written or read."""
 
 MAX_DEPTH = 100
 """Maximum nesting of a value in a call, counted in JSON arrays and objects."""
@@ -77,7 +72,7 @@ class Dialect(NamedTuple):
     """The variant of the format that a shape reads and writes."""
 
     unwritten: Unwritten = Unwritten.UNKNOWN
-    level: int = LAST_LEVEL
+    level: int = since.LATEST_VALUES
     """The cluster's level. Below 3, there are no time zones and combined flags, and constructors read the records."""
     is_marked: bool = False
     """Whether it is that of values in dicts, sets and queues, on whose types members don't agree.
@@ -211,7 +206,7 @@ class Builder:
 
     def _of_class(self, kind: type, hint: Any, known: Tree, scope: Scope) -> Shape | None:
         if kind in SHAPES:
-            return OLD_SHAPES[kind] if kind in OLD_SHAPES and not self._has(EXACT_LEVEL) else SHAPES[kind]
+            return OLD_SHAPES[kind] if kind in OLD_SHAPES and not self._has(since.EXACT_VALUES) else SHAPES[kind]
         if kind in HOOKS:
             return self._hooked(HOOKS[kind], tuple(get_origin(each) or each for each in stand_ins(kind)), known, scope)
         if kind in (list, tuple, set, frozenset, dict, deque):
@@ -243,7 +238,7 @@ class Builder:
         ]
         choices = [(each, each.name) for each in kind]
         members = ChoiceShape(kind.__name__, "enum", choices, self._known_values(known), self._allowed(variants))
-        return Flags(kind, members, may_combine=self._has(EXACT_LEVEL)) if issubclass(kind, Flag) else members
+        return Flags(kind, members, may_combine=self._has(since.EXACT_VALUES)) if issubclass(kind, Flag) else members
 
     def _literal(self, name: str, values: list[Any], known: Tree) -> ChoiceShape:
         """If members of two enums have the same name, that stands for the last one. The others get their class."""
@@ -330,7 +325,7 @@ class Builder:
             return None
         if len(scope.outer) >= _MAX_CHAIN:
             raise TypeError(f"{kind.__name__} is not supported: it is inside {_MAX_CHAIN} other classes")
-        constructs = description.was_constructed and not self._has(EXACT_LEVEL)
+        constructs = description.was_constructed and not self._has(since.EXACT_VALUES)
         is_earlier = description.earlier is not None and not self._has(since.WHOLE_VALUES)
         adapter = description.earlier if description.earlier and is_earlier else description.adapter
         record = RecordShape(kind.__name__, adapter, known or {}, constructs=constructs)
@@ -378,7 +373,7 @@ class Builder:
         unwritten = self._dialect.unwritten
         is_unknown = bool(known) and field.name not in known
         if field.name.endswith(MARK) and not record.adapter.is_dict:  # no field of the user, and readers may skip it
-            field.rule = FieldRule.WRITE if self._has(EXACT_LEVEL) and not is_unknown else FieldRule.OMIT
+            field.rule = FieldRule.WRITE if self._has(since.EXACT_VALUES) and not is_unknown else FieldRule.OMIT
         elif is_unknown and unwritten is Unwritten.UNKNOWN:
             field.rule = FieldRule.OMIT
         elif is_unknown and unwritten is Unwritten.UNKNOWN_DEFAULTS:

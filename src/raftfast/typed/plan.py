@@ -12,11 +12,10 @@ from typing import Any
 from raftfast.errors import InvariantViolation, SnapshotError
 from raftfast.hot import codec
 from raftfast.hot.codec_shapes import Refused, TooLarge
+from raftfast.version import since
 
 from .commands import CommandSpec, Method, form_in
 from .encoding import (
-    EXACT_LEVEL,
-    LAST_LEVEL,
     MAX_STORED_DEPTH,
     Dialect,
     Form,
@@ -31,10 +30,10 @@ from .pieces import PIECE_BYTES, PieceReader, PieceWriter
 from .program import Changed, Program, check_changes, check_methods
 from .trees import common_tree
 
-__all__ = ["Conversion", "Forms", "Plan"]
+__all__ = ["ClusterSchema", "Conversion", "Plan"]
 
 _LEVEL = ""
-"""The key under which a snapshot has `Forms.level`, from `EXACT_LEVEL` on. No field has this name."""
+"""The key under which a snapshot has `ClusterSchema.level`, from `since.EXACT_VALUES` on. No field has this name."""
 
 _SMALL_BYTES = 50_000
 """Size of a state that the pure codec writes in about two milliseconds."""
@@ -76,7 +75,7 @@ class Plan:
             for verb, method in self.methods.items()
         }
 
-    def program(self, initial: dict[str, Any], level: int = LAST_LEVEL) -> Program:
+    def program(self, initial: dict[str, Any], level: int = since.LATEST_VALUES) -> Program:
         """Describes the class for the members of a cluster at this level. `initial` has the fields of a new state."""
         fields = {
             name: [form.at(level).tree, _stored(form.at(level), initial[name], f"{self.name}.{name}")]
@@ -127,11 +126,11 @@ def _decoded(form: Form, level: int, pieces: Callable[[], Iterable[bytes]]) -> A
         return form.at(level).decode_pieces(pieces())
     except (MemoryError, RecursionError):
         raise
-    except Exception:  # below `EXACT_LEVEL` constructors run, but they can't refuse what is stored
+    except Exception:  # below `since.EXACT_VALUES` constructors run, but they can't refuse what is stored
         return form.decode_pieces(pieces())
 
 
-class Forms:
+class ClusterSchema:
     """How a cluster reads and writes the commands and fields of a state.
 
     Its members may have other versions of the class. So the cluster agrees on one program, and each member leaves out
@@ -147,8 +146,8 @@ class Forms:
         self.commands = plan.commands
         self.stored: frozenset[str] = frozenset()
         """The fields of the last snapshot that was read."""
-        self.level = LAST_LEVEL
-        """The cluster's level when the fields last changed, up to `LAST_LEVEL`. Snapshots are written for it.
+        self.level = since.LATEST_VALUES
+        """The cluster's level when the fields last changed, up to `since.LATEST_VALUES`. Snapshots are written for it.
 
         So a snapshot depends on the state alone, and not on when it is taken.
         """
@@ -169,7 +168,7 @@ class Forms:
 
     def program_at(self, level: int) -> Program:
         """Returns `program` with its defaults as a cluster at this level can read them."""
-        if level >= LAST_LEVEL:
+        if level >= since.LATEST_VALUES:
             return self.program
         fields = self._plan.fields
         return self._plan.program({name: fields[name].read(self.program.fields[name][1]) for name in fields}, level)
@@ -230,7 +229,7 @@ class Forms:
         before = Program(1, {}, {}, {}) if self.agreed is None else self.agreed
         if not is_new:
             self._check(check_methods, before.version, agreed)
-        self.level = min(level, LAST_LEVEL)
+        self.level = min(level, since.LATEST_VALUES)
         fields = agreed.fields if self.agreed is not None or is_new else {}
         old_forms = self._fields
         self.use(agreed)
@@ -275,7 +274,7 @@ class Forms:
     def _texts(self, names: list[str], values: dict[str, Any]) -> Iterator[bytes]:
         yield b"{"
         comma = ""
-        if self._is_joined and self.level >= EXACT_LEVEL:
+        if self._is_joined and self.level >= since.EXACT_VALUES:
             yield packed(f'"{_LEVEL}":{self.level}')
             comma = ","
         for name in names:
@@ -299,7 +298,7 @@ class Forms:
         defaults = {} if self.agreed is None else {name: default for name, (_, default) in self.agreed.fields.items()}
         values = {}
         stored = set()
-        level = 1 if self._is_joined else LAST_LEVEL
+        level = 1 if self._is_joined else since.LATEST_VALUES
         try:
             for name in () if reader.is_at_end else reader.keys():
                 if name == _LEVEL:

@@ -113,7 +113,7 @@ class Fetch:
         elif not offers[0].token:
             for offer in reversed(offers):
                 self._start(partial(self._put_back_item, offer, pause))
-        elif tables.level() >= 3:
+        elif tables.level() >= since.JOB_ATTEMPTS:
             self._start(partial(tables.return_jobs, self._queue, keys, offers[0].token, pause))
         else:
             released = ReleasedJobs(tables, names_of(self._queue))
@@ -135,7 +135,7 @@ class Fetch:
         try:
             if not pause:
                 await tables.give_back(names.queue, offer.key, offer.text)
-            elif tables.level() >= 3:
+            elif tables.level() >= since.DELAYED_JOBS:
                 await tables.write(names.later, {}, {offer.key: offer.text}, pause)
             else:
                 await tables.write(names.queue, {}, {offer.key: offer.text}, 0.0)

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from raftfast.runtime.background import Errands, run_until
-from raftfast.runtime.engine import Engine
+from raftfast.runtime.facts import NodeFacts
 
 from .ages import Ages
 from .queue_moves import LINE_TTL, RECEIPT, JobMoves, Turn, names_of
@@ -67,13 +67,13 @@ class JobTables(JobMoves):
         self.interrupted = deque[Any]()
         """Each `Interruption` of a job in the last seconds."""
 
-    def begin(self, engine: Engine) -> None:
+    def begin(self, facts: NodeFacts) -> None:
         self.is_closing = False
-        super().begin(engine)
-        run_until(engine.closing, self.ages.keep(engine))
+        super().begin(facts)
+        run_until(facts.closing, self.ages.keep(facts))
         self.errands.cancel()  # those of an earlier run
-        self.errands.log = engine.log
-        engine.closing.add_done_callback(lambda _: self.errands.cancel())
+        self.errands.log = facts.log
+        facts.closing.add_done_callback(lambda _: self.errands.cancel())
 
     def in_child(self) -> None:
         """Forgets the tasks of the parent process that watch tables or wait for jobs."""

@@ -12,6 +12,7 @@ from weakref import WeakValueDictionary
 
 from raftfast.errors import NodeClosed, RaftError
 from raftfast.runtime.background import Failures
+from raftfast.version import since
 
 from .containers import TableAccess
 from .locks import abandon
@@ -79,7 +80,7 @@ class Workers(Watcher):
     @property
     def released(self) -> ReleasedJobs | None:
         """The writes to use instead of the commands of level 3, or None if the cluster has that level."""
-        return None if self._tables.level() >= 3 else ReleasedJobs(self._tables, self.names)
+        return None if self._tables.level() >= since.JOB_ATTEMPTS else ReleasedJobs(self._tables, self.names)
 
     async def next(self, policy: RetryPolicy | None) -> Offer:
         """Waits for a due job. Gives it a lease, or removes it if `policy` is None.

@@ -9,7 +9,7 @@ from raftfast.statemachine import Replacement
 
 from . import stale
 from .freeing import free
-from .plan import Forms
+from .plan import ClusterSchema
 
 __all__ = ["NewAttributes", "NewFields"]
 
@@ -19,7 +19,7 @@ _set = object.__setattr__
 class NewFields(Replacement):
     """The fields of a `State`, read from a snapshot. Fields that the snapshot lacks get their initial values."""
 
-    def __init__(self, state: Any, pieces: Iterable[bytes], forms: Forms) -> None:
+    def __init__(self, state: Any, pieces: Iterable[bytes], forms: ClusterSchema) -> None:
         """`forms` reads the snapshot, and becomes the state's with `swap`. Raises SnapshotError."""
         args, kwargs = state._inner.made_with
         self._state = state
@@ -43,7 +43,7 @@ class NewFields(Replacement):
 class NewAttributes(Replacement):
     """The attributes of a `State` that has a `restore` of its own. That method runs on a shallow copy of the state."""
 
-    def __init__(self, state: Any, pieces: Iterable[bytes], forms: Forms) -> None:
+    def __init__(self, state: Any, pieces: Iterable[bytes], forms: ClusterSchema) -> None:
         """Raises what `restore` raises."""
         self._state = state
         self._forms = forms

@@ -33,11 +33,12 @@ from raftfast.errors import CommandFailed, ConfigError, Dropped, InvariantViolat
 from raftfast.hot import batch, typed
 from raftfast.hot.codec_shapes import Refused
 from raftfast.statemachine import StateMachine
+from raftfast.version import since
 
 from .commands import OTHER_VERSION, CommandSpec, Method
-from .encoding import LAST_LEVEL, MAX_STORED_DEPTH
+from .encoding import MAX_STORED_DEPTH
 from .own_errors import MARK, Declared, OwnErrors
-from .plan import Forms, Plan
+from .plan import ClusterSchema, Plan
 from .replacement import NewFields
 from .resolving import stand_ins
 from .unhinted import Unhinted
@@ -154,10 +155,10 @@ class StateInternals(typed.Executor):
 
     __slots__ = ("adapt", "calls", "link", "link_many", "made_with", "mistakes", "plan", "stand_in", "writable")
 
-    forms: Forms
+    forms: ClusterSchema
 
     def __init__(self, state: State, plan: Plan, made_with: tuple[tuple[Any, ...], dict[str, Any]]) -> None:
-        super().__init__(state, Forms(plan), lambda: LAST_LEVEL, LAST_LEVEL)
+        super().__init__(state, ClusterSchema(plan), lambda: since.LATEST_VALUES, since.LATEST_VALUES)
         self.plan = plan
         self.made_with = made_with
         self.mistakes = _mistakes_of(type(state))

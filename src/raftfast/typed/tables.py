@@ -13,8 +13,7 @@ from typing import TypeAlias
 
 from raftfast.hot import codec, typed
 from raftfast.runtime.background import run_until
-from raftfast.runtime.engine import Engine
-from raftfast.runtime.ready import leads
+from raftfast.runtime.facts import NodeFacts
 from raftfast.statemachine import Replacement
 
 from .encoding import Tree, Unreadable, form_of
@@ -285,20 +284,20 @@ class Tables(State):
     def _all_watchers(self) -> list[Watcher]:
         return [watcher for watchers in list(self._watchers.values()) for watcher in watchers]
 
-    def begin(self, engine: Engine) -> None:
-        """Starts the clock and the deletion of expired keys, until the engine closes."""
-        began = engine.loop.time() - self.clock()
-        self.clock = lambda: engine.loop.time() - began
+    def begin(self, facts: NodeFacts) -> None:
+        """Starts the clock and the deletion of expired keys, until the node closes."""
+        began = facts.loop.time() - self.clock()
+        self.clock = lambda: facts.loop.time() - began
         sweeping = sweep(
-            self.over, lambda: leads(engine.member), self.end, lambda item: len(item[0]) + len(item[1]), engine.log
+            self.over, lambda: facts.led_term > 0, self.end, lambda item: len(item[0]) + len(item[1]), facts.log
         )
-        run_until(engine.closing, sweeping)
+        run_until(facts.closing, sweeping)
 
         def on_closing(_: object) -> None:
             for watcher in self._all_watchers():
                 watcher.node_ended()
 
-        engine.closing.add_done_callback(on_closing)
+        facts.closing.add_done_callback(on_closing)
 
     # ------------------------------------------------------------------ snapshots
 

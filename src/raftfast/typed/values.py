@@ -11,7 +11,9 @@ from functools import cached_property, lru_cache, partial
 from itertools import takewhile
 from typing import Any
 
-from .encoding import EXACT_LEVEL, MAX_STORED_DEPTH, Dialect, Form, Unreadable, form_of, parsed
+from raftfast.version import since
+
+from .encoding import MAX_STORED_DEPTH, Dialect, Form, Unreadable, form_of, parsed
 from .fitting import read_fitted
 from .tables import Item
 
@@ -32,7 +34,7 @@ class Values:
         self._prefix = _MARKED if self._has_records else ""
         self.may_differ = self._has_records or form.builder.has_unions
         """Whether another release of the program may have another text for the same value."""
-        self.first_level = max(form.first_level, EXACT_LEVEL if self._has_records else 0)
+        self.first_level = max(form.first_level, since.EXACT_VALUES if self._has_records else 0)
         """The level from which all texts are the newest ones."""
 
     @cached_property
@@ -53,7 +55,7 @@ class Values:
         """Returns the text of a value for a cluster at this level. Raises TypeError or ValueError for a wrong one."""
         if level >= self.first_level:
             return self._prefix + self._newest(value)
-        if self._has_records and level >= EXACT_LEVEL:
+        if self._has_records and level >= since.EXACT_VALUES:
             return _MARKED + _checked(self._marked.at(level), value)
         return _checked(self.form.at(level), value)
 

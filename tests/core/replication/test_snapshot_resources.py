@@ -12,7 +12,7 @@ from raftfast.core.consensus import Standing
 from raftfast.core.member import Capture, Orders
 from raftfast.errors import StorageError
 from raftfast.messages import AppendEntries, Message, SnapshotPiece
-from raftfast.runtime.install_snapshot_io import Transfers
+from raftfast.runtime.install_snapshot_io import SnapshotIO
 from wiring import Host, Wiring
 
 PIECE = 50
@@ -42,7 +42,7 @@ def held_writes(host: Host) -> deque[Any]:
 
 
 def write_one(host: Host, orders: deque[Any]) -> None:
-    Transfers._write_piece(host.driver.transfers, orders.popleft())
+    SnapshotIO._write_piece(host.driver.transfers, orders.popleft())
     host.do_jobs()
 
 

@@ -1,7 +1,8 @@
 """One member: combines the links, Raft, the cluster state, and this node's proposals and reads.
 
 It has no I/O: inputs are methods, `take_orders()` returns the output, and the time is an argument. This file passes
-each input to the parts that need it. The rules are in the other files of this folder, in `consensus` and in `metadata`.
+each input to the parts that need it. The rules are in the other files of this folder, and in `consensus`,
+`metadata`, `replication` and `membership`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Any
 
 from raftfast import messages as m
 from raftfast.config import Config
-from raftfast.core.apply_pause import NOTICE_LEVEL, PAUSE_NOTICE
+from raftfast.core.apply_pause import PAUSE_NOTICE
 from raftfast.core.consensus import ProgressState, RaftUpdate, RandomSource, Send
 from raftfast.core.context import Context
 from raftfast.core.inherited_state import Ahead
@@ -151,7 +152,7 @@ class Member(Context):
     @property
     def keeps_log_for_silent_members(self) -> bool:
         """Whether a leader keeps entries that a silent member lacks. Otherwise it trims as Valkey does (PROTOCOL 7)."""
-        return self.state_machine is not None and self.state.level >= 3
+        return self.state_machine is not None and self.state.level >= since.KEPT_LOG
 
     @property
     def leader_link(self) -> LinkInfo | None:
@@ -420,7 +421,7 @@ class Member(Context):
 
     def _announce_pause(self, now: float) -> None:
         for info in self.links.outbound.values():
-            if info.level >= NOTICE_LEVEL:
+            if info.level >= since.PAUSE_NOTICES:
                 self.links.send(info, PAUSE_NOTICE, now)
 
     def _report_older_clients(self, now: float) -> None:

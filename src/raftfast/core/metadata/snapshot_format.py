@@ -19,7 +19,6 @@ from .sessions import Sessions
 from .state import ClusterState
 
 __all__ = [
-    "UNNAMED_LEVEL",
     "node_lines",
     "parse_nodes",
     "session_part",
@@ -32,8 +31,6 @@ __all__ = [
 _HEAD_LINES = re.compile(rb"level ([1-9][0-9]{0,19})\n(?:stamps ([0-9a-f:,]+)\n)?")
 _SESSIONS_LINE = re.compile(rb"sessions (0|[1-9][0-9]{0,19})")
 _MAX_SESSIONS_LINE_BYTES: Final = len(b"sessions ") + 20
-UNNAMED_LEVEL: Final = 3
-"""The level from which a joiner takes a snapshot from before its own NODE_JOIN."""
 
 # Flags that a snapshot must not contain: non-members have them, or the node that wrote the file.
 _FORBIDDEN_FLAGS: Final = ("myself", "handshake", "meet")
@@ -66,12 +63,12 @@ def parse_nodes(
     """Returns the state from the node lines of a snapshot that another node sent.
 
     Raises SnapshotError like `state_of`, and also if there is no line for the sender or for this node, or no voter.
-    A joiner needs no line from `UNNAMED_LEVEL` on.
+    A joiner needs no line from `since.UNNAMED_JOINERS` on.
     """
     state = state_of(nodes, known_level)
     if sender_id not in state.nodes:
         raise SnapshotError(f"the line of the sender, {sender_id}, is missing")
-    if my_id not in state.nodes and not (is_joiner and state.level >= UNNAMED_LEVEL):
+    if my_id not in state.nodes and not (is_joiner and state.level >= since.UNNAMED_JOINERS):
         raise SnapshotError(f"the line of this node, {my_id}, is missing")
     if not state.voters():
         raise SnapshotError("no node line has a voter")
