@@ -4,26 +4,21 @@ raftfast secret cluster.secret
 python nightly_report.py 7001          # and 7002, and 7003, each in a terminal of its own
 """
 
-import asyncio
 import sys
 from datetime import date
 
-import raftfast
+from raftfast import blocking
 
 PEERS = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
 
+port = sys.argv[1]
+node = blocking.Node(f"nightly-{port}", peers=PEERS, listen=f"127.0.0.1:{port}", secret_file="cluster.secret")
 
-async def report(lease: raftfast.Lease) -> None:
+
+@node.every(at="03:00")
+def report() -> None:
     print("the report of", date.today(), flush=True)
 
 
-async def main(port: str) -> None:
-    folder, listen = f"nightly-{port}", f"127.0.0.1:{port}"
-    async with raftfast.Node(folder, peers=PEERS, listen=listen, secret_file="cluster.secret") as node:
-        while True:
-            await node.singleton("nightly report", report, once=date.today().isoformat())
-            await asyncio.sleep(10)
-
-
-if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1]))
+with node:
+    node.wait_failed()

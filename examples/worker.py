@@ -6,33 +6,23 @@ python worker.py 7001 a.png b.png c.png          # and 7002, and 7003, each in a
 
 import sys
 import time
-from threading import Thread
 
-from raftfast import LeaseLost, blocking
+from raftfast import blocking
 
 PEERS = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
 
-
-def work(node: blocking.Node) -> None:
-    jobs = node.queue("jobs", str)
-    while True:
-        try:
-            with jobs.take(ttl=2) as job:  # if this process dies, another one gets the job after two seconds
-                time.sleep(0.2)  # the work
-                print(job.item, flush=True)
-        except LeaseLost as error:  # this process was cut off, so another one may do the job too
-            print(error, file=sys.stderr)
+port, *names = sys.argv[1:]
+node = blocking.Node(f"worker-{port}", peers=PEERS, listen=f"127.0.0.1:{port}", secret_file="cluster.secret")
+jobs = node.queue("jobs", str)
 
 
-def main(port: str, *names: str) -> None:
-    folder, listen = f"worker-{port}", f"127.0.0.1:{port}"
-    with blocking.Node(folder, peers=PEERS, listen=listen, secret_file="cluster.secret") as node:
-        for name in names:
-            node.queue("jobs", str).put(name)
-        for _ in range(3):
-            Thread(target=work, args=[node], daemon=True).start()
-        work(node)
+@jobs.worker(concurrency=4, ttl=2)  # if this process dies, another one gets its jobs after two seconds
+def work(job: blocking.Job[str]) -> None:
+    time.sleep(0.2)  # the work
+    print(job.item, flush=True)
 
 
-if __name__ == "__main__":
-    main(*sys.argv[1:])
+with node:
+    for name in names:
+        jobs.put(name)
+    node.wait_failed()

@@ -331,6 +331,22 @@ class SharedQueue(_Wrapper[queues.SharedQueue[T]]):
         claim = functools.partial(self._inner.claim, ttl, max_attempts=max_attempts, pause=pause, max_pause=max_pause)
         return _Taking(self._thread, claim)
 
+    def worker(
+        self,
+        *,
+        concurrency: int = 1,
+        ttl: Duration = 10.0,
+        max_attempts: int | None = None,
+        pause: Duration = PAUSE,
+        max_pause: Duration = MAX_PAUSE,
+    ) -> Callable[[Callable[[Job[T]], _R]], Callable[[Job[T]], _R]]:
+        """Makes the node call a function for each job, in up to `concurrency` threads.
+
+        See `raftfast.SharedQueue.worker` for the arguments, and `Job` for what a thread must check.
+        """
+        for_thread = functools.partial(Job, self._thread)
+        return queues.worker_for(self._inner, concurrency, ttl, max_attempts, pause, max_pause, for_thread)
+
     def __iter__(self) -> Iterator[T]:
         return iter(self._inner)
 

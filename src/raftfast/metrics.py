@@ -19,7 +19,8 @@ from . import blocking
 from .core.histogram import BOUNDS, Histogram
 from .errors import NodeClosed
 from .node import Node
-from .node.internals import engine_of, tables_of
+from .node.internals import background_of, engine_of, tables_of
+from .typed.periodic import record_of
 from .typed.queue_moves import names_of
 from .typed.queue_tables import JobTables
 from .version import VERSION
@@ -132,6 +133,7 @@ class NodeCollector(Collector):
         tables = tables_of(node)
         if tables is not None:
             figures += _of_queues(tables)
+            figures += _of_periodic_tasks(tables, sorted(background_of(node).periodic_names))
         times = engine.member.proposals.pending.times, engine.driver.apply_times, engine.driver.fsync_times
         for (name, text), histogram in zip(_TIMES.items(), times, strict=True):
             figures.append(_histogram(f"raftfast_{name}_seconds", text, histogram))
@@ -166,6 +168,23 @@ def _of_queues(tables: JobTables) -> list[Metric]:
         for gauge, value in zip(gauges, values, strict=True):
             gauge.add_metric([queue.encode(errors="replace").decode()], value)
     return list(gauges)
+
+
+def _of_periodic_tasks(tables: JobTables, tasks: list[str]) -> list[Metric]:
+    """Returns what the cluster has recorded of these tasks, whichever process ran them."""
+    prefix = "raftfast_task"
+    last_run = GaugeMetricFamily(f"{prefix}_last_run_timestamp_seconds", "when the last run ended", labels=["task"])
+    last_success = GaugeMetricFamily(
+        f"{prefix}_last_success_timestamp_seconds", "when the last run without an error ended", labels=["task"]
+    )
+    errors = CounterMetricFamily(f"{prefix}_errors", "runs that have raised, in the whole cluster", labels=["task"])
+    for task in tasks:
+        record = record_of(tables, task)
+        labels = [task.encode(errors="replace").decode()]
+        last_run.add_metric(labels, record.last_run)
+        last_success.add_metric(labels, record.last_success)
+        errors.add_metric(labels, record.errors)
+    return [last_run, last_success, errors] if tasks else []
 
 
 def _histogram(name: str, text: str, histogram: Histogram) -> Metric:

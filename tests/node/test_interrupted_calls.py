@@ -41,21 +41,6 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:(?s).*KeyboardInterrupt:pytest.PytestUnraisableExceptionWarning"),
 ]
 
-
-@waiting_calls.row("Node.wait_for")
-async def _(t: Trial) -> Any:
-    visits = t.inner.counter(t.name)
-    adding = asyncio.ensure_future(t.member.counter(t.name).add())
-
-    async def call() -> None:
-        assert await t(t.node.wait_for(lambda: visits.value)) == 1
-
-    async def check() -> None:
-        await adding
-
-    return call, check
-
-
 # ---------------------------------------------------------------------- the table is complete
 
 NEVER_WAIT = {
@@ -65,7 +50,7 @@ NEVER_WAIT = {
     "open_slots over pubsub queue repl_offsets set set_node_timeout valkey",
     "SharedCounter": "value",
     "SharedDict": "items keys rev values",
-    "SharedQueue": "failed",
+    "SharedQueue": "failed worker",
 }
 
 BEGIN_OR_END_A_NODE = "__aenter__ __aexit__ abort close lifespan reset start wait_failed"

@@ -15,8 +15,10 @@ from urllib.request import Request, urlopen
 import pytest
 from real_cluster import PATIENCE
 
+from raftfast import blocking
 from raftfast.cli.node_process import poll, unused_ports
 from raftfast.cli.secret import make_secret
+from raftfast.node.internals import tables_of
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = {path.stem: path.read_text(encoding="utf-8") for path in (ROOT / "examples").glob("*.py")}
@@ -146,9 +148,11 @@ def test_background_loop_example_moves_on_if_its_process_is_killed(program: Call
 
 
 def test_nightly_report_example_writes_each_report_only_once(program: Callable[[str], Program]) -> None:
-    nightly = program(EXAMPLES["nightly_report"].replace("sleep(10)", "sleep(0.1)").replace("date.today()", "'today'"))
+    nightly = program(
+        EXAMPLES["nightly_report"].replace('at="03:00"', "10**9, ttl=2").replace("date.today()", "'today'")
+    )
     source = nightly.folder / "program.py"
-    source.write_text(source.read_text().replace("'today'.isoformat()", "'today'"))
+    secret = nightly.folder / "cluster.secret"
 
     def reports() -> int:
         return sum(len(nightly.told(port)) for port in nightly.ports)
@@ -156,10 +160,14 @@ def test_nightly_report_example_writes_each_report_only_once(program: Callable[[
     for port in nightly.ports:
         nightly.start(port)
     poll(lambda: reports() > 0, within=PATIENCE, what="a process writes the report")
+    with blocking.Node(
+        mode="client", peers=[f"127.0.0.1:{port}" for port in nightly.ports], secret_file=secret
+    ) as node:
+        node.wait_for(lambda: tables_of(node._inner).table("periodic"))  # until then, a kill repeats the report
     for port in nightly.ports:
         nightly.kill(port)
         nightly.start(port)
-    source.write_text(source.read_text().replace("'today'", "'tomorrow'"))
+    source.write_text(source.read_text().replace("'today'", "'tomorrow'").replace("10**9", "10**8"))  # a later period
     for port in nightly.ports:
         nightly.kill(port)
         nightly.start(port)

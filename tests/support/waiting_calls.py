@@ -479,6 +479,20 @@ def _plain(name: str, call: Callable[[Trial], Any], **options: Any) -> None:
         return lambda: t(call(t)), lambda: None
 
 
+@row("Node.wait_for")
+async def _(t: Trial) -> Any:
+    visits = t.inner.counter(t.name)
+    adding = asyncio.ensure_future(t.member.counter(t.name).add())
+
+    async def call() -> None:
+        assert await t(t.node.wait_for(lambda: visits.value)) == 1
+
+    async def check() -> None:
+        await adding
+
+    return call, check
+
+
 _plain("SharedDict.get", lambda t: _dict(t).get("a"))
 _plain("SharedDict.get_many", lambda t: _dict(t).get_many(["a"]))
 _plain("SharedSet.has", lambda t: t.node.set(t.name, str).has("a"))

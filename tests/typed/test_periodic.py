@@ -10,10 +10,12 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from prometheus_client import CollectorRegistry
 
 from client_cluster import on_a_loop, site, until
 from node_cluster import PATIENCE
 from raftfast import Config, Lease, Node, blocking
+from raftfast.metrics import NodeCollector
 from raftfast.node.internals import tables_of
 from raftfast.typed import periodic
 
@@ -46,9 +48,9 @@ async def test_one_process_runs_each_period_once_and_missed_ones_together(
 
     async def task() -> None:
         runs.append(clock.now)
-        if len(runs) == 2:
-            raise ConnectionError("the database is down")
         if len(runs) == 3:
+            raise ConnectionError("the database is down")
+        if len(runs) == 4:
             raise asyncio.CancelledError
 
     async with site(tmp_path, 2) as s:
@@ -59,7 +61,12 @@ async def test_one_process_runs_each_period_once_and_missed_ones_together(
         for clock.now in times:
             await done(clock.now, *nodes)
         assert runs == times
-        assert record(nodes[0]) == periodic.Record(clock.now, clock.now, clock.now, 2)
+        for node in nodes:
+            registry = CollectorRegistry()
+            registry.register(NodeCollector(node))
+            names = ("last_run_timestamp_seconds", "last_success_timestamp_seconds", "errors_total")
+            figures = [registry.get_sample_value(f"raftfast_task_{name}", {"task": "task"}) for name in names]
+            assert figures == [times[3], times[1], 2]
     assert [type(each.exc_info[1]) for each in caplog.records if each.exc_info] == [ConnectionError, RuntimeError]
     caplog.clear()
 

@@ -33,10 +33,7 @@ def worker(
     concurrency: int,
     for_thread: Callable[[Any], object] | None,
 ) -> Callable[[_F], _F]:
-    """Returns the decorator that `SharedQueue.worker` describes. Raises ValueError.
-
-    With `for_thread`, the function runs in threads, and gets what `for_thread` makes of a job.
-    """
+    """Returns the decorator of `queues.worker_for`. Raises ValueError."""
     if type(concurrency) is not int or concurrency < 1:
         raise ValueError(f"concurrency must be a positive integer, not {concurrency!r}")
     in_thread = for_thread is not None

@@ -19,6 +19,8 @@ from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import Conflict, LeaseLost, NodeClosed, RaftError, Rejected
 from raftfast.version import since
 
+from . import job_loops
+from .background_work import BackgroundWork
 from .containers import TableAccess, Typed
 from .fifo import in_order
 from .locks import Held
@@ -34,9 +36,10 @@ from .tables import Write
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-__all__ = ["FailedJob", "Job", "SharedQueue", "ensure_finish", "give_back", "next_item"]
+__all__ = ["FailedJob", "Job", "SharedQueue", "ensure_finish", "give_back", "next_item", "worker_for"]
 
 T = TypeVar("T")
+_Ended = TypeVar("_Ended", bound=Awaitable[object])
 
 _CLOSING_TTL = 2.0
 """Seconds for which a job stays taken after its node has closed, so that a thread can end the step that it is in."""
@@ -71,8 +74,11 @@ class SharedQueue(Typed[T]):
     those that are delayed or pause. They leave out taken and failed jobs.
     """
 
-    def __init__(self, access: TableAccess, name: str, kind: TypeForm[T]) -> None:
+    def __init__(
+        self, access: TableAccess, name: str, kind: TypeForm[T], background: BackgroundWork | None = None
+    ) -> None:
         super().__init__(access, name, kind)
+        self._background = background or BackgroundWork()
         self._queue = name.partition(":")[2]
         known = access.tables.workers
         self._workers: Workers = known.get(self._queue) or known.setdefault(self._queue, Workers(access, self._queue))
@@ -135,6 +141,27 @@ class SharedQueue(Typed[T]):
         async with await self.claim(ttl, max_attempts=max_attempts, pause=pause, max_pause=max_pause) as job:
             yield job
 
+    def worker(
+        self,
+        *,
+        concurrency: int = 1,
+        ttl: Duration = 10.0,
+        max_attempts: int | None = None,
+        pause: Duration = PAUSE,
+        max_pause: Duration = MAX_PAUSE,
+    ) -> Callable[[Callable[[Job[T]], _Ended]], Callable[[Job[T]], _Ended]]:
+        """Makes the node call a function for each job that this process takes, while the node runs::
+
+            @mails.worker(concurrency=8, max_attempts=5)
+            async def send(job: raftfast.Job[Mail]) -> None: ...
+
+        The function is the body of `take`, which describes the other arguments. If it raises, the error is logged, and
+        the worker goes on. Up to `concurrency` jobs run at a time in this process.
+
+        If the node stops gracefully, it takes no more jobs, and gives the running ones `shutdown_timeout` seconds.
+        """
+        return worker_for(self, concurrency, ttl, max_attempts, pause, max_pause)
+
     async def claim(
         self,
         ttl: Duration,
@@ -144,11 +171,7 @@ class SharedQueue(Typed[T]):
         max_pause: Duration = MAX_PAUSE,
     ) -> Job[T]:
         """Waits for a job and takes it. The caller must call the job's `finish`, or use it with `async with`."""
-        if max_attempts is not None and not (type(max_attempts) is int and max_attempts > 0):
-            raise ValueError(f"max_attempts must be a positive integer or None, not {max_attempts!r}")
-        pause = checked_seconds("pause", pause, allow_zero=True)
-        max_pause = max(pause, checked_seconds("max_pause", max_pause, allow_zero=True))
-        policy = RetryPolicy(checked_seconds("ttl", ttl), max_attempts or 0, pause, max_pause)
+        policy = _checked_policy(ttl, max_attempts, pause, max_pause)
         while True:
             try:
                 offer, item = await self._next(policy)
@@ -242,6 +265,29 @@ class SharedQueue(Typed[T]):
 def _check_id(id: object) -> None:
     if type(id) is not int:
         raise TypeError(f"id must be the id of a job, not {type(id).__name__}")
+
+
+def _checked_policy(ttl: Duration, max_attempts: int | None, pause: Duration, max_pause: Duration) -> RetryPolicy:
+    if max_attempts is not None and not (type(max_attempts) is int and max_attempts > 0):
+        raise ValueError(f"max_attempts must be a positive integer or None, not {max_attempts!r}")
+    pause = checked_seconds("pause", pause, allow_zero=True)
+    max_pause = max(pause, checked_seconds("max_pause", max_pause, allow_zero=True))
+    return RetryPolicy(checked_seconds("ttl", ttl), max_attempts or 0, pause, max_pause)
+
+
+def worker_for(
+    queue: SharedQueue[T],
+    concurrency: int,
+    ttl: Duration,
+    max_attempts: int | None,
+    pause: Duration,
+    max_pause: Duration,
+    for_thread: Callable[[Job[T]], object] | None = None,
+) -> Callable[[Any], Any]:
+    """Does `worker`. With `for_thread`, the function runs in threads, and gets what `for_thread` makes of a job."""
+    _checked_policy(ttl, max_attempts, pause, max_pause)
+    claim = partial(queue.claim, ttl, max_attempts=max_attempts, pause=pause, max_pause=max_pause)
+    return job_loops.worker(queue._background, queue._queue, claim, concurrency, for_thread)
 
 
 class Job(Held, Generic[T]):

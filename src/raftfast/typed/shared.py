@@ -131,7 +131,7 @@ class Shared(Generic[S]):
 
         Each item goes to one worker, and to another one if that worker fails: see `SharedQueue.take`.
         """
-        return SharedQueue(self._machine.access(), f"queue:{name}", kind)
+        return SharedQueue(self._machine.access(), f"queue:{name}", kind, self._machine.background)
 
     def lock(self, name: str, ttl: Duration = 10.0) -> Lock:
         """Returns the lock `name`, which one task in the cluster can hold at a time::
