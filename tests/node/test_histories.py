@@ -143,7 +143,7 @@ async def test_worker_that_takes_over_shows_nothing_of_a_snapshot_of_another_his
         watching = asyncio.ensure_future(anext(changes))
 
         await s.members[0].abort()
-        shutil.rmtree(tmp_path / "server-1")  # without checks of the disk, its member does not write it again
+        (tmp_path / "server-1").rename(tmp_path / "gone")  # without checks of the disk, it is not written anew
         await s.members[1].abort()
         await until(lambda: worker.is_member)
         await restore_backup(s, s.members[0], tmp_path)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 import socket
 from pathlib import Path
 
@@ -91,15 +90,16 @@ async def test_folder_that_is_newer_than_the_client_is_restored(tmp_path: Path) 
 @pytest.mark.parametrize("has_more", [False, True], ids=["before it has caught up", "afterwards"])
 @on_a_loop
 async def test_worker_keeps_its_copy_if_it_starts_over_in_a_lost_folder(tmp_path: Path, has_more: bool) -> None:
-    async with site(tmp_path, settings={"node_timeout": 0.5, "replace_after": 1}, mode="auto") as s:
+    settings = {"node_timeout": 0.5, "replace_after": 1, "disk_reserve_bytes": 0}  # so no member writes its folder anew
+    async with site(tmp_path, settings=settings, mode="auto") as s:
         worker = await s.server(0)
         users = worker.dict("users", int)
         await users.set("ann", 1)
         await worker.state.add("a")
         changes = users.watch()
         assert (await anext(changes)).value == 1
+        (tmp_path / "server-0").rename(tmp_path / "gone")  # first, or the worker may take it
         await s.members[0].abort()
-        shutil.rmtree(tmp_path / "server-0")
         await until(lambda: worker.is_member)
         if has_more:
             await until(lambda: worker.ready)
