@@ -12,7 +12,7 @@ from node_cluster import CONFIG, error_of, until
 from raftfast import Lease, LeaseLost, Node, NodeClosed, State
 from raftfast.runtime.storage import Disk
 from raftfast.testing import Cluster
-from raftfast.typed import locks
+from raftfast.typed import leases
 from raftfast.typed.locks import Once
 
 
@@ -105,7 +105,7 @@ def test_lease_check_fails_at_once_after_the_machine_slept(run, tmp_path: Path) 
 
 
 def test_body_is_cancelled_as_soon_as_a_renewal_finds_the_lease_gone(run, tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr(locks, "_RENEWALS", 600)
+    monkeypatch.setattr(leases, "_RENEWALS", 600)
 
     async def main() -> None:
         async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:

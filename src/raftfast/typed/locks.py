@@ -1,14 +1,12 @@
 """Locks that one task in the cluster holds at a time, through a lease that renews itself.
 
 A lock is a table that serves as a queue. Each waiting task has an entry with a time to live, and the first entry holds
-the lock. Members count the time to live from when they *applied* the last renewal. The holder counts from when it
-*sent* the renewal, and subtracts a margin. It therefore stops before another task can get the lock.
+the lock.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -17,29 +15,16 @@ from functools import partial
 from itertools import islice
 from types import TracebackType
 from typing import Self
-from weakref import ref
 
 from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import LeaseLost, NodeClosed, RaftError
-from raftfast.runtime.background import Failures, until_done
-from raftfast.runtime.facts import NodeFacts
+from raftfast.runtime.background import until_done
 
 from .containers import TableAccess
+from .leases import Held
 from .queue_tables import JobTables
 
 __all__ = ["Held", "Lease", "Lock", "Once", "abandon", "acquire_patiently", "singleton"]
-
-_SAFE_PART = 0.9
-"""The part of the time to live that a holder relies on.
-
-The rest covers clock drift and the time that cancelling takes.
-"""
-
-_RENEWALS = 3
-"""Renewals per time to live."""
-
-_CHECKS = 30
-"""Checks per time to live whether a renewal is committed, while it is not answered."""
 
 _MAX_REMOVED = 500
 """Number of entries that one command removes from the queue of a lock."""
@@ -50,145 +35,6 @@ _MAX_LABELS = 1000
 """Number of finished works that the cluster remembers for each `singleton`."""
 
 
-class Held:
-    """Something that one task in the cluster holds for a time to live. This object renews it.
-
-    The base of `Lease` and of a queue's `Job`. Once nothing refers to the object, the renewals end.
-    """
-
-    def __init__(self, access: TableAccess, ttl: float) -> None:
-        self.token = 0
-        """Fencing token: greater than the tokens of all earlier holders.
-
-        Pass it to a database so that it can refuse late writes of a former holder.
-        """
-        self._access = access
-        self._ttl = ttl
-        self._pid = os.getpid()
-        self._until = 0.0
-        """When the safe part of the time to live ends, by the node's `lease_clock`. 0 if this is not held."""
-        self._renewing: asyncio.Handle | asyncio.Task[None] | None = None
-        self._body: asyncio.Timeout | None = None
-        self._failures: Failures | None = None
-
-    def check(self) -> None:
-        """Raises LeaseLost if another task may hold this by now. May be called from any thread."""
-        if not self._is_valid():
-            raise self._lost()
-
-    @property
-    def _is_inherited(self) -> bool:
-        """Whether this process is a forked child of the holder. It must neither rely on this nor end it."""
-        return self._pid != os.getpid()
-
-    def _is_valid(self) -> bool:
-        """Returns whether the time to live is certainly not over."""
-        return self._left() > 0
-
-    def _left(self) -> float:
-        """Returns the seconds for which the time to live is certainly not over."""
-        return 0.0 if self._is_inherited else self._until - self._access.running().lease_clock()
-
-    def _lost(self) -> LeaseLost:
-        raise NotImplementedError
-
-    async def _propose_renewal(self) -> bool:
-        """Restarts the time to live on all members. Returns False if another task may hold this."""
-        raise NotImplementedError
-
-    def _keep(self, sent: float) -> None:
-        """Begins to renew the time to live, which started no earlier than `sent`."""
-        self._stop_renewing()
-        facts = self._access.running()
-        self._until = sent + _SAFE_PART * self._ttl
-        self._renew_later(facts, self._ttl / _RENEWALS)
-
-    def _renew_later(self, facts: NodeFacts, pause: float) -> None:
-        # A timer, because most jobs end before the first renewal, and a task for each would cost more.
-        self._renewing = facts.loop.call_later(pause, _start_renewing, ref(self), facts)
-
-    def _stop_renewing(self) -> None:
-        if self._renewing is not None:
-            self._renewing.cancel()
-
-    async def renew(self) -> bool:
-        """Restarts the time to live. If another task may hold this, returns False and cancels the body at once."""
-        return not self._is_inherited and await self._renew_by(self._propose_renewal)
-
-    async def _renew_by(self, propose: Callable[[], Awaitable[bool]]) -> bool:
-        renewing = self._renewing
-        facts = self._access.running()
-        sent = facts.lease_clock()
-        is_held = await propose()
-        if self._until and renewing is self._renewing:
-            self._hold_until(sent + _SAFE_PART * self._ttl if is_held else 0.0, facts)
-        return is_held
-
-    async def _renew_despite_pause(self) -> bool:
-        """Proposes a renewal. While this member applies nothing, it counts once it is committed in an open session.
-
-        That is safe if the time to live has not ended by then. No leader can have proposed the expiry yet, so the
-        renewal comes first in the log, and makes any later expiry of the old revision void.
-        """
-        facts = self._access.running()
-        interval = min(self._ttl / _CHECKS, facts.config.heartbeat_interval)
-        renewal = asyncio.ensure_future(self._propose_renewal())
-        keys: set[bytes] = set()
-        try:
-            while not (await asyncio.wait([renewal], timeout=interval))[0]:
-                if keys and facts.will_apply(keys) and self._is_valid():
-                    return True
-                if not facts.is_paused:
-                    keys = set()
-                elif not keys:
-                    keys = facts.open_entries()  # the renewal is one of them
-            return renewal.result()
-        finally:
-            renewal.cancel()
-
-    def _hold_until(self, until: float, facts: NodeFacts) -> None:
-        """Sets the end of the safe time, at which the body is cancelled. With 0, it is cancelled at once."""
-        self._until = until
-        if self._body is not None and not self._body.expired():
-            self._body.reschedule(facts.loop.time() + (until - facts.lease_clock() if until else 0.0))
-
-    async def __aenter__(self) -> Self:
-        self._body = asyncio.timeout(self._left())
-        await self._body.__aenter__()
-        return self
-
-    async def _leave_body(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        """Raises LeaseLost if the body was cancelled because the time to live was over."""
-        body = self._body
-        self._body = None
-        try:
-            if body is not None:
-                await body.__aexit__(kind, error, trace)
-        except TimeoutError:
-            raise self._lost() from None
-
-
-def _start_renewing(weak: ref[Held], facts: NodeFacts) -> None:
-    """Renews something that is still held. The weak reference frees a lock if its caller gave up waiting."""
-    held = weak()
-    if held is not None and not facts.closing.done():
-        held._renewing = facts.loop.create_task(_renew(held, facts))
-
-
-async def _renew(held: Held, facts: NodeFacts) -> None:
-    pause = held._ttl / _RENEWALS
-    try:
-        if not await held._renew_by(held._renew_despite_pause):
-            return  # it expired: the body was cancelled, and `check` raises
-    except Exception as error:
-        held._failures = held._failures or Failures("renew a lock or a job", facts.log)
-        held._failures.note(error)
-        pause /= 10
-    held._renew_later(facts, pause)
-
-
 class Lease(Held):
     """A lock that this task holds. Renews itself until it is released or garbage collected.
 
@@ -197,6 +43,7 @@ class Lease(Held):
     """
 
     def __init__(self, access: TableAccess, name: str, ttl: float) -> None:
+        access.running()  # the first call of a forked child starts its node
         super().__init__(access, ttl)
         self._name = name
         self._key = ""
@@ -235,7 +82,7 @@ class Lease(Held):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            await self._leave_body(kind, error, trace)
+            self._exit_body(kind)
         finally:
             await self.release()
 

@@ -23,6 +23,7 @@ from .freeing import clear_in_steps
 from .pieces import PIECE_BYTES, PieceWriter
 from .state import State, command
 from .watchers import Listener, Watcher, Watchers
+from .young_leases import YoungLeases
 
 __all__ = ["Item", "Tables", "Write"]
 
@@ -286,6 +287,7 @@ class Tables(State):
 
     def begin(self, facts: NodeFacts) -> None:
         """Starts the clock and the deletion of expired keys, until the node closes."""
+        self.young_leases = YoungLeases(facts)
         began = facts.loop.time() - self.clock()
         self.clock = lambda: facts.loop.time() - began
         sweeping = sweep(

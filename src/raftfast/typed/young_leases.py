@@ -1,0 +1,43 @@
+"""One timer for all leases that have just begun. Most end early, and their own timers would be most of their cost."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from contextvars import Context
+from typing import Protocol
+
+from raftfast.runtime.facts import NodeFacts
+
+__all__ = ["YoungLeases"]
+
+
+class _Lease(Protocol):
+    def _set_timers(self, sent: float) -> None: ...
+
+
+class YoungLeases:
+    """The leases of one run of a node that have no timers yet. All get theirs when the first of them needs one."""
+
+    def __init__(self, facts: NodeFacts) -> None:
+        self.facts = facts
+        self.sent: dict[_Lease, float] = {}
+        """When each lease was asked for. A lease adds and removes itself."""
+        self.due = math.inf
+        """When the leases get their timers, by the node's `lease_clock`."""
+        self._timer: asyncio.Handle | None = None
+
+    def advance(self, due: float) -> None:
+        """Sets an earlier `due`."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self.due = due
+        # The timer serves all callers, so it must not pass the context variables of this one on.
+        self._timer = self.facts.loop.call_later(due - self.facts.lease_clock(), self._set_timers, context=Context())
+
+    def _set_timers(self) -> None:
+        leases = self.sent
+        self.sent = {}
+        self.due = math.inf
+        for lease, sent in leases.items():
+            lease._set_timers(sent)
