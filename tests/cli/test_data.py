@@ -271,3 +271,25 @@ def test_store_is_no_typed_state_and_its_client_port_still_gives_backups(make, c
         assert "has no shared dicts" in cli("delete", f"{HOST}:{store.bus_port}", "users", "ann", code=1)
         assert "not typed state" in cli("dump", f"{HOST}:{store.bus_port}", code=1)
         cli("backup", f"{HOST}:{store.port}", "--out", "by-client-port")
+
+
+def test_failed_jobs_are_shown_retried_and_deleted(node: blocking.Node[Stock], cli: Callable[..., str]) -> None:
+    jobs = node.queue("mail", str)
+    ids = [jobs.put(item, key=item) for item in "abcd"]
+    for _ in ids:
+        with pytest.raises(KeyError), jobs.take(max_attempts=1):
+            raise KeyError
+    again = jobs.put("b again", key="b")
+    shown = json.loads(cli("dump"))["queues"]["mail"]
+    assert shown["failed"][0] == {"id": ids[0], "item": "a", "key": "a", "attempts": 1, "error": "KeyError"}
+    assert shown["waiting"] == [{"id": again, "item": "b again", "key": "b"}]
+
+    assert cli("jobs", "delete", "mail", str(ids[0])) == "deleted 1\n"
+    assert f"has no failed job {ids[0]}" in cli("jobs", "retry", "mail", str(ids[0]), code=1)
+    assert f"has no failed job {again}" in cli("jobs", "delete", "mail", str(again), code=1)
+    assert "name the id of a job, or all" in cli("jobs", "retry", "mail", "some", code=2)
+    assert cli("jobs", "retry", "mail", str(ids[3])) == "retried 1\n"
+    refusal = cli("jobs", "retry", "mail", "all", code=1)
+    assert f"job {again} has the same key and waits or runs (retried 1, left 1)" in refusal
+    assert cli("jobs", "delete", "mail", "all") == "deleted 1\n"
+    assert (list(jobs), jobs.failed()) == (["b again", "d", "c"], [])

@@ -31,6 +31,7 @@ _COMMANDS = (
     "get",
     "govern",
     "inspect",
+    "jobs",
     "recover",
     "restore",
     "secret",

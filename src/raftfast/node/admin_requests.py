@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from itertools import islice
 from typing import Any, Protocol
 
 from raftfast.core.replication.links import TOOLS
@@ -16,6 +17,7 @@ from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import is_ready
 from raftfast.typed.containers import TableAccess
 from raftfast.typed.program_names import Programs
+from raftfast.typed.queue_moves import names_of
 from raftfast.typed.shared import Machine
 from raftfast.version import VERSION
 
@@ -96,6 +98,10 @@ class AdminRequests:
                 found = await self._get(question["dict"], question["key"])
             case "write":
                 found = await self._write(*(question[name] for name in ("dict", "key", "text", "ttl", "if_rev")))
+            case "failed":
+                found = await self._failed(question["queue"], question["limit"])
+            case "retry" | "discard" as ask:
+                found = await self._end_failure(question["queue"], question["id"], retries=ask == "retry")
             case "backup":
                 found = await self._begin_backup(link)
             case "piece":
@@ -143,6 +149,28 @@ class AdminRequests:
         if conflict is not None:
             raise Conflict(f"the key has the revision {rev}, not {if_rev}")
         return rev
+
+    # ------------------------------------------------------------------ failed jobs
+
+    async def _failed(self, queue: str, limit: int) -> list[int]:
+        """Returns the ids of the earliest failed jobs of a queue."""
+        access = self._access()
+        await access.barrier()
+        return [int(key) for key in islice(access.tables.table(names_of(queue).failed), limit)]
+
+    async def _end_failure(self, queue: str, id: int, *, retries: bool) -> bool | int:
+        """Retries or deletes a failed job. Answers as `JobTables.retry_job` does."""
+        access = self._access()
+        await access.barrier()
+        tables = access.tables
+        if str(id) not in tables.table(names_of(queue).failed):  # as always below level 3, which lacks the commands
+            return False
+        try:
+            return await (tables.retry_job if retries else tables.delete_job)(queue, str(id))
+        except RaftError as error:
+            if error.may_take_effect:
+                raise Rejected(f"the change may still take effect: {error}") from error
+            raise
 
     # ------------------------------------------------------------------ backups
 

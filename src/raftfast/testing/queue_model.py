@@ -160,7 +160,7 @@ class Model:
         if verb in ("write", "write_all"):
             self._write(args[0] if verb == "write_all" else [args], tables)
         elif verb == "write_with_jobs":
-            self._commit(index, *args[2:], json.loads(answer or "null")[2], tables, is_valid=is_valid)
+            self._commit(index, args[2], args[3], json.loads(answer or "null")[2], tables, is_valid=is_valid)
         elif args and isinstance(args[0], str) and (name := args[0].removeprefix("queue:")) in self.queues:
             wanted = self._run(verb, index, name, tables, args[1:])
             got = json.loads(answer or "null")

@@ -1,0 +1,78 @@
+"""`raftfast jobs retry` and `jobs delete`: decide what becomes of the failed jobs of a queue."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import click
+
+from raftfast.node.access import Access
+
+from .bus import RequestRefused, Unanswered, access_options, at_most_one, open_bus
+
+__all__ = ["command"]
+
+_MAX_JOBS = 100_000
+"""Number of jobs that `all` stands for. Their ids must fit into one message."""
+
+
+@click.group("jobs")
+def command() -> None:
+    """Retry or delete the failed jobs of a queue.
+
+    `raftfast dump` shows them, with their ids and errors.
+    """
+
+
+def _arguments(function: Callable[..., int]) -> Callable[..., int]:
+    function = click.argument("which", metavar="ID|all")(access_options(function))
+    function = click.argument("queue")(function)
+    return click.argument("address", metavar="[HOST:PORT]", nargs=-1, callback=at_most_one)(function)
+
+
+@command.command("retry")
+@_arguments
+def _retry(address: str | None, queue: str, which: str, access: Access) -> int:
+    """Append failed jobs to their queue, with all attempts ahead.
+
+    The exit code is 1 if the job is not a failed one, or if a job with the same key waits or runs.
+    """
+    return _change(address, queue, which, access, "retry", "retried")
+
+
+@command.command("delete")
+@_arguments
+def _delete(address: str | None, queue: str, which: str, access: Access) -> int:
+    """Delete failed jobs.
+
+    The exit code is 1 if the job is not a failed one.
+    """
+    return _change(address, queue, which, access, "discard", "deleted")
+
+
+def _change(address: str | None, queue: str, which: str, access: Access, ask: str, done: str) -> int:
+    if which != "all" and not (which.isascii() and which.isdigit() and len(which) <= 20):
+        raise click.UsageError(f"name the id of a job, or all, not {which!r}")
+    count = 0
+    refusals = []
+    with open_bus(access) as bus:
+        address = bus.choose(address)
+        failed = bus.run(bus.ask(address, "failed", queue=queue, limit=_MAX_JOBS if which == "all" else 0))
+        for id in failed if which == "all" else [int(which)]:
+            try:
+                answer = bus.run(bus.ask(address, ask, queue=queue, id=id))
+            except RequestRefused as refusal:
+                raise click.ClickException(f"{refusal} (job {id}; {count} were {done} before)") from None
+            except Unanswered:
+                why = f"no answer came, so job {id} may or may not be {done}"
+                raise click.ClickException(f"{address}: {why} ({count} were before)") from None
+            if isinstance(answer, bool):
+                count += answer
+            else:
+                refusals.append(f"job {id} stays failed, because job {answer} has the same key and waits or runs")
+    if refusals:
+        raise click.ClickException(f"{refusals[0]} ({done} {count}, left {len(refusals)})")
+    if which != "all" and not count:
+        raise click.ClickException(f"the queue {queue!r} has no failed job {which}")
+    click.echo(f"{done} {count}")
+    return 0
