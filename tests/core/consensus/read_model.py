@@ -215,11 +215,15 @@ def _position(node: Node) -> tuple[int, int]:
     return (node.log[-1].term if node.log else 0), len(node.log)
 
 
+_LARGE = (Bounds(5, 5, 2, 0), Bounds(4, 3, 2, 1), Bounds(4, 4, 2, 1), Bounds(3, 3, 4, 1), Bounds(3, 3, 3, 3))
+"""The first one has no answers without a round, unless the rule `majority` is taken out."""
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description="Searches a model of Raft for a stale read.")
     parser.add_argument("--without", choices=RULES, default="", help="take this rule out")
     without = parser.parse_args().without
-    for bounds in (Bounds(3, 3, 4, 1), Bounds(3, 3, 3, 3), Bounds(4, 3, 2, 3), Bounds(4, 4, 2, 2), Bounds(4, 3, 3, 1)):
+    for bounds in _LARGE:
         model = Model(bounds, without)
         steps = model.search()
         print(
