@@ -96,13 +96,13 @@ class SharedQueue(Typed[T]):
         delay = checked_seconds("delay", delay, allow_zero=True)
         if key is None and not delay:
             return await self._tables.push(self._name, text)
-        level = self._access.running().member.next_level
+        level = self._access.running().next_level
         if key is not None:
             checked_key(key)
             require_handles(level, "key=")
         if level >= since.JOB_HANDLES:
             return await self._tables.put_job(self._queue, text, delay, key)
-        if level < 3:
+        if level < since.JOB_ATTEMPTS:
             raise Rejected("delay= needs level 3, which the cluster reaches once all members run raftfast 0.3")
         await self._tables.push_later(self._queue, text, delay)
         return 0
@@ -113,7 +113,7 @@ class SharedQueue(Typed[T]):
         Returns False if a worker has the job, or if it is done or has failed.
         """
         _check_id(id)
-        require_handles(self._access.running().member.next_level, "cancel")
+        require_handles(self._access.running().next_level, "cancel")
         return await self._tables.cancel_job(self._queue, str(id))
 
     @asynccontextmanager
@@ -235,9 +235,9 @@ class SharedQueue(Typed[T]):
     async def _may_have_failed(self, id: int) -> bool:
         """Returns False below level 3, where no job fails and other members lack the commands."""
         _check_id(id)
-        if self._tables.level() < 3:
+        if self._tables.level() < since.JOB_ATTEMPTS:
             await self._access.barrier()
-        return self._tables.level() >= 3
+        return self._tables.level() >= since.JOB_ATTEMPTS
 
     # ------------------------------------------------------------------ local
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, overload
 from raftfast.config import Config
 from raftfast.durations import Duration
 from raftfast.errors import CommandFailed, ConfigError, Rejected
-from raftfast.runtime.engine import Engine
+from raftfast.runtime.facts import NodeFacts
 from raftfast.statemachine import StateMachine
 
 from . import stale
@@ -58,8 +58,8 @@ class NodeCalls(NamedTuple):
     propose_many: Callable[[list[bytes]], Awaitable[list[bytes | CommandFailed | None]]]
     """Proposes commands in order. A failed one has its error in the place of its answer."""
     barrier: Callable[[], Awaitable[None]]
-    running: Callable[[], Engine]
-    """Returns the node's engine. Raises NodeClosed if the node is not running."""
+    running: Callable[[], NodeFacts]
+    """Returns the node's facts. Raises NodeClosed if the node is not running."""
 
 
 class Shared(Generic[S]):
@@ -291,13 +291,13 @@ class Machine:
         await self._node.barrier()
         return spec.encode(args, kwargs) if self._versions is None else await self._versions.encode(spec, args, kwargs)
 
-    def begin(self, engine: Engine) -> None:
+    def begin(self, facts: NodeFacts) -> None:
         """Starts expiry and version checks, once the node runs."""
         if self._router is None:
             return
-        self._router.tables.begin(engine)
+        self._router.tables.begin(facts)
         if self._router.own is not None and self._router.own._inner.plan.commands:
-            self._versions = Versions(self._router.tables, engine, self._router.own)
+            self._versions = Versions(self._router.tables, facts, self._router.own)
 
     async def hand_back_jobs(self) -> None:
         """Gives up the jobs that workers of this process hold. Call it before the node closes."""
