@@ -20,6 +20,7 @@ BREACHES = {
     "Layers of the applications": ("valkey/store/sets.py", "from raftfast.valkey.server import users"),
     "No import cycles": ("cli/text.py", "from . import serve"),
     "Network and storage know neither Raft nor each other": ("runtime/storage/disk.py", "import raftfast.runtime.net"),
+    "Typed state knows only the facts of a node": ("typed/sizes.py", "import raftfast.runtime.engine"),
     "The core and the driver do no I/O": ("core/phase.py", "def now():\n    import time"),
     "Only the package hot chooses a twin": ("node/node.py", "from raftfast.hot.log_py import RaftLog"),
     "The library needs only the standard library": ("node/node.py", "import click"),

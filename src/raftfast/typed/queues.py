@@ -102,7 +102,7 @@ class SharedQueue(Typed[T]):
             require_handles(level, "key=")
         if level >= since.JOB_HANDLES:
             return await self._tables.put_job(self._queue, text, delay, key)
-        if level < since.JOB_ATTEMPTS:
+        if level < since.DELAYED_JOBS:
             raise Rejected("delay= needs level 3, which the cluster reaches once all members run raftfast 0.3")
         await self._tables.push_later(self._queue, text, delay)
         return 0
