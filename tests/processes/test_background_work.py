@@ -181,38 +181,44 @@ def test_tasks_and_jobs_go_on_while_leaders_are_killed_and_workers_are_reloaded(
 
 
 FORKING = """
-import os, sys, threading
-from raftfast import blocking
+import os, threading
+from raftfast import Config, blocking
 
-node = blocking.Node("data", mode="auto")
-jobs = node.queue("jobs", int)
+node = blocking.Node("data", mode="auto", config=Config(shutdown_timeout=0))
+jobs = node.queue("jobs", str)
 pids = node.dict("pids", int)
 
-@jobs.worker()
+@jobs.worker(ttl=1000)
 def work(job):
-    pids.set(str(job.item), os.getpid())
+    pids.set(job.item, os.getpid())
+    threading.Event().wait()  # so each process takes one job at most
 
-def has_worker():
-    return any(thread.name == "raftfast-work" for thread in threading.enumerate())
-
-def in_child(starts):
+def in_child(work):
     if os.fork() == 0:
-        if starts:
-            node.start()
-        while not (has_worker() or (len(pids) > 20 and not starts)):
-            jobs.put(len(pids))
-        print(starts, has_worker(), flush=True)
+        work()
         node.close()
         os._exit(0)
     os.wait()
 
+def only_calls():
+    jobs.put("child")
+    for _ in range(5):
+        pids.set("step", 0)
+    print(pids.get("child"), flush=True)
+
+def starts():
+    node.start()
+    print(node.wait_for(lambda: "child" in pids and pids["child"]) == os.getpid(), flush=True)
+
 with node:
-    in_child(False)
-    in_child(True)
+    jobs.put("parent")
+    node.wait_for(lambda: "parent" in pids)
+    in_child(only_calls)
+    in_child(starts)
 """
 
 
 def test_forked_child_does_background_work_only_if_it_starts_the_node(tmp_path: Path) -> None:
     command = [sys.executable, "-c", FORKING]
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE, check=False)
-    assert (ended.stdout, ended.returncode) == ("False False\nTrue True\n", 0), ended.stderr
+    assert (ended.stdout, ended.returncode) == ("None\nTrue\n", 0), ended.stderr

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -105,6 +106,23 @@ async def test_worker_goes_on_after_it_has_lost_a_job(tmp_path: Path, caplog: py
         await jobs.put(1)
         await until(lambda: attempts == [1, 2])
     assert "has lost job" in caplog.text
+
+
+@on_a_loop
+async def test_worker_goes_on_after_a_timeout_that_leaves_its_cancellation_counted(tmp_path: Path) -> None:
+    async with Node(tmp_path) as node:
+        jobs = node.queue("jobs", int)
+        done = []
+
+        @jobs.worker()
+        async def work(job: Job[int]) -> None:
+            asyncio.current_task().cancel()
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(PATIENCE)
+            done.append(job.item)
+
+        await asyncio.gather(jobs.put(1), jobs.put(2))
+        await until(lambda: done == [1, 2])
 
 
 def test_wrong_arguments_are_refused_at_once(tmp_path: Path) -> None:

@@ -82,7 +82,7 @@ class Runner:
     async def _repeat(self, facts: NodeFacts) -> None:
         failures = Failures(f"run {self.work.title}", facts.log)
         try:
-            while not (self._is_stopping or facts.closing.done() or self.task.cancelling()):
+            while not (self._is_stopping or facts.closing.done()):
                 try:
                     await self.work.step(self)
                     failures.clear()
@@ -107,12 +107,13 @@ class Runner:
         if self.work.in_thread:
             error = await asyncio.wrap_future(self._call_in_thread(args))
         else:
+            cancellations = self.task.cancelling()  # some libraries leave a timeout of an earlier call counted
             try:
                 await self.work.function(*args)
             except (Exception, SystemExit) as raised:
                 error = raised
             except asyncio.CancelledError as raised:
-                if self.task.cancelling():
+                if self.task.cancelling() > cancellations:
                     raise
                 error = raised  # the function has awaited something that was cancelled
         if error is None or isinstance(error, Exception):

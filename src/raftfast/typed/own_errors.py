@@ -121,7 +121,7 @@ def _family(kind: type[Exception]) -> Iterator[type[Exception]]:
 
 
 @functools.cache
-def _forms_of(kind: type[Exception]) -> dict[str, Form]:
+def _forms_of(kind: Any) -> dict[str, Form]:
     """Returns the forms for the values of an exception, by the names that have hints in the class or its `__init__`."""
     forms = {_PLAIN: form_of(Any)}
     for owner in (kind.__init__, kind):
