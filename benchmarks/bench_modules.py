@@ -14,6 +14,7 @@ import pytest
 
 from cases import THOUSAND_NODES, VERBS, append_entries, plain_nodes
 from raftfast.typed.encoding import Form
+from raftfast.typed.expiry import Lifetimes
 
 pytestmark = pytest.mark.benchmark(max_time=0.5)
 
@@ -58,6 +59,33 @@ def test_values(benchmark: Any, verb: str, name: str) -> None:
     benchmark.name = name
     result = benchmark(calls[verb], Form(hint).write(users).encode() if verb == "read" else users)
     assert (calls["read"](result) if verb == "write" else result) == users
+
+
+@pytest.mark.parametrize("verb", ["write", "restore"])
+@pytest.mark.parametrize(("name", "ttl"), [("Ann", 0.0), ("Zoë 安", 60.0)], ids=["plain", "ttl"])
+@pytest.mark.parametrize("twin", ["compiled", "pure"])
+def test_snapshot(benchmark: Any, verb: str, name: str, ttl: float, twin: str) -> None:
+    typed, codec = (
+        importlib.import_module(f"raftfast.hot.{module}_{'c' if twin == 'compiled' else 'py'}")
+        for module in ("typed", "codec")
+    )
+    seconds = Form(float, twin=codec).codec
+    decode = Form(list[tuple[str, str, int, str, float]], twin=codec).decode
+    record = Form(User).write(User(name, "ann0000001@example.org", 30, 0.5, True))
+    table = {f"user:{n:07}": typed.Item(n, record, ttl) for n in range(10_000)}
+
+    def write() -> bytes:
+        return typed.item_lines("dict:users", table.items(), seconds, 1 << 30)
+
+    def restore(lines: bytes) -> Any:
+        rows = typed.TableSet(Lifetimes(0.0), {}, dict)
+        rows.load(lines, decode, 0.0)
+        return rows.tables["dict:users"]
+
+    benchmark.group = f"{verb} a snapshot: 10,000 keys{', ttl, UTF-8' if ttl else ''}"
+    benchmark.name = twin
+    result = benchmark(write) if verb == "write" else benchmark(restore, write()[:-1])
+    assert (restore(result[:-1]) if verb == "write" else result).keys() == table.keys()
 
 
 @pytest.mark.parametrize("group", [DECODE, ENCODE])

@@ -1,11 +1,15 @@
-"""One process of the service that `services.py` measures. It runs the requests that come through a pipe."""
+"""One process of the service of `services.py` and `responses.py`. It runs the requests that come through a pipe."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import itertools
 import json
 import logging
 import resource
+import socket
+import statistics
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -20,6 +24,9 @@ Call = Callable[[str, "User"], Awaitable[object]]
 
 BATCH = 10_000
 """Records in one call that fills a state."""
+
+QUIET_SECONDS = 0.06
+"""A pause after which the nodes have sent all that the last call has caused."""
 
 
 @dataclass
@@ -83,8 +90,13 @@ class Process:
     # ------------------------------------------------------------------ the systems
 
     async def _start_node(self, **machine: Any) -> None:
-        self.node = raftfast.Node(self.folder, peers=self.peers, listen=self.address, secret=SECRET, **machine)
+        self.node = self._new_node(**machine)
         await self.node.start()
+
+    def _new_node(self, **machine: Any) -> Any:
+        """Returns a member, or a client if the process has no address."""
+        place = {"directory": self.folder, "listen": self.address} if self.address else {"mode": "client"}
+        return raftfast.Node(peers=self.peers, secret=SECRET, **place, **machine)
 
     async def start_raw(self) -> None:
         await self._start_node(state_machine=Machine())
@@ -96,6 +108,7 @@ class Process:
         await self._start_node(state=Service())
         node = self.node
         users = node.dict("users", User)
+        hits = node.dict("hits", int)
         jobs = node.queue("jobs", User)
 
         async def job(key: str, record: User) -> None:
@@ -111,6 +124,7 @@ class Process:
             "counter": lambda key, record: node.state.add(1),
             "command": node.state.put,
             "set": users.set,
+            "add": lambda key, record: hits.add(key, 1, ttl=60),
             "get": lambda key, record: users.get(key),
             "job": job,
             "own lock": lambda key, record: lock(key),
@@ -169,11 +183,11 @@ class Process:
 
     # ------------------------------------------------------------------ rates
 
-    async def rate(self, name: str, callers: int, seconds: float) -> float:
+    async def rate(self, name: str, callers: int, seconds: float, first: int = 0) -> float:
         """Returns the calls per second of callers that each wait for an answer before their next call."""
         call = self.calls[name]
         clock = time.perf_counter
-        records = [user(number) for number in range(callers)]
+        records = [user(number) for number in range(first, first + callers)]
         began = clock()
 
         async def caller(key: str, record: User) -> int:
@@ -186,7 +200,108 @@ class Process:
         counts = await asyncio.gather(*[caller(*each) for each in records])
         return sum(counts) / (clock() - began)
 
+    # ------------------------------------------------------------------ single calls
+
+    async def duration(self, name: str, seconds: float) -> float:
+        """Makes one call after the other. Returns the median of their seconds."""
+        call = self.calls[name]
+        key, record = user(0)
+        times = [time.perf_counter()]
+        while times[-1] <= times[0] + seconds:
+            await call(key, record)
+            times.append(time.perf_counter())
+        return statistics.median(end - start for start, end in itertools.pairwise(times))
+
+    async def write_surely(self) -> None:
+        """Repeats a write until it succeeds."""
+        while True:
+            with contextlib.suppress(raftfast.RaftError):
+                await self.calls["set"](*user(0))
+                return
+
+    async def announce(self, way: str) -> float:
+        """Changes a key, puts a job, or frees a lock, once another process waits. Returns when it began to do so."""
+        async with self.node.lock("news") if way == "lock" else contextlib.nullcontext():
+            await asyncio.sleep(QUIET_SECONDS)
+            began = time.monotonic()
+            if way == "change":
+                await self.node.dict("news", float).set("news", began)
+            elif way == "job":
+                await self.node.queue("news", float).put(began)
+        return began
+
+    async def notice(self, way: str) -> float:
+        """Waits for what `announce` does, and returns when it has seen that."""
+        began = time.monotonic()
+        await asyncio.sleep(QUIET_SECONDS / 3)  # so that the other process has the lock
+        if way == "change":
+            await anext(change async for change in self.node.dict("news", float).watch() if change.value > began)
+            return time.monotonic()
+        async with self.node.lock("news") if way == "lock" else self.node.queue("news", float).take():
+            return time.monotonic()
+
+    async def entries_per_job(self, workers: int, count: int) -> float:
+        """Returns the log entries for a job while many clients wait for one. Each worker has a client of its own."""
+        done = asyncio.Semaphore(0)
+
+        async def work(client: Any) -> None:
+            while True:
+                async with client.queue("rare", int).take():
+                    pass
+                done.release()
+
+        async def put_jobs(count: int) -> int:
+            for number in range(count):
+                await self.node.queue("rare", int).put(number)
+                await done.acquire()
+                await asyncio.sleep(QUIET_SECONDS)
+            await self.node.barrier()
+            return self.node.status().commit_index
+
+        async with contextlib.AsyncExitStack() as stack:
+            for _ in range(workers):
+                client = await stack.enter_async_context(self._new_node(state=Service()))
+                stack.callback(asyncio.create_task(work(client)).cancel)
+            before = await put_jobs(2)
+            return (await put_jobs(count) - before) / count
+
+    async def serve_web(self) -> int:
+        """Starts a FastAPI application whose paths are the names of calls. Returns its port."""
+        import fastapi
+        import uvicorn
+
+        app = fastapi.FastAPI()
+        key, record = user(0)
+
+        @app.get("/{name}")
+        async def endpoint(name: str) -> None:
+            await self.calls[name](key, record)
+
+        await self.calls["set"](key, record)
+        listener = socket.create_server((HOST, 0))
+        server = uvicorn.Server(uvicorn.Config(app, log_level="error", lifespan="off"))
+        self.tasks.append(asyncio.create_task(server.serve([listener])))
+        return listener.getsockname()[1]
+
     # ------------------------------------------------------------------ large states
+
+    async def overwrite(self, callers: int, records: int) -> None:
+        """Starts callers that set the keys of the dict in a scattered order, until `end_tasks`."""
+        numbers = itertools.count(0, 7919)
+
+        async def caller() -> None:
+            while True:
+                with contextlib.suppress(raftfast.RaftError):
+                    await self.calls["set"](*user(next(numbers) % records))
+
+        self.tasks += [asyncio.create_task(caller()) for _ in range(callers)]
+
+    async def end_tasks(self) -> None:
+        while self.tasks:
+            self.tasks.pop().cancel()
+
+    async def processor_seconds(self) -> float:
+        return time.process_time()
 
     async def count(self) -> int:
         """Returns the number of records, once this member has caught up."""
@@ -195,7 +310,7 @@ class Process:
 
     async def observe(self, name: str) -> None:
         """Starts to time the event loop, and to write a record every 10 ms."""
-        self.tasks = [asyncio.create_task(self._time_loop()), asyncio.create_task(self._keep_writing(name))]
+        self.tasks += [asyncio.create_task(self._time_loop()), asyncio.create_task(self._keep_writing(name))]
 
     async def _time_loop(self) -> None:
         while True:

@@ -16,12 +16,14 @@ import importlib.util
 import multiprocessing
 import resource
 import statistics
+import sys
 import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Self
+from unittest import mock
 
 import service_process
 from clients import valkey
@@ -38,6 +40,7 @@ ROWS = {
     ("typed", "counter"): "the counter of the README",
     ("typed", "command"): "a command that stores a record",
     ("typed", "set"): "`dict.set`",
+    ("typed", "add"): "`dict.add` with a `ttl`",
     ("typed", "get"): "`await dict.get`",
     ("typed", "job"): "a job: put, take and confirm",
     ("typed", "own lock"): "a lock for each caller",
@@ -55,10 +58,11 @@ Rates = dict[tuple[str, str, int], float]
 
 
 class Group(contextlib.ExitStack):
-    """The processes of one system."""
+    """The processes of one system. They import raftfast from the folder `build`, if there is one."""
 
-    def __init__(self, system: str) -> None:
+    def __init__(self, system: str, build: Path | None = None) -> None:
         super().__init__()
+        self._path = sys.path if build is None else [str(build.resolve()), *sys.path]
         self._system = system
         self._addresses = [f"{HOST}:{port}" for port in unused_ports(4)]
         self._running: dict[int, tuple[Any, Any]] = {}
@@ -76,15 +80,27 @@ class Group(contextlib.ExitStack):
 
     def start(self, numbers: list[int], *arguments: object) -> None:
         """Starts processes, and waits until they are ready."""
-        context = multiprocessing.get_context("spawn")
         for number in numbers:
-            ours, theirs = context.Pipe()
-            place = (str(self._folder / str(number)), self._addresses[number], self._addresses[: max(number + 1, 3)])
-            process = context.Process(target=service_process.main, args=(theirs, *place))
-            process.start()
-            theirs.close()
-            self._running[number] = (process, ours)
+            self._spawn(number, self._addresses[number], self._addresses[: max(number + 1, 3)])
         self.ask_all(numbers, f"start_{self._system}", *arguments)
+
+    def start_clients(self, members: dict[int, int]) -> None:
+        """Starts clients, and waits until they are ready. `members` has the member of each."""
+        for number, member in members.items():
+            self._spawn(number, "", [self._addresses[member]])
+        self.ask_all(members, "start_typed")
+
+    def _spawn(self, number: int, address: str, peers: list[str]) -> None:
+        context = multiprocessing.get_context("spawn")
+        ours, theirs = context.Pipe()
+        process = context.Process(target=service_process.main, args=(theirs, str(self.folder(number)), address, peers))
+        with mock.patch.object(sys, "path", self._path):  # the child takes it over
+            process.start()
+        theirs.close()
+        self._running[number] = (process, ours)
+
+    def folder(self, number: int) -> Path:
+        return self._folder / str(number)
 
     def kill(self, number: int) -> None:
         process, pipe = self._running.pop(number)
@@ -94,11 +110,15 @@ class Group(contextlib.ExitStack):
 
     def ask_all(self, numbers: Iterable[int], *request: object) -> list[Any]:
         """Sends a request to several processes at once, and returns their answers."""
-        pipes = [self._running[number][1] for number in numbers]
-        for pipe in pipes:
+        return self.ask_each(dict.fromkeys(numbers, request))
+
+    def ask_each(self, requests: dict[int, tuple[object, ...]]) -> list[Any]:
+        """Sends each of several processes its own request, and returns their answers."""
+        pipes = [self._running[number][1] for number in requests]
+        for pipe, request in zip(pipes, requests.values(), strict=True):
             pipe.send(request)
         if not all(pipe.poll(PATIENCE) for pipe in pipes):
-            raise TimeoutError(f"no answer to {request}")
+            raise TimeoutError(f"no answer to {requests}")
         return [pipe.recv() for pipe in pipes]
 
     def ask(self, number: int, *request: object) -> Any:
@@ -166,7 +186,7 @@ def threads_table(rounds: int, count: int = 200, callers: int = 8) -> Iterator[l
 
 
 def measure_large(call: str, records: int) -> dict[str, str]:
-    """Fills a state, compacts, restarts a follower and adds a member. Each of the first three writes all the time."""
+    """Fills a state, compacts and adds a member. Each of the first three writes all the time."""
     first_three = range(3)
     with Group("typed") as group:
         term = group.ask(0, "take_worst").term
@@ -178,18 +198,11 @@ def measure_large(call: str, records: int) -> dict[str, str]:
         group.ask(group.leader(), "compact")
         later: list[Worst] = group.ask_all(first_three, "take_worst")
 
-        def catch_up(number: int) -> float:
-            began = time.perf_counter()
-            group.start([number])
-            if group.ask(number, "count") != records:
-                raise RuntimeError("a member has caught up, but has another number of records")
-            return time.perf_counter() - began
-
-        follower = (group.leader() + 1) % 3
-        group.kill(follower)
-        restart_seconds = catch_up(follower)
-        group.ask(follower, "observe", call)
-        join_seconds = catch_up(3)
+        began = time.perf_counter()
+        group.start([3])
+        if group.ask(3, "count") != records:
+            raise RuntimeError("the new member has caught up, but has another number of records")
+        join_seconds = time.perf_counter() - began
         later += group.ask_all(range(4), "take_worst")
     seen = filling + later
     return {
@@ -200,7 +213,6 @@ def measure_large(call: str, records: int) -> dict[str, str]:
         "longest call": f"{max(each.call for each in seen):.1f} s",
         "peak memory of a process": f"{max(each.peak_mb for each in seen):,.0f} MB",
         "filling": f"{fill_seconds:.1f} s",
-        "restart": f"{restart_seconds:.1f} s",
         "a new member joins": f"{join_seconds:.1f} s",
     }
 
