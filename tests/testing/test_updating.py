@@ -100,19 +100,23 @@ def test_models_unions_and_recursive_records_can_be_updated(raft_sim) -> None:
         raft_sim(3, state=third, updated_from=second, faults=CALM).run()
 
 
-def flags_of(part: Any, *more: Any) -> Any:
+def flags_of(part: Any, *more: Any, raises: Any = ()) -> Any:
     flag = make_dataclass("Flag", [("part", part), *more])
 
     def put(self: Any, name: str, part: Any) -> Any:
+        if len(name) % 2:
+            raise KeyError(name)
         self.flags[name] = flag(part)
         return self.flags[name]
 
     put.__annotations__.update({"part": part, "return": flag})
-    return type("Flags", (State,), {"__annotations__": {"flags": dict[str, flag]}, "put": raftfast.command(put)})
+    return type(
+        "Flags", (State,), {"__annotations__": {"flags": dict[str, flag]}, "put": raftfast.command(raises=raises)(put)}
+    )
 
 
 FIRST_FLAGS = flags_of(str | list[int | None])
-SECOND_FLAGS = flags_of(str | list[int | bytes | None], ("owner", str, field(default="")))
+SECOND_FLAGS = flags_of(str | list[int | bytes | None], ("owner", str, field(default="")), raises=KeyError)
 
 
 def first_flags() -> State:
@@ -124,5 +128,5 @@ def second_flags() -> State:
 
 
 @pytest.mark.raft_seeds(1)
-def test_update_may_grow_a_union_and_a_record_that_a_command_returns(raft_sim) -> None:
+def test_update_may_grow_a_union_and_a_returned_record_and_declare_an_error(raft_sim) -> None:
     raft_sim(3, state=second_flags, updated_from=first_flags).run()

@@ -13,7 +13,8 @@ from itertools import chain
 
 from raftfast.errors import InvariantViolation, RaftError, SnapshotError
 from raftfast.statemachine import LeveledMachine, LiveSnapshot, Replacement, StateMachine, prepare_restore
-from raftfast.typed.router import Router
+from raftfast.typed.own_errors import MARK
+from raftfast.typed.router import Router, state_command
 from raftfast.typed.state import State
 
 from .states import MachineFault, excerpt
@@ -116,6 +117,9 @@ class WatchedMachine(LeveledMachine):
         state = self.inner.own if isinstance(self.inner, Router) else self.inner
         if isinstance(state, State) and state._inner.mistakes:
             raise MachineFault("\n".join(state._inner.mistakes.values()))
+        if isinstance(state, State) and answer and answer[:1] == MARK and (verb := state_command(inner)):
+            # The same as without `raises=`, so that an update may add it.
+            answer = repr(getattr(type(state), verb).errors.error_in(answer)).encode()
         if answer is None:
             result = b"%d" % index
         elif type(answer) is bytes:

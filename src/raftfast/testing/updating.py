@@ -9,6 +9,7 @@ from random import Random
 from typing import TYPE_CHECKING, cast
 
 from raftfast.typed.encoding import Form, form_of, packed
+from raftfast.typed.own_errors import MARK
 from raftfast.typed.program import Changed, Program, is_same, with_recorded_defaults
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router, state_command
 from raftfast.typed.state import State
@@ -110,6 +111,8 @@ class _Comparable(Router):
         forms = self._results.get(state_command(command) or "")
         agreed = self._forms.agreed
         if answer is None or forms is None or not (agreed is None or is_same(agreed, self._old_program)):
+            return answer
+        if answer.startswith(MARK):
             return answer
         return packed(forms[1].at(self._forms.level).write(forms[0].decode(answer)))
 
