@@ -229,3 +229,20 @@ def test_client_asks_another_member_if_a_snapshot_arrives_damaged() -> None:
     assert client.machine.applied == [b"xx"] * 3
     assert [sender for sender, _, message in world.passed if is_module(message, BEGIN)] == ["a", "b"]
     assert "has arrived damaged" in client.warnings[0]
+
+
+def test_client_reads_no_snapshot_before_the_former_one_is_swapped_in() -> None:
+    """Its thread would run the user's `restore` while the event loop takes over the result of the former call."""
+    world, client = cluster_with_client("b", **SHORT_LOG)
+    (feed,) = world["b"].driver.feeds.by_link.values()
+    client.install_held = True
+    for _ in range(3):
+        write(world, 3)
+        feed.stream.needs_state = True  # as if the log had dropped entries that the client lacks
+        world.run(0.5)
+        assert len(client.workers["state"]) == 1
+    client.install_held = False
+    world.done(client.propose(b"last"))
+    world.run(0.1)
+    assert client.machine.applied == world["b"].machine.applied
+    assert client.member.counters["snapshots_installed"] == 3  # the last one has replaced the one that waited

@@ -81,8 +81,8 @@ class FeedClient(Member):
         self._pieces: deque[bytes] = deque()
         self._snapshot = (0, 0)
         """The index and term of the snapshot that began last."""
-        self._installs = 0
-        """The number of snapshots that have arrived and are not installed yet."""
+        self._is_restoring = False
+        """Whether the driver reads a snapshot. The next one waits, because that one is not swapped in yet."""
         self._snapshot_sender = ""
         self._lag = ClientLag(config)
         self._woke_at = -math.inf
@@ -134,7 +134,7 @@ class FeedClient(Member):
 
     def _on_offer(self, source: Upstream, offer: FeedOffer) -> None:
         polled_at = source.polled_at.popleft() if source.polled_at else -math.inf
-        is_loading = self._installs > 0 or (bool(self._pieces) and not self._needs_state)  # its stamps are unknown
+        is_loading = self._is_restoring or (bool(self._pieces) and not self._needs_state)  # its stamps are unknown
         if self.upstreams.on_offer(source, offer, may_change=not is_loading):
             self._follow(source, offer)
         if source is self.upstreams.current:
@@ -250,7 +250,7 @@ class FeedClient(Member):
 
     def on_restored(self, index: int, state: ClusterState, sessions: Sessions) -> None:
         """Completes the install that was ordered, after the state machine was restored."""
-        self._installs -= 1
+        self._is_restoring = False
         self.state = state
         self.sessions = sessions
         self.raft.last_applied = index
@@ -266,9 +266,9 @@ class FeedClient(Member):
 
         Only a member of release 0.3 sends a damaged one, and it would send the same again.
         """
-        self._installs -= 1
+        self._is_restoring = False
         self.report(f"a snapshot has arrived damaged, so this client asks for another one: {reason}")
-        if not (self._installs or self._needs_state):  # otherwise the next one is on its way
+        if not (self._pieces or self._needs_state):  # otherwise the next one is on its way
             self._needs_state = True
             self.upstreams.avoid(self._snapshot_sender)
 
@@ -334,11 +334,11 @@ class FeedClient(Member):
         return orders
 
     def _install_if_due(self) -> None:
-        if self._pieces and not (self._needs_state or self.upstreams.is_stopped):
+        if self._pieces and not (self._needs_state or self._is_restoring or self.upstreams.is_stopped):
             self.to_restore = (self._snapshot[0], self._pieces)
             self._pieces = deque()
-            self._installs += 1
-        self.installing = self._needs_state or self._installs > 0 or self.upstreams.is_stopped
+            self._is_restoring = True
+        self.installing = self._needs_state or self._is_restoring or self.upstreams.is_stopped
 
     @property
     def request_link(self) -> int | None:
