@@ -131,3 +131,18 @@ def test_without_a_limit_jobs_are_tried_apart_after_two_deaths(run, tmp_path: Pa
             assert (await second).attempt == 3
 
     run(main())
+
+
+def test_jobs_are_given_back_before_and_after_their_first_renewal(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        await Node(tmp_path, bus_port=0).close()  # it has never run
+        async with Node(tmp_path, bus_port=0) as node:
+            jobs = node.queue("jobs", int)
+            await asyncio.gather(*map(jobs.put, range(2)))
+            held = [await jobs.claim(1000)]
+            tables_of(node).young_leases._set_timers()
+            held.append(await jobs.claim(1000))
+        async with Node(tmp_path, bus_port=0) as node:
+            assert set(tables_of(node).table("excused:jobs")) == {str(job.id) for job in held}
+
+    run(main())

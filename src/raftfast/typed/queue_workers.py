@@ -7,8 +7,8 @@ import logging
 from collections import OrderedDict
 from contextlib import ExitStack, suppress
 from itertools import islice, takewhile
-from typing import Protocol, TypeAlias
-from weakref import WeakValueDictionary
+from typing import Protocol, TypeAlias, runtime_checkable
+from weakref import WeakKeyDictionary
 
 from raftfast.errors import NodeClosed, RaftError
 from raftfast.runtime.background import Failures
@@ -40,6 +40,7 @@ _TRIAL_PAUSE = 0.1
 """Seconds between two checks whether this process may take the next suspect. The last may be of another queue."""
 
 
+@runtime_checkable
 class _Holder(Protocol):
     def _hand_back(self) -> None: ...
 
@@ -54,8 +55,8 @@ class Workers(Watcher):
         self.access = access
         self.queue = queue
         self.names = names_of(queue)
-        self.jobs = WeakValueDictionary[tuple[str, int], _Holder]()
-        """The jobs that workers hold, by key and token."""
+        self.jobs = WeakKeyDictionary[_Holder, None]()
+        """The jobs that workers hold, except for those that are still among the `YoungLeases`."""
         self._tables = access.tables
         self.failures = Failures(f"work on the queue {queue!r}", access.tables.errands.log)
         self.confirmations = Confirmations(access.tables, queue)
@@ -82,24 +83,26 @@ class Workers(Watcher):
         """The writes to use instead of the commands of level 3, or None if the cluster has that level."""
         return None if self._tables.level() >= since.JOB_ATTEMPTS else ReleasedJobs(self._tables, self.names)
 
-    async def next(self, policy: RetryPolicy | None) -> Offer:
-        """Waits for a due job. Gives it a lease, or removes it if `policy` is None.
+    def wait(self, policy: RetryPolicy | None) -> _Waiter:
+        """Returns a future for a due job. The job gets a lease, or is removed if `policy` is None.
 
-        The caller must use the offer or give it back. Raises RaftError if the command fails.
+        The caller must use the offer or give it back, and call `give_up` if its wait is cancelled. The future raises
+        RaftError if the command fails.
         """
-        self._loop = self.access.running().loop
+        if not (self._is_scheduled and self._waiting):  # else an earlier worker of this turn has done it
+            self._loop = self.access.running().loop
+            self._schedule()
         waiter: _Waiter = self._loop.create_future()
         self._waiting[waiter] = policy
+        return waiter
+
+    def give_up(self, waiter: _Waiter) -> None:
+        """Ends a wait that was cancelled. Returns its job, if that has just arrived."""
+        self._waiting.pop(waiter, None)
+        self._has_vacancies = True
+        if waiter.done() and not waiter.cancelled() and waiter.exception() is None:
+            self.give_back([waiter.result()])
         self._schedule()
-        try:
-            return await waiter
-        except asyncio.CancelledError:
-            self._waiting.pop(waiter, None)
-            self._has_vacancies = True
-            if waiter.done() and not waiter.cancelled() and waiter.exception() is None:
-                self.give_back([waiter.result()])
-            self._schedule()
-            raise
 
     def give_back(self, offers: list[Offer]) -> None:
         """Returns jobs of one fetch that no worker has begun to the front of the queue."""
@@ -324,9 +327,10 @@ async def hand_back(tables: JobTables, timeout: float) -> None:
     for lease in tables.waiting_leases:
         abandon(lease)
     all_workers: list[Workers] = list(tables.workers.values())
-    for workers in all_workers:
-        for job in list(workers.jobs.values()):
-            job._hand_back()
+    young = tables.young_leases.sent if hasattr(tables, "young_leases") else ()  # the node may never have run
+    for held in [*(job for workers in all_workers for job in workers.jobs), *young]:
+        if isinstance(held, _Holder):
+            held._hand_back()
     excuse_interrupted(tables)
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout):

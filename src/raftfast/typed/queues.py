@@ -6,10 +6,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field
-from functools import partial
+from functools import lru_cache, partial
 from itertools import chain
 from traceback import format_exception_only
 from types import TracebackType
@@ -45,6 +45,8 @@ _CLOSING_TTL = 2.0
 """Seconds for which a job stays taken after its node has closed, so that a thread can end the step that it is in."""
 
 _MAX_ERROR_LENGTH = 1000
+
+_PUSH = JobTables.push.verb
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,9 +95,10 @@ class SharedQueue(Typed[T]):
         at level 3 the result is 0.
         """
         text = self._write(item)
-        delay = checked_seconds("delay", delay, allow_zero=True)
+        if type(delay) is not float or delay:
+            delay = checked_seconds("delay", delay, allow_zero=True)
         if key is None and not delay:
-            return await self._tables.push(self._name, text)
+            return int(await self._tables._inner.submit(_PUSH, (self._name, text)))  # `push` without its coroutine
         level = self._access.running().next_level
         if key is not None:
             checked_key(key)
@@ -116,15 +119,14 @@ class SharedQueue(Typed[T]):
         require_handles(self._access.running().next_level, "cancel")
         return await self._tables.cancel_job(self._queue, str(id))
 
-    @asynccontextmanager
-    async def take(
+    def take(
         self,
         ttl: Duration = 10.0,
         *,
         max_attempts: int | None = None,
         pause: Duration = PAUSE,
         max_pause: Duration = MAX_PAUSE,
-    ) -> AsyncIterator[Job[T]]:
+    ) -> AbstractAsyncContextManager[Job[T]]:
         """Takes the next due job for the time of the body. Waits until there is one::
 
             async with jobs.take() as job:
@@ -138,8 +140,7 @@ class SharedQueue(Typed[T]):
         If this node can't reach the cluster for `ttl` seconds, or closes, the body is cancelled, and LeaseLost is
         raised. Another worker then does the job too. See `Job` for how a database refuses the second result.
         """
-        async with await self.claim(ttl, max_attempts=max_attempts, pause=pause, max_pause=max_pause) as job:
-            yield job
+        return _Taking(self, _policy(ttl, max_attempts, pause, max_pause))
 
     def worker(
         self,
@@ -171,14 +172,17 @@ class SharedQueue(Typed[T]):
         max_pause: Duration = MAX_PAUSE,
     ) -> Job[T]:
         """Waits for a job and takes it. The caller must call the job's `finish`, or use it with `async with`."""
-        policy = _checked_policy(ttl, max_attempts, pause, max_pause)
+        return await self._claim(_policy(ttl, max_attempts, pause, max_pause))
+
+    async def _claim(self, policy: RetryPolicy) -> Job[T]:
+        workers = self._workers
         while True:
             try:
                 offer, item = await self._next(policy)
             except RaftError as error:
-                await self._workers.failures.pause_after(error)
+                await workers.failures.pause_after(error)
                 continue
-            job = Job(self._workers, offer, item, policy)
+            job = Job(workers, offer, item, policy)
             if job._is_valid() and not self._tables.is_closing:
                 return job
             give_back(job)  # the answer came too late: another worker may have the job
@@ -196,7 +200,12 @@ class SharedQueue(Typed[T]):
     async def _next(self, policy: RetryPolicy | None) -> tuple[Offer, T]:
         """Waits for a job that this program can read."""
         while True:
-            offer = await self._workers.next(policy)
+            waiter = self._workers.wait(policy)
+            try:
+                offer = await waiter
+            except asyncio.CancelledError:
+                self._workers.give_up(waiter)
+                raise
             try:
                 return offer, self._read(offer.text)
             except Exception as error:  # a class of the user may raise anything
@@ -267,6 +276,15 @@ def _check_id(id: object) -> None:
         raise TypeError(f"id must be the id of a job, not {type(id).__name__}")
 
 
+def _policy(ttl: Duration, max_attempts: int | None, pause: Duration, max_pause: Duration) -> RetryPolicy:
+    """Returns the checked arguments of `take`. Raises ValueError for a wrong one."""
+    try:
+        return _checked_policy(ttl, max_attempts, pause, max_pause)
+    except TypeError:  # an argument is not hashable, and the check has the better error
+        return _checked_policy.__wrapped__(ttl, max_attempts, pause, max_pause)
+
+
+@lru_cache(maxsize=64, typed=True)
 def _checked_policy(ttl: Duration, max_attempts: int | None, pause: Duration, max_pause: Duration) -> RetryPolicy:
     if max_attempts is not None and not (type(max_attempts) is int and max_attempts > 0):
         raise ValueError(f"max_attempts must be a positive integer or None, not {max_attempts!r}")
@@ -285,9 +303,28 @@ def worker_for(
     for_thread: Callable[[Job[T]], object] | None = None,
 ) -> Callable[[Any], Any]:
     """Does `worker`. With `for_thread`, the function runs in threads, and gets what `for_thread` makes of a job."""
-    _checked_policy(ttl, max_attempts, pause, max_pause)
-    claim = partial(queue.claim, ttl, max_attempts=max_attempts, pause=pause, max_pause=max_pause)
+    claim = partial(queue._claim, _policy(ttl, max_attempts, pause, max_pause))
     return job_loops.worker(queue._background, queue._queue, claim, concurrency, for_thread)
+
+
+class _Taking(Generic[T]):
+    """The context of `SharedQueue.take`. A generator would make each job a fifth slower."""
+
+    __slots__ = ("_job", "_policy", "_queue")
+
+    def __init__(self, queue: SharedQueue[T], policy: RetryPolicy) -> None:
+        self._queue = queue
+        self._policy = policy
+
+    async def __aenter__(self) -> Job[T]:
+        job = self._job = await self._queue._claim(self._policy)
+        job._enter_body()
+        return job
+
+    def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> Coroutine[Any, Any, None]:
+        return self._job.__aexit__(kind, error, trace)
 
 
 class Job(Held, Generic[T]):
@@ -302,25 +339,34 @@ class Job(Held, Generic[T]):
     `attempt` is 1 the first time. It counts each start, also one that does not count toward `max_attempts`.
     """
 
+    attempt = 1
+    _counted = 1
+    """The number of this attempt among those that count toward `max_attempts`."""
+    _is_handed_back = False
+    _is_finishing = False
+
     def __init__(self, workers: Workers, offer: Offer, item: T, policy: RetryPolicy) -> None:
         super().__init__(workers.access, policy.ttl)
         self.item = item
         self.id = int(offer.key)
         self.token = offer.token
-        self.attempt = 1
-        self._counted = 1
-        """The number of this attempt among those that count toward `max_attempts`."""
         tables = workers.access.tables
         if offer.key in tables.table(workers.names.attempts):
             self.attempt += tables.attempts(workers.names, offer.key)[0]
             self._counted += tables.counted_attempts(workers.names, offer.key)
-        self._is_handed_back = False
         self._workers = workers
         self._offer = offer
         self._policy = policy
-        self._is_finishing = False
         self._keep(offer.fetch.sent)
-        workers.jobs[offer.key, self.token] = self
+
+    def _set_timers(self, sent: float) -> None:
+        super()._set_timers(sent)
+        self._workers.jobs[self] = None
+
+    def _stop_renewing(self) -> None:
+        if self not in self._young.sent:
+            self._workers.jobs.pop(self, None)
+        super()._stop_renewing()
 
     @property
     def _is_stopped(self) -> bool:
@@ -345,7 +391,6 @@ class Job(Held, Generic[T]):
         """Makes `check` raise, and ends the renewals."""
         self._until = 0.0
         self._stop_renewing()
-        self._workers.jobs.pop((self._offer.key, self.token), None)
 
     @property
     def _pause_if_stopped(self) -> str:
@@ -378,7 +423,16 @@ class Job(Held, Generic[T]):
             await self._fail(error)
             return
         try:
-            await self._confirm()
+            while True:
+                try:
+                    is_done = await self._send_confirmation()
+                    break
+                except RaftError as failure:  # tries again while no other worker can have the job
+                    if not isinstance(failure, NodeClosed):
+                        self.check()
+                    await self._workers.failures.pause_after(failure)
+            if not is_done:
+                raise self._lost()
         except asyncio.CancelledError:
             self._finish_later(None)
             raise
@@ -386,7 +440,6 @@ class Job(Held, Generic[T]):
             await self._fail(failure)
             raise
         self._stop_renewing()
-        self._workers.jobs.pop((self._offer.key, self.token), None)
 
     def _finish_later(self, error: BaseException | None) -> None:
         """Does what `finish` does, without waiting for the cluster."""
@@ -394,22 +447,9 @@ class Job(Held, Generic[T]):
         send = self._send_confirmation if error is None else self._failure_report(error)
         self._access.tables.errands.start("finish a job", send)
 
-    async def _confirm(self) -> None:
-        """Removes the job. Tries again while no other worker can have it."""
-        while True:
-            try:
-                is_done = await self._send_confirmation()
-                break
-            except RaftError as error:
-                if not isinstance(error, NodeClosed):
-                    self.check()
-                await self._workers.failures.pause_after(error)
-        if not is_done:
-            raise self._lost()
-
     def _send_confirmation(self) -> Awaitable[bool]:
         offer = self._offer
-        if self._access.tables.level() >= since.JOB_TURNS:
+        if offer.fetch.ticket:  # it has level 4
             return self._workers.confirmations.confirm(offer.key, self.token, rejoins=offer.fetch.leaves_line)
         if (released := self._workers.released) is not None:
             return released.confirm(self._offer.key, self.token)
@@ -443,7 +483,7 @@ class Job(Held, Generic[T]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            await self._leave_body(kind, error, trace)
+            self._exit_body(kind)
         except LeaseLost as lost:
             await self._fail(lost)
             raise
