@@ -178,7 +178,7 @@ def wait_for(condition: Callable[[], object]) -> None:
 
 
 def measure_large(build: Path | None, records: int) -> dict[str, float]:
-    """Overwrites keys until all members have compacted. Then kills a follower when it begins to compact again."""
+    """Overwrites keys until all members have compacted. Then kills a follower near the end of its next compaction."""
     with Group("typed", build) as group:
 
         def states(number: int) -> set[Path]:
@@ -195,8 +195,9 @@ def measure_large(build: Path | None, records: int) -> dict[str, float]:
         wait_for(lambda: all(log.stat().st_ino != inode for log, inode in logs.items()))
         wait_for(lambda: len(states(follower)) == 1)
         stored = states(follower)
+        nearly_all = 0.9 * max(path.stat().st_size for path in stored)
         longest = max(worst.call for worst in group.ask_all(MEMBERS, "take_worst"))
-        wait_for(lambda: states(follower) - stored)
+        wait_for(lambda: any(path.stat().st_size >= nearly_all for path in states(follower) - stored))
         group.kill(follower)
         others = [number for number in MEMBERS if number != follower]
         group.ask_all(others, "end_tasks")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import pytest
 
 from raftfast.runtime import compaction
@@ -11,11 +13,15 @@ SECONDS = 0.05
 """How long a command takes on the world's clock."""
 
 
-def slow_member() -> Host:
+def slow_member(snapshot_seconds: float = 0.0) -> Host:
     class Slow(Commands):
         def apply(self, index: int, command: bytes) -> bytes:
             world.now += SECONDS
             return super().apply(index, command)
+
+        def snapshot(self) -> Iterable[bytes]:
+            world.now += snapshot_seconds
+            return super().snapshot()
 
     world = Wiring("a", machine=Slow)
     world.run(0.1)
@@ -33,7 +39,7 @@ def write(host: Host, count: int) -> int:
 
 
 def test_log_that_is_short_in_bytes_is_compacted_once_it_took_seconds_to_apply() -> None:
-    assert 3.0 <= SECONDS * write(slow_member(), 200) < 3.5
+    assert 2.0 <= SECONDS * write(slow_member(), 200) < 2.5
 
 
 def test_start_that_has_repeated_a_slow_log_compacts_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -43,7 +49,7 @@ def test_start_that_has_repeated_a_slow_log_compacts_it(monkeypatch: pytest.Monk
         assert write(host, 100) > 100
     host.crash()
     host.start()
-    host.wiring.until(lambda: len(host.disk.lines) < 60)
+    host.wiring.until(lambda: len(host.disk.lines) < 40)
 
 
 def test_state_that_takes_long_to_store_is_stored_less_often() -> None:
@@ -54,4 +60,12 @@ def test_state_that_takes_long_to_store_is_stored_less_often() -> None:
     host.wiring.run(2.0)
     host.disk_held = False
     host.wiring.run(0.1)
-    assert 8.0 <= SECONDS * write(host, 200) < 9.5
+    assert 6.0 <= (SECONDS + 0.02) * write(host, 200) < 7.0  # the next one begins 8 s after this one has
+
+
+def test_state_whose_snapshot_stops_commands_is_stored_after_four_times_as_much_applying() -> None:
+    host = slow_member(snapshot_seconds=1.0)
+    write(host, 1)
+    assert host.driver.compaction.start()
+    host.wiring.run(5.0)
+    assert 4.0 <= SECONDS * write(host, 100) < 4.5

@@ -31,14 +31,14 @@ __all__ = ["Compaction", "try_storing"]
 _MIN_RETRY_DELAY = 1.0
 """Seconds after an attempt to write the state that failed, or may have freed little, before the next one begins."""
 
-_MAX_REPLAY_SECONDS = 3.0
+_MAX_REPLAY_SECONDS = 2.0
 """Seconds that applying the log may have taken before a compaction is due, because a start would take as long."""
 
 _REPLAY_FACTOR = 4
-"""Applying must also have taken this many times as long as a compaction does."""
+"""Compactions for that reason take at most a quarter of the time, and pause for at most a quarter of that applying."""
 
-_GUESSED_BYTES_PER_SECOND = 50 << 20
-"""How fast a state is assumed to be stored until a compaction has been timed."""
+_RESTORED_BYTES_PER_SECOND = 100 << 20
+"""How fast a start is assumed to restore a state. A log that takes less time than the state is not worth shortening."""
 
 _MIN_RETAINED_BYTES = 4 << 20
 """Bytes of old files from which they are freed after a rewrite, while the log goes on, if the disk has the space."""
@@ -96,8 +96,10 @@ class Compaction:
         self._has_retained = False
         """Whether the last rewrite has left it to another worker to free the old files."""
         self._started_at = 0.0
-        self._duration: float | None = None
-        """Seconds that the last compaction took."""
+        self._paused = 0.0
+        """Seconds for which the last compaction has kept commands from being applied."""
+        self._may_shorten_at = -math.inf
+        """When the next compaction for the time of applying may begin."""
         self._retry_at = -math.inf
         self._rested_at = -math.inf
         """Until then, a compaction that frees less than it writes starts only if the disk can't do without it."""
@@ -164,11 +166,11 @@ class Compaction:
         )
 
     def _replay_is_long(self) -> bool:
-        """Returns whether a start would spend much more time on the log than a compaction takes."""
+        """Returns whether a start would spend long on the log, and a compaction would cost little beside that."""
         if self.replay_seconds < _MAX_REPLAY_SECONDS:
             return False
-        guess = self._storage.state_bytes / _GUESSED_BYTES_PER_SECOND
-        return self.replay_seconds >= _REPLAY_FACTOR * (guess if self._duration is None else self._duration)
+        least = max(_REPLAY_FACTOR * self._paused, self._storage.state_bytes / _RESTORED_BYTES_PER_SECOND)
+        return self.replay_seconds >= least and self._world.clock() >= self._may_shorten_at
 
     def _disk_needs_it(self) -> bool:
         """Returns whether a compaction may prevent or end a shortage, or must begin while it still fits.
@@ -237,6 +239,7 @@ class Compaction:
             self.postpone(error, began)
             return False
         self._started_at = began
+        self._paused = self._world.clock() - began
         self.replay_seconds = 0.0
         self._stored_app_bytes = self._app_bytes()
 
@@ -248,6 +251,8 @@ class Compaction:
             return self._storage.write_app(capture.index, pieces, lambda: member.closed, syncs_parts=not capture.live)
 
         def queue(app: AppFile | Exception | None) -> None:
+            if capture.live:
+                self._paused = self._world.clock() - began
             if isinstance(app, Exception):
                 self._end(app, None)
             elif member.raft.reset_count != reset_count:  # the node has stepped down meanwhile
@@ -287,7 +292,7 @@ class Compaction:
         self.in_progress = None
         self._space.rewritten_bytes = 0
         if error is None:
-            self._duration = self._world.clock() - self._started_at
+            self._may_shorten_at = self._started_at + _REPLAY_FACTOR * (self._world.clock() - self._started_at)
             self._rested_at = self._end_of_delay(self._started_at)
             self._was_in_vain = bool(self._space.shortage)
         else:

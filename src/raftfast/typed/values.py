@@ -6,14 +6,15 @@ level 3 on, a record marks its fields that are at their default, and a text with
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from functools import cached_property, lru_cache, partial
+from collections.abc import Iterator
+from functools import cached_property, lru_cache
 from itertools import takewhile
 from typing import Any
 
+from raftfast.hot.codec_shapes import Refused
 from raftfast.version import since
 
-from .encoding import MAX_STORED_DEPTH, Dialect, Form, Unreadable, form_of, parsed
+from .encoding import MAX_DEPTH, MAX_STORED_DEPTH, Dialect, Form, Unreadable, form_of, parsed
 from .fitting import read_fitted
 from .tables import Item
 
@@ -46,15 +47,18 @@ class Values:
         return form_of(self.form.hint, None, Dialect(level=1, is_key=True)) if self.form.uses_level else self.form
 
     @cached_property
-    def _newest(self) -> Callable[[Any], str]:
-        """Writes a value from `first_level` on, without the mark in front."""
-        form = self._marked if self._has_records else self.form
-        return partial(_checked, form) if form.may_lose else form.write
+    def _newest(self) -> Form:
+        """The form from `first_level` on. Its texts lack the mark in front."""
+        return self._marked if self._has_records else self.form
 
     def write(self, value: Any, level: int) -> str:
         """Returns the text of a value for a cluster at this level. Raises TypeError or ValueError for a wrong one."""
-        if level >= self.first_level:
-            return self._prefix + self._newest(value)
+        if level >= self.first_level and not self._newest.may_lose:
+            try:
+                text: str = self._newest.codec.write(value, MAX_DEPTH)
+                return self._prefix + text
+            except Refused:
+                pass  # the form makes the error
         if self._has_records and level >= since.EXACT_VALUES:
             return _MARKED + _checked(self._marked.at(level), value)
         return _checked(self.form.at(level), value)
