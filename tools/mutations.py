@@ -149,7 +149,8 @@ def start(mutant: Mutant | None, tests: list[str]) -> int:
         os.environ.update(RAFTFAST_NO_EXTENSIONS="1", RAFTFAST_PURE_TESTS="1")
         if mutant:
             sys.meta_path.insert(0, Mutated(mutant))
-        code = pytest.main(["-x", "-q", "--timeout=60", "-p", "no:cacheprovider", *tests])
+        early_import = "ignore::pytest.PytestAssertRewriteWarning"  # that of hypothesis, above
+        code = pytest.main(["-x", "-q", "--timeout=60", "-p", "no:cacheprovider", "-W", early_import, *tests])
     finally:
         os._exit(code)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
-from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
+from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder
 from importlib.util import spec_from_file_location
 
 from .spelling import FALSE_WORDS
@@ -61,7 +61,9 @@ def _choose() -> bool:
         return False
     if os.environ.get("RAFTFAST_NO_EXTENSIONS", "").lower() not in ("", *FALSE_WORDS):
         finder = _SourceFinder([module for module in built if module.startswith("core.")])
-        sys.meta_path.insert(0, finder)
+        # The hooks of tools stay in front, such as that of `tools/mutations.py`.
+        place = sys.meta_path.index(PathFinder) if PathFinder in sys.meta_path else 0
+        sys.meta_path.insert(place, finder)
         return False
     if absent := [module for module in MODULES if module not in built]:
         raise ImportError(

@@ -26,7 +26,7 @@ def leading(held: int = 3) -> Leadership:
     return made
 
 
-@pytest.mark.parametrize("size", range(6))
+@pytest.mark.parametrize("size", range(7))
 def test_leader_commits_an_index_of_its_term_that_a_majority_has(size: int) -> None:
     """The leader's own disk counts like that of any voter. A voter that the leader does not know has no entries."""
     made = leading(held=1)
