@@ -49,6 +49,7 @@ def test_release_of_a_lock_wakes_only_the_next_waiter(run, tmp_path: Path, notif
             async def hold(number: int) -> None:
                 async with node.lock("x", ttl=1000):
                     order.append(number)
+                    await asyncio.sleep(0)
 
             await asyncio.gather(*map(hold, range(50)))
             assert order == list(range(50))

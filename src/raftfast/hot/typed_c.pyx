@@ -222,7 +222,7 @@ cdef class Dispatcher:
 @cython.final
 @cython.no_gc  # it refers only to a string and a number
 cdef class Item:
-    """A value as text, with its revision: the log index of the command that wrote it. It never changes.
+    """A value as text, with its revision: the number of the command that wrote it. It never changes.
 
     A `ttl` of 0 means no expiry. `end` is when the item expires by this member's clock, and is no part of snapshots.
     The garbage collector does not visit compiled items.
@@ -263,18 +263,21 @@ cdef class TableSet:
     cdef readonly int64_t newest_waiting
     cdef dict _watchers
     cdef object _queue_type
+    cdef object _on_lock_passed
     cdef dict _steps
 
-    def __init__(self, lifetimes, dict watchers not None, queue_type):
+    def __init__(self, lifetimes, dict watchers not None, queue_type, on_lock_passed=bool):
         """`lifetimes.steps` gets the keys that expire. The `watchers` of a table learn which of its keys change.
 
-        The tables of queues have the class `queue_type`.
+        The tables of queues have the class `queue_type`. `on_lock_passed` is called if a key leaves the table of a lock
+        whose holder is then in another process. The keys of one process begin with the same 16 characters.
         """
         self.tables = {}
         self.lifetimes = lifetimes
         self._steps = lifetimes.steps
         self._watchers = watchers
         self._queue_type = queue_type
+        self._on_lock_passed = on_lock_passed
 
     def place(self, str name not None, str key not None, Item item not None):
         """Sets an item and starts its time to live. Watchers are not notified."""
@@ -327,7 +330,10 @@ cdef class TableSet:
             del self.tables[name]
             self.queues -= type(table) is not dict
         elif name.startswith("lock:"):
-            self._notify(name, next(iter(table)))  # the first key holds the lock
+            holder = next(iter(table))
+            self._notify(name, holder)
+            if holder[:16] != key[:16]:
+                self._on_lock_passed()
         return self._notify(name, key)
 
     def discard(self, str name not None, str key not None):

@@ -198,7 +198,7 @@ class Dispatcher:
 
 @final
 class Item:
-    """A value as text, with its revision: the log index of the command that wrote it. It never changes.
+    """A value as text, with its revision: the number of the command that wrote it. It never changes.
 
     A `ttl` of 0 means no expiry. `end` is when the item expires by this member's clock, and is no part of snapshots.
     The garbage collector does not visit compiled items.
@@ -217,10 +217,13 @@ class Item:
 class TableSet:
     """Tables by name, each with items by key. A table exists while it has a key: there may be one for each user."""
 
-    def __init__(self, lifetimes: Any, watchers: dict[str, Any], queue_type: type) -> None:
+    def __init__(
+        self, lifetimes: Any, watchers: dict[str, Any], queue_type: type, on_lock_passed: Callable[[], object] = bool
+    ) -> None:
         """`lifetimes.steps` gets the keys that expire. The `watchers` of a table learn which of its keys change.
 
-        The tables of queues have the class `queue_type`.
+        The tables of queues have the class `queue_type`. `on_lock_passed` is called if a key leaves the table of a lock
+        whose holder is then in another process. The keys of one process begin with the same 16 characters.
         """
         self.tables: dict[str, dict[str, Item]] = {}
         self.lifetimes = lifetimes
@@ -233,6 +236,7 @@ class TableSet:
         self._steps: dict[float, dict[tuple[str, str], None]] = lifetimes.steps
         self._watchers = watchers
         self._queue_type = queue_type
+        self._on_lock_passed = on_lock_passed
 
     def place(self, name: str, key: str, item: Item) -> None:
         """Sets an item and starts its time to live. Watchers are not notified."""
@@ -267,7 +271,10 @@ class TableSet:
             del self.tables[name]
             self.queues -= type(table) is not dict
         elif name.startswith("lock:"):
-            self._notify(name, next(iter(table)))  # the first key holds the lock
+            holder = next(iter(table))
+            self._notify(name, holder)
+            if holder[:16] != key[:16]:
+                self._on_lock_passed()
         self._notify(name, key)
 
     def discard(self, name: str, key: str) -> bool:

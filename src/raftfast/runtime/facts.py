@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from functools import cached_property
 
 from raftfast.config import Config
 from raftfast.core.member import FeedClient, Member
 from raftfast.core.metadata.members import ClusterMember
 
 from .ready import is_ready, leads
+from .young_leases import YoungLeases
 
 __all__ = ["NodeFacts"]
 
@@ -28,6 +30,10 @@ class NodeFacts:
     """A clock that also runs while the machine is suspended."""
     log: Callable[[int, str], None]
     _member: Member
+
+    @cached_property
+    def young_leases(self) -> YoungLeases:
+        return YoungLeases(self.loop)
 
     @property
     def config(self) -> Config:
@@ -66,6 +72,11 @@ class NodeFacts:
     def is_paused(self) -> bool:
         """Whether this member applies nothing for a while, with the consent of the others (PROTOCOL 7.1)."""
         return self._member.pause.excuses(self._member.now)
+
+    def has_more_pending(self, count: int) -> bool:
+        """Returns False only if at most `count` commands of this node are outstanding, and none waits for room."""
+        proposals = self._member.proposals
+        return proposals.intake.count > count or bool(proposals.waiting)
 
     def open_entries(self) -> set[bytes]:
         """Returns the identities of this node's entries whose outcome is open. Empty until all of them were sent."""

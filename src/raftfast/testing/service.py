@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING, cast
@@ -19,6 +20,14 @@ if TYPE_CHECKING:
     from .process import SimulatedNode
 
 __all__ = ["Service"]
+
+
+class _Answer(asyncio.Future[bytes | None]):
+    """The answer to a command, without the number that the simulated state machine puts before it."""
+
+    def set_result(self, result: bytes | None) -> None:
+        _, said_something, answer = (result or b"").partition(b" ")
+        super().set_result(answer if said_something else None)
 
 
 class Service(NodeFacts):
@@ -55,13 +64,12 @@ class Service(NodeFacts):
             raise NodeClosed("the node is closed")
         return cast(Engine, self)
 
-    async def _propose(self, command: bytes) -> bytes | None:
+    def _propose(self, command: bytes) -> asyncio.Future[bytes | None]:
         proposals = self._running().member.proposals
-        future = self.loop.create_future()
+        future = _Answer(loop=self.loop.loop)
         for part, size in proposals.intake.cut([b"%d %s%s" % (self._next_number(), TABLES, command)]):
             proposals.enqueue(future, part, size, self.node.clock(), as_list=False)
-        _, said_something, answer = (await future).partition(b" ")
-        return answer if said_something else None
+        return future
 
     async def _barrier(self) -> None:
         future = self.loop.create_future()

@@ -58,11 +58,11 @@ class Held:
     _is_body_cancelled = False
 
     def __init__(self, access: TableAccess, ttl: float) -> None:
-        """The node must be running."""
+        """Raises NodeClosed if the node is not running."""
         self._access = access
         self._ttl = ttl
         self._pid = os.getpid()
-        self._young = access.tables.young_leases
+        self._facts = access.running()
 
     def check(self) -> None:
         """Raises LeaseLost if another task may hold this by now. May be called from any thread."""
@@ -88,14 +88,14 @@ class Held:
     def _keep(self, sent: float) -> None:
         """Begins to renew the time to live, which started no earlier than `sent`."""
         self._until = sent + _SAFE_PART * self._ttl
-        young = self._young
+        young = self._facts.young_leases
         young.sent[self] = sent
         first_renewal = sent + self._ttl / _RENEWALS
         if first_renewal < young.due:
-            young.advance(first_renewal)
+            young.advance(first_renewal, self._facts.lease_clock())
 
     def _set_timers(self, sent: float) -> None:
-        facts = self._young.facts
+        facts = self._facts
         self._renew_later(facts, sent + self._ttl / _RENEWALS - facts.lease_clock())
         self._cancel_body_at(self._until)
 
@@ -103,7 +103,7 @@ class Held:
         self._renewing = facts.loop.call_later(pause, _start_renewing, ref(self), facts)
 
     def _stop_renewing(self) -> None:
-        sent = self._young.sent.pop(self, None)
+        sent = self._facts.young_leases.sent.pop(self, None)
         if sent is not None and self._body is not None and self._body_timer is None:
             self._cancel_body_at(sent + _SAFE_PART * self._ttl)
         if self._renewing is not None:
@@ -117,7 +117,7 @@ class Held:
         sent = self._access.running().lease_clock()
         is_held = await propose()
         if self._until:
-            self._hold_until(sent + _SAFE_PART * self._ttl if is_held else 0.0, self._young.facts)
+            self._hold_until(sent + _SAFE_PART * self._ttl if is_held else 0.0, self._facts)
         return is_held
 
     async def _renew_despite_pause(self) -> bool:
@@ -154,7 +154,7 @@ class Held:
             return
         if self._body_timer is not None:
             self._body_timer.cancel()
-        left = until - self._young.facts.lease_clock() if until else 0.0
+        left = until - self._facts.lease_clock() if until else 0.0
         loop = self._body.get_loop()
         if left > 0:
             self._body_timer = loop.call_later(left, self._cancel_body, self._body)
@@ -171,7 +171,7 @@ class Held:
         if body is None:
             raise RuntimeError("a lock or a job must be used inside a task")
         self._cancels_before = body.cancelling()
-        if not self._until or self not in self._young.sent:
+        if not self._until or self not in self._facts.young_leases.sent:
             self._cancel_body_at(self._until)
 
     def _exit_body(self, kind: type[BaseException] | None) -> None:

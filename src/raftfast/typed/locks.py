@@ -2,19 +2,21 @@
 
 A lock is a table that serves as a queue. Each waiting task has an entry with a time to live, and the first entry holds
 the lock.
+
+Within a process the lock passes without waiting for a commit: an entry also holds it if its own process has released
+all entries before it. These never hold the lock again, and tasks of other processes still wait for the entry itself.
 """
 
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import date
 from functools import partial
-from itertools import islice
+from itertools import filterfalse, islice
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import LeaseLost, NodeClosed, RaftError
@@ -28,6 +30,9 @@ __all__ = ["Held", "Lease", "Lock", "Once", "abandon", "acquire_patiently", "sin
 
 _MAX_REMOVED = 500
 """Number of entries that one command removes from the queue of a lock."""
+
+_MAX_PASSED = 128
+"""Number of entries at the front of a queue among which the holder is looked for. The others wait for a commit."""
 
 _MAX_LABEL_LENGTH = 1 << 16
 
@@ -43,7 +48,6 @@ class Lease(Held):
     """
 
     def __init__(self, access: TableAccess, name: str, ttl: float) -> None:
-        access.running()  # the first call of a forked child starts its node
         super().__init__(access, ttl)
         self._name = name
         self._key = ""
@@ -60,14 +64,44 @@ class Lease(Held):
             return
         self._until = 0.0
         self._stop_renewing()
+        tables = self._access.tables
         try:
-            async with asyncio.timeout(self._ttl):
-                await self._access.tables.write(self._name, {}, {self._key: None}, 0.0)
+            removal = self._submit({self._key: None}, 0.0)
+            if len(tables.table(self._name)) > 1:
+                self._pass_on()
+            if self._ttl < self._facts.config.proposal_timeout:
+                async with asyncio.timeout(self._ttl):
+                    await removal
+            else:
+                await removal  # it fails earlier by itself
         except (RaftError, TimeoutError):
             abandon(self)
         except asyncio.CancelledError:
             abandon(self)
             raise
+        finally:
+            tables.passed_entries.discard(self._key)
+
+    def _pass_on(self) -> None:
+        """Lets the next task of this process have the lock before the release is committed.
+
+        Not while another command is outstanding: it may be a write of this holder, which the next one must see.
+        """
+        tables = self._access.tables
+        if not self._facts.has_more_pending(len(tables.lock_commands)):
+            tables.passed_entries.add(self._key)
+            if (first := self._first_key()) is not None:
+                tables.wake(self._name, first)
+
+    def _submit(self, changes: dict[str, str | None], ttl: float) -> Any:
+        """Proposes a `write` to the table of the lock. Returns the future for its raw answer."""
+        tables = self._access.tables
+        commands = tables.lock_commands
+        while commands and commands[0].done():
+            commands.popleft()
+        answer: Any = tables._inner.submit(b"write", (self._name, {}, changes, ttl))
+        commands.append(answer)
+        return answer
 
     async def _propose_renewal(self) -> bool:
         return await self._access.tables.renew(self._name, self._key)
@@ -93,55 +127,67 @@ class Lease(Held):
 
         Leaves the queue if it returns False or raises.
         """
-        waiting = self._access.tables.waiting_leases
+        tables = self._access.tables
+        waiting = tables.waiting_leases
         waiting[self] = None
         try:
-            is_first = await self._until_first(wait)
+            while True:
+                if tables.is_closing:
+                    raise NodeClosed("the node is closed")
+                sent = self._facts.lease_clock()
+                self.token = int((await self._join_queue())[6:-1])  # the answer is `[null,<revision>]`
+                self._keep(sent)
+                if self._has_turn() or await self._until_turn(wait):
+                    return True
+                if self._is_waiting():
+                    break
+                self._stop_renewing()
         except (Exception, asyncio.CancelledError):
             abandon(self)
             raise
         finally:
             del waiting[self]
-        if not is_first:
-            await self.release()
-        return is_first
+        await self.release()
+        return False
 
-    async def _until_first(self, wait: bool) -> bool:
-        tables = self._access.tables
-        while not tables.is_closing:
-            await self._join_queue()
-            with tables.watching(self._name, self._key) as watcher:
-                while self._key in tables.table(self._name) and not tables.is_closing:
-                    is_valid = self._is_valid()  # raises if the node has ended
-                    if self._is_first():
-                        if is_valid:
-                            return True
-                        await self.renew()  # the process was suspended or the node cut off: the entry may have expired
-                    elif wait:
-                        watcher.event.clear()
-                        await watcher.event.wait()
-                    else:
-                        return False
-        raise NodeClosed("the node is closed")
-
-    def _is_first(self) -> bool:
-        """Returns whether this entry is the first in this member's copy.
-
-        The first entry stays first until it expires.
-        """
-        return next(iter(self._access.tables.table(self._name)), None) == self._key
-
-    async def _join_queue(self) -> None:
+    def _join_queue(self) -> Any:
         """Joins the end of the queue under a new key, so that delayed commands for an earlier entry have no effect."""
-        self._stop_renewing()
-        self._key = secrets.token_hex(8)
-        sent = self._access.running().lease_clock()
         tables = self._access.tables
+        self._key = f"{tables.new_ticket()}."  # with the dot, no key is a prefix of another one
         changes: dict[str, str | None] = {self._key: ""}
         if left := tables.left_entries.get(self._name):  # else `try_acquire` may fail because of a wait that has ended
             changes |= dict.fromkeys(islice(reversed(left), 8))
-        _, self.token = await tables.write(self._name, {}, changes, self._ttl)
-        self._keep(sent)
+        return self._submit(changes, self._ttl)
+
+    async def _until_turn(self, wait: bool) -> bool:
+        """Returns False if the entry has expired or the node closes. Without `wait`, also if another task is ahead."""
+        with self._access.tables.watching(self._name, self._key) as watcher:
+            while self._is_waiting():
+                is_valid = self._is_valid()  # raises if the node has ended
+                if self._first_key() == self._key:
+                    if is_valid:
+                        return True
+                    await self.renew()  # the process was suspended or the node cut off: the entry may have expired
+                elif wait:
+                    watcher.event.clear()
+                    await watcher.event.wait()
+                else:
+                    break
+        return False
+
+    def _is_waiting(self) -> bool:
+        tables = self._access.tables
+        return self._key in tables.table(self._name) and not tables.is_closing
+
+    def _has_turn(self) -> bool:
+        return self._first_key() == self._key and self._is_valid() and not self._access.tables.is_closing
+
+    def _first_key(self) -> str | None:
+        """Returns the entry that holds the lock in this member's copy. It does so until it is released or expires."""
+        tables = self._access.tables
+        passed = tables.passed_entries
+        keys = tables.table(self._name)
+        return next(filterfalse(passed.__contains__, islice(keys, _MAX_PASSED)) if passed else iter(keys), None)
 
 
 def abandon(lease: Lease) -> None:
@@ -197,8 +243,10 @@ class Lock:
         return lease if await lease._take_lock(wait=False) else None
 
     async def __aenter__(self) -> Lease:
-        lease = await (await self.acquire()).__aenter__()
-        self._held[asyncio.current_task()] = lease
+        lease = Lease(self._access, self._name, self._ttl)
+        await lease._take_lock(wait=True)
+        lease._enter_body()
+        self._held[lease._body] = lease
         return lease
 
     async def __aexit__(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import secrets
 import time
@@ -52,6 +53,10 @@ class JobTables(JobMoves):
         """The `Lease` of each task of this process that waits for a lock."""
         self.left_entries: dict[str, dict[str, None]] = {}
         """The entries that tasks of this process have left in the queues of locks, by table. An errand removes them."""
+        self.passed_entries: set[str] = set()
+        """The entries that this process is removing, and for whose removal its own tasks need not wait."""
+        self.lock_commands = deque[asyncio.Future[Any]]()
+        """The answers to this process's commands that take or release a lock, from the oldest open one on."""
         self.errands = Errands()
         self._begin_process()
         self.is_closing = False
@@ -68,6 +73,7 @@ class JobTables(JobMoves):
         """Each `Interruption` of a job in the last seconds."""
 
     def begin(self, facts: NodeFacts) -> None:
+        self._begin_process()  # the process may have been forked before the start
         self.is_closing = False
         super().begin(facts)
         run_until(facts.closing, self.ages.keep(facts))
@@ -82,6 +88,8 @@ class JobTables(JobMoves):
         self._watchers = {}
         self.waiting_leases = {}
         self.left_entries = {}
+        self.passed_entries = set()
+        self.lock_commands = deque()
         self.errands = Errands()
         self._begin_process()
         for workers in self.workers.values():

@@ -50,6 +50,7 @@ class Router(typed.Dispatcher, LeveledMachine):
     def __init__(self, own: State | None, longest: float = 0.1) -> None:
         self.own = own
         self.tables = JobTables()
+        self.tables.announce = lambda: self.announce()  # the node sets it later
         self.cluster_level = lambda: 1
         if own is not None:
             own._inner.forms.join(vars(own))

@@ -23,7 +23,6 @@ from .freeing import clear_in_steps
 from .pieces import PIECE_BYTES, PieceWriter
 from .state import State, command
 from .watchers import Listener, Watcher, Watchers
-from .young_leases import YoungLeases
 
 __all__ = ["Item", "Tables", "Write"]
 
@@ -51,13 +50,18 @@ class Tables(State):
         """The types of values with which this process uses the tables."""
         self.clock: Callable[[], float] = lambda: 0.0
         """Seconds for which nodes have been running with these tables."""
+        self.announce: Callable[[], None] = lambda: None
+        """Tells the node that another process waits for the command that is being applied. See `LeveledMachine`."""
         self._rows = self._new_rows()
         self._tables = self._rows.tables
         self.level: Callable[[], int] = lambda: 1
         """Returns the level that the cluster has agreed on. See `LeveledMachine`."""
 
     def _new_rows(self) -> typed.TableSet:
-        return typed.TableSet(Lifetimes(self.clock()), self._watchers, Fifo)
+        return typed.TableSet(Lifetimes(self.clock()), self._watchers, Fifo, self._on_lock_passed)
+
+    def _on_lock_passed(self) -> None:
+        self.announce()
 
     def table(self, name: str) -> dict[str, Item]:
         """Returns a table for reading; an empty one if it does not exist."""
@@ -272,6 +276,11 @@ class Tables(State):
         if ended is not None:
             ended.add_done_callback(lambda _: self._unwatch(name, "", listener))
 
+    def wake(self, name: str, key: str) -> None:
+        """Notifies the watchers of a key, although it has not changed."""
+        if name in self._watchers:
+            self._watchers[name].changed(key)
+
     def _watch(self, name: str, prefix: str, watcher: Watcher) -> None:
         watchers = self._watchers.get(name) or Watchers()
         watchers.add(prefix, watcher)
@@ -287,7 +296,6 @@ class Tables(State):
 
     def begin(self, facts: NodeFacts) -> None:
         """Starts the clock and the deletion of expired keys, until the node closes."""
-        self.young_leases = YoungLeases(facts)
         began = facts.loop.time() - self.clock()
         self.clock = lambda: facts.loop.time() - began
         sweeping = sweep(

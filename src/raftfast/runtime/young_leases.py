@@ -7,8 +7,6 @@ import math
 from contextvars import Context
 from typing import Protocol
 
-from raftfast.runtime.facts import NodeFacts
-
 __all__ = ["YoungLeases"]
 
 
@@ -19,21 +17,21 @@ class _Lease(Protocol):
 class YoungLeases:
     """The leases of one run of a node that have no timers yet. All get theirs when the first of them needs one."""
 
-    def __init__(self, facts: NodeFacts) -> None:
-        self.facts = facts
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
         self.sent: dict[_Lease, float] = {}
         """When each lease was asked for. A lease adds and removes itself."""
         self.due = math.inf
         """When the leases get their timers, by the node's `lease_clock`."""
         self._timer: asyncio.Handle | None = None
 
-    def advance(self, due: float) -> None:
+    def advance(self, due: float, now: float) -> None:
         """Sets an earlier `due`."""
         if self._timer is not None:
             self._timer.cancel()
         self.due = due
         # The timer serves all callers, so it must not pass the context variables of this one on.
-        self._timer = self.facts.loop.call_later(due - self.facts.lease_clock(), self._set_timers, context=Context())
+        self._timer = self._loop.call_later(due - now, self._set_timers, context=Context())
 
     def _set_timers(self) -> None:
         leases = self.sent
