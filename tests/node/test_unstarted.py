@@ -59,6 +59,33 @@ async def test_local_reads_raise_while_the_start_waits_and_after_it_has_failed(t
     assert_refused(node)
 
 
+@pytest.mark.parametrize("mode", ["member", "auto"])
+@pytest.mark.parametrize("has_crashed", [False, True])
+@on_a_loop
+async def test_whole_stored_copy_is_read_while_the_start_waits(tmp_path: Path, mode: str, has_crashed: bool) -> None:
+    async with site(tmp_path, 2, settings={"node_timeout": 0.5}) as s:
+        first, second = s.members
+        await first.dict("users", int).set("ann", 7)
+        await first.state.add("a")
+        if has_crashed:  # with a snapshot that lacks the last command
+            await first.close()
+            first = await s.server(0)
+            await first.state.add("b")
+        await second.abort()
+        await (first.abort() if has_crashed else first.close())
+        starting = asyncio.create_task(s.server(0, mode=mode))
+        await asyncio.sleep(0)
+        node = s.nodes[-1]
+        await until(lambda: node._run._listener or starting.done())
+        if has_crashed:
+            assert_refused(node)
+        else:
+            assert (node.dict("users", int)["ann"], node.state.entries) == (7, ["a"])
+        assert (node.ready, starting.done()) == (False, False)
+        await s.server(1)
+        await starting
+
+
 @on_a_loop
 async def test_closed_node_keeps_its_copy_until_it_is_started_again(tmp_path: Path) -> None:
     node = Node(tmp_path, state=Ledger())

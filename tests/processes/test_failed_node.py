@@ -76,6 +76,13 @@ async def body(app):
         yield
 serve(body)
 """,
+    "task group around a lifespan without app": """
+async def body(app):
+    async with asyncio.TaskGroup() as tasks, raftfast.Node(FOLDER).lifespan():
+        tasks.create_task(raises())
+        yield
+serve(body)
+""",
     "task group around the lifespan": """
 async def body(app):
     async with asyncio.TaskGroup() as tasks, raftfast.Node(FOLDER).lifespan(app):
@@ -146,6 +153,36 @@ async def main():
     await node.close()
     await asyncio.sleep(0.5)
 exiting.CLOSE_SECONDS = 0.4
+asyncio.run(main())
+"""
+    assert outcome(script, tmp_path) == (0, ["cleaned up"])
+
+
+def test_program_goes_on_if_the_close_of_its_failed_node_takes_long(tmp_path: Path) -> None:
+    script = """
+from raftfast.typed.shared import Machine
+Machine.hand_back_jobs = lambda _: asyncio.sleep(0.6)
+async def main():
+    node = raftfast.Node(FOLDER)
+    await node.start()
+    fail(node)
+    with contextlib.suppress(ZeroDivisionError):
+        await node.wait_failed()
+    await node.close()
+exiting.CLOSE_SECONDS = 0.4
+asyncio.run(main())
+"""
+    assert outcome(script, tmp_path) == (0, ["cleaned up"])
+
+
+def test_program_with_its_own_handler_survives_an_error_in_the_lifespan(tmp_path: Path) -> None:
+    script = """
+async def main():
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, print, "asked to stop")
+    with contextlib.suppress(ConnectionError):
+        async with raftfast.Node(FOLDER).lifespan():
+            await raises()
+    await asyncio.sleep(0.4)
 asyncio.run(main())
 """
     assert outcome(script, tmp_path) == (0, ["cleaned up"])

@@ -8,9 +8,11 @@ asked to stop, and the process ends as failed.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from traceback import walk_stack
 from typing import Protocol
 
 from .exiting import is_server, stop_server
@@ -36,6 +38,7 @@ async def lifespan(node: _Node, app: object) -> AsyncIterator[None]:
     """Runs the node while the body runs: the time in which the server accepts requests."""
     loop = asyncio.get_running_loop()
     task = asyncio.current_task()
+    is_served = app is not None or _is_called_by_asgi()
     left_by: BaseException | None = None
     try:
         async with AsyncExitStack() as stack:
@@ -43,16 +46,23 @@ async def lifespan(node: _Node, app: object) -> AsyncIterator[None]:
                 await stack.enter_async_context(node)
             try:
                 yield
-            except BaseException as error:
-                # A TaskGroup around this block cancels it at an error. So may a program that is no web application.
-                if isinstance(error, Exception) or app is not None:
-                    left_by = error
+            except BaseException as error:  # a TaskGroup around this block cancels it at an error
+                left_by = error
                 raise
     finally:
         if is_server() and node.failure is not None:
             stop_server()
-        elif is_server() and left_by is not None:
+        elif is_server() and is_served and left_by is not None:
             loop.call_later(_OWN_STOP_SECONDS, _stop_if_running, node, left_by)
+
+
+def _is_called_by_asgi() -> bool:
+    """Returns whether an ASGI server waits for the caller. Any other program gets an error itself, and may go on.
+
+    An application's own lifespan need not pass its `app` on, so only the stack shows this.
+    """
+    scopes = (frame.f_locals.get("scope") for frame, _ in walk_stack(inspect.currentframe()))
+    return any(isinstance(scope, dict) and scope.get("type") == "lifespan" for scope in scopes)
 
 
 def _stop_if_running(node: _Node, error: BaseException) -> None:

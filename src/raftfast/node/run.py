@@ -17,7 +17,7 @@ from functools import cache, partial
 from typing import Any, Protocol
 
 from raftfast.config import Config
-from raftfast.core.member import DataPlane, Event, FeedClient, PeerNames
+from raftfast.core.member import DataPlane, Event, FeedClient, Member, PeerNames
 from raftfast.errors import NodeClosed, NotLinearizable, StorageError, TimedOut
 from raftfast.hot import COMPILED
 from raftfast.runtime import procedures
@@ -66,6 +66,16 @@ def _warn_if_pure() -> None:
             "raftfast was installed without a C compiler, so it is slower: install gcc and Python's headers, and "
             "reinstall it, or set RAFTFAST_NO_EXTENSIONS=1 to accept this"
         )
+
+
+def _has_whole_copy(member: Member) -> bool:
+    """Returns whether a member has loaded a snapshot, and no command in its log is missing from that.
+
+    After a crash, the last commands are only in the log. The member applies them once it has a leader.
+    """
+    raft = member.raft
+    cluster_entries = raft.log.cluster_lines(raft.last_applied + 1, raft.log.last_index + 1)
+    return raft.last_applied > 0 and len(cluster_entries) == raft.log.last_index - raft.last_applied
 
 
 @dataclass(frozen=True)
@@ -387,6 +397,8 @@ class Run:
         auth = engine.auth
         member = engine.member
         member.roles.data_plane = setup.data_plane
+        if _has_whole_copy(member):
+            self._allow_reads()
         if not self._machine.is_typed:
             self.submit = member.proposals.intake.submit
         modules = Modules(engine)
@@ -478,7 +490,7 @@ class Run:
             _log.error("the failed node can't close its folder: %s", error)
 
     def _end_process(self, error: BaseException) -> None:
-        if not self.is_closed:
+        if self._closing is None:  # a close may still wait for the program's own work
             exiting.end_process(error)
 
     async def close(self) -> None:

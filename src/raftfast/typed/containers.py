@@ -307,12 +307,17 @@ class SharedDict(Typed[T]):
     def __getitem__(self, key: str) -> T:
         if type(key) is not str:
             _check_read_key(key)
-        return self._read(self._local[key].text)
+        if not self._gate.is_open[0]:  # see `__contains__`
+            self._gate.on_closed()
+        return self._read((self._tables._tables.get(self._name) or {})[key].text)
 
     def __contains__(self, key: object) -> bool:
         if type(key) is not str:
             _check_read_key(key)
-        return key in self._local
+        # This is `_local` written out, because the call would be a third of the time.
+        if not self._gate.is_open[0]:
+            self._gate.on_closed()
+        return key in self._tables._tables.get(self._name, ())
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.keys())
