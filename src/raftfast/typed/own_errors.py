@@ -29,6 +29,8 @@ _FATAL = (MemoryError, RecursionError, OSError, ImportError, InvariantViolation)
 _PLAIN = ""
 """The name of the form for values without a hint."""
 
+_forms: dict[type[Exception], dict[str, Form]] = {}
+
 
 class OwnErrors:
     """The exceptions that one command declares."""
@@ -120,16 +122,17 @@ def _family(kind: type[Exception]) -> Iterator[type[Exception]]:
     yield kind
 
 
-@functools.cache
-def _forms_of(kind: Any) -> dict[str, Form]:
+def _forms_of(kind: type[Exception]) -> dict[str, Form]:
     """Returns the forms for the values of an exception, by the names that have hints in the class or its `__init__`."""
+    if kind in _forms:
+        return _forms[kind]
     forms = {_PLAIN: form_of(Any)}
     for owner in (kind.__init__, kind):
         with suppress(NameError, TypeError):  # its hints can't be resolved
             for name, hint in get_type_hints(owner).items():
                 with suppress(TypeError):
                     forms[name] = form_of(hint)
-    return forms
+    return _forms.setdefault(kind, forms)
 
 
 def _stored(value: object, forms: dict[str, Form]) -> tuple[str, str]:
