@@ -12,7 +12,7 @@ release = __version__
 extensions = ["myst_parser", "sphinx.ext.autodoc"]
 
 root_doc = "README"
-include_patterns = ["*.md", "docs/*.md", "docs/*.rst", "benchmarks/README.md"]
+include_patterns = ["*.md", "docs/*.md", "docs/*/*.md", "docs/*.rst", "benchmarks/README.md"]
 myst_heading_anchors = 4  # `page.md#a-heading`, as GitHub has them
 
 html_theme = "furo"
@@ -44,18 +44,18 @@ NAVIGATION = {
         "docs/settings",
         "docs/security",
         "SECURITY",
-        "docs/store",
-        "docs/serve",
-        "docs/valkey",
-        "docs/failover",
+        "docs/valkey/store",
+        "docs/valkey/serve",
+        "docs/valkey/cluster",
+        "docs/valkey/failover",
     ],
     "Inside": [
-        "docs/protocol",
-        "docs/nodesconf",
-        "docs/differences",
-        "docs/scenarios",
+        "docs/internals/protocol",
+        "docs/internals/nodesconf",
+        "docs/internals/differences",
+        "docs/internals/scenarios",
         "CONTRIBUTING",
-        "docs/architecture",
+        "docs/internals/architecture",
         "benchmarks/README",
         "CHANGELOG",
     ],

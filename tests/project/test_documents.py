@@ -39,7 +39,7 @@ def save(block: str, folder: Path) -> bool:
     return found is not None
 
 
-PAGES = {page.stem: blocks for page in sorted((ROOT / "docs").glob("*.md")) if (blocks := blocks_of(page))}
+PAGES = {page.stem: blocks for page in sorted((ROOT / "docs").rglob("*.md")) if (blocks := blocks_of(page))}
 del PAGES["testing"]
 
 

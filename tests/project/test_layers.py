@@ -1,4 +1,4 @@
-"""The package keeps to the layers of docs/architecture.md. The contracts are in pyproject.toml."""
+"""The package keeps to the layers of docs/internals/architecture.md. The contracts are in pyproject.toml."""
 
 from __future__ import annotations
 

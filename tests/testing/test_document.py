@@ -47,5 +47,5 @@ def test_steps_in_the_tables_exist(part: str, kind: type):
 
 
 def test_readme_and_architecture_link_to_the_document():
-    for path in ("README.md", "docs/architecture.md"):
+    for path in ("README.md", "docs/internals/architecture.md"):
         assert "testing.md)" in (ROOT / path).read_text(encoding="utf-8")

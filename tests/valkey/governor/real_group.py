@@ -24,7 +24,7 @@ from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.valkey.governor.reports import MAX_LAG, NOWHERE
 
 PATIENCE = 60.0
-_PAGE = Path(__file__).parents[3] / "docs" / "failover.md"
+_PAGE = Path(__file__).parents[3] / "docs" / "valkey" / "failover.md"
 
 
 def server_binary() -> str:

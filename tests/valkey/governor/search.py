@@ -11,8 +11,8 @@ confirmed write that the primary lacks. The group must recover by itself if the 
 crash of one server, unless that was alone or has an append-only file which is not synced at each write. Otherwise it
 may ask for an operator, who then does what the log says.
 
-With an odd seed, the servers have the user for replicas of docs/failover.md, and an operator promotes any server by
-hand at any time. With an even seed, the operator spares a restarted server while replicas still follow it.
+With an odd seed, the servers have the user for replicas of docs/valkey/failover.md, and an operator promotes any
+server by hand at any time. With an even seed, the operator spares a restarted server while replicas still follow it.
 """
 
 from __future__ import annotations

@@ -467,7 +467,7 @@ def test_only_scripts_that_compile_are_remembered(both: tuple[Talk, Talk]) -> No
 
 
 def test_documented_program_copies_all_keys_from_valkey(both: tuple[Talk, Talk]) -> None:
-    page = (Path(__file__).parents[3] / "docs" / "store.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[3] / "docs" / "valkey" / "store.md").read_text(encoding="utf-8")
     program = page.split("```python\n# copy_keys.py\n")[1].split("```")[0]
     names: dict[str, Any] = {"__name__": "copy_keys"}
     exec(program, names)

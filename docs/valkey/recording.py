@@ -1,6 +1,6 @@
 """Makes the picture in README.md: three nodes, and `redis-cli --cluster` from `create` to `check`.
 
-    python docs/recording.py docs/cluster.svg
+    python docs/valkey/recording.py docs/valkey/cluster.svg
 
 What it shows is run: it needs `redis-cli`, and the ports 7000 to 7002 and 17000 to 17002 of this machine.
 """
