@@ -355,3 +355,36 @@ def test_sigterm_ends_process_1_if_a_start_up_hook_entered_the_node(tmp_path: Pa
     else:
         command = [*as_process_1, sys.executable, "-c", HOOK]
     assert subprocess.run([*command, str(tmp_path / "n")], timeout=PATIENCE, check=False).returncode == 143
+
+
+PRELOADED = """
+import os, sys, raftfast
+from raftfast import blocking
+
+node = blocking.Node(sys.argv[1])
+jobs = node.queue("jobs", str)
+if os.fork() == 0:
+    node.start()
+    jobs.put("a")
+    jobs.put("b")
+    print(jobs.get(), flush=True)
+    os._exit(0)  # its receipt stays
+os.wait()
+
+async def lose_answer(fetch, count, received):
+    Fetch.run = run
+    raise raftfast.UnknownOutcome("the link broke")
+
+from raftfast.typed.queue_fetches import Fetch
+run = Fetch.run
+Fetch.run = lose_answer
+with node:
+    try:
+        jobs.get()
+    except raftfast.UnknownOutcome:
+        print(jobs.get())
+"""
+
+
+def test_worker_that_was_forked_before_the_start_gives_back_no_item_of_another_one(tmp_path: Path) -> None:
+    assert output_of(PRELOADED, tmp_path / "n") == ["a", "b"]

@@ -11,8 +11,9 @@ import pytest
 
 from client_cluster import on_a_loop, until
 from node_cluster import CONFIG, Journal
-from raftfast import Lease, Node, StorageError, TimedOut, blocking
+from raftfast import EntryError, Lease, Node, StorageError, TimedOut, blocking
 from raftfast.node.internals import engine_of, tables_of
+from raftfast.typed.locks import abandon
 
 
 class float64(float):
@@ -66,6 +67,18 @@ async def test_long_keys_that_expire_together_do_not_stop_expiry(tmp_path: Path)
         await cache.set_many({f"{number:020000}": 0 for number in range(450)}, ttl=1)
         now += 2
         await until(lambda: not cache)
+
+
+@on_a_loop
+async def test_lock_whose_name_is_too_long_keeps_no_other_one_from_being_released(tmp_path: Path) -> None:
+    async with Node(tmp_path, bus_port=0, config=CONFIG) as node:
+        with pytest.raises(EntryError):
+            await node.lock(9_000_000 * "x").acquire()
+        lock = node.lock("report", ttl=3600)
+        abandon(await lock.acquire())
+        tables = tables_of(node)
+        await until(lambda: not tables.errands.tasks)
+        assert not tables.table("lock:report")
 
 
 @dataclass

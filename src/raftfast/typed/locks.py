@@ -19,7 +19,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from raftfast.durations import Duration, checked_seconds
-from raftfast.errors import LeaseLost, NodeClosed, RaftError
+from raftfast.errors import EntryError, LeaseLost, NodeClosed, RaftError
 from raftfast.runtime.background import until_done
 
 from .containers import TableAccess
@@ -207,7 +207,8 @@ async def _remove_left_entries(tables: JobTables) -> None:
     while left:
         name = next(iter(left))
         keys = list(islice(left[name], _MAX_REMOVED))
-        await tables.write(name, {}, dict.fromkeys(keys), 0.0)
+        with suppress(EntryError):  # the name is too long, as its caller was told; the other locks must go on
+            await tables.write(name, {}, dict.fromkeys(keys), 0.0)
         rest = left.pop(name)
         for key in keys:
             del rest[key]
