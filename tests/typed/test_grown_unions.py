@@ -13,7 +13,8 @@ from datetime import date, datetime
 from enum import Enum, StrEnum
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, TypedDict
+from uuid import uuid4
 
 import pytest
 
@@ -21,7 +22,7 @@ import raftfast
 from node_cluster import CONFIG, error_of
 from raftfast import InvariantViolation, Rejected, State
 from raftfast.testing import Cluster
-from raftfast.typed.encoding import Unreadable
+from raftfast.typed.encoding import Unreadable, form_of
 from raftfast.typed.fitting import warn_of_rival
 from raftfast.typed.program import is_same, with_recorded_defaults
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
@@ -127,6 +128,7 @@ def test_stored_names_of_a_release_are_still_written() -> None:
         (str | list[Text | Image], str | list[Text | Image | Audio], [Audio("a")], "Audio"),
         (str | list[Image], str | list[Image] | list[Audio], [Audio("a")], r"list\[Audio\]"),
         (int | list[str], int | list[str] | date, date(2001, 2, 3), "date"),
+        (int | list[str], int | list[str] | Literal["all"], "all", "Literal"),
         (int | list[Any], int | list[Any] | Text, Text("a"), "Text"),
     ],
     ids=str,
@@ -230,6 +232,18 @@ def test_default_from_a_clock_or_from_chance_is_not_given_to_old_values(
         assert sys.getprofile() is profiler
     finally:
         sys.setprofile(before)
+
+
+class Note(TypedDict, total=False):
+    id: str
+
+
+def test_members_do_not_each_draw_a_value_for_a_key_that_was_not_required() -> None:
+    note = make_dataclass("Note", [("id", str, field(default_factory=lambda: uuid4().hex))])
+    form = form_of(note, form_of(Note).tree)
+    assert form.decode('{"id":"a"}') == note("a")
+    with pytest.raises(Unreadable, match=r"lacks Note\.id, whose default_factory varies"):
+        form.decode("{}")
 
 
 def test_fixed_default_from_a_factory_is_given_to_old_values() -> None:

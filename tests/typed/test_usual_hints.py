@@ -56,11 +56,24 @@ class Reply(TypedDict, Generic[T]):
 
 
 class DateReply(Reply[date]):
+    data: date
     size: ReadOnly[NotRequired[int]]
 
 
 class CountReply(Reply[int]):
     pass
+
+
+class DaysReply(Reply[list[date]]):
+    pass
+
+
+class Folder(TypedDict):
+    label: int | str
+    inside: Folders
+
+
+Folders = TypeAliasType("Folders", list[Folder])
 
 
 @dataclass
@@ -142,7 +155,14 @@ def test_values_are_read_as_they_were_written(hint: Any, values: list[Any], twin
 
 
 def test_hint_that_a_release_took_for_any_keeps_its_stored_form() -> None:
-    assert form_of(CountReply).tree == {"data": ["Any"]}
+    assert form_of(CountReply).tree == form_of(DaysReply).tree == {"data": ["Any"]}
+
+
+def test_alias_that_a_typed_dict_contains_again_keeps_its_stored_form() -> None:
+    folders = [{"label": 1, "inside": [{"label": "a", "inside": []}]}]
+    text = '[{"label":["int",1],"inside":[{"label":["str","a"],"inside":[]}]}]'
+    assert form_of(Folders).decode(text) == folders
+    assert form_of(Folders).write(folders) == text
 
 
 def test_fields_with_abstract_hints_begin_empty() -> None:

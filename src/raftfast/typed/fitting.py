@@ -110,7 +110,7 @@ class _Fitting:
             if _reads(shape, fitted, depth):
                 return fitted
         is_named = name in _PLAIN and _reads(_PLAIN[name], stored[1], depth)
-        is_named |= name[:1].isupper() and type(stored[1]) is dict
+        is_named |= name == "Literal" or (name[:1].isupper() and type(stored[1]) is dict)
         # It was stored before there was a union. The first type of the hint that can read it is taken for the old one.
         old = [own for own in shape.written if any(are_related(parsed_name(own), each) for each in names)]
         found = []

@@ -355,7 +355,8 @@ class Builder:
         def missing() -> Any:
             if not stored:
                 default = _default_of(declared, shape)
-                if (default.varies or default.is_local) and self._dialect.is_marked:
+                # With `recorded`, it is a `NotRequired` key in the agreed program: each member fills it by itself.
+                if (default.varies or default.is_local) and (self._dialect.is_marked or recorded):
                     raise Unreadable(f"lacks {name}, whose default_factory varies: give it a fixed default")
                 if default.varies and declared.factory is not None:
                     return declared.factory()

@@ -117,13 +117,17 @@ def _value_in(alias: Any) -> Any:
 
 
 def _aliased(alias: Any) -> Any:
-    """Returns what an alias stands for. One that contains itself and only the types of JSON stands for `Any`."""
+    """Returns what an alias stands for. One that contains itself and only the types of JSON stands for `Any`.
+
+    It does not count if the alias is inside a `TypedDict`: that is a record, which may contain itself.
+    """
     value = _value_in(alias)
-    return Any if alias in _reached(value) and _has_only_json(value) else value
+    is_json = alias in _reached(value, enters_records=False) and all(map(_is_json, _reached(value)))
+    return Any if is_json else value
 
 
-def _reached(hint: Any) -> list[Any]:
-    """Returns a hint and all hints inside it, also those in aliases and in the keys of a `TypedDict`."""
+def _reached(hint: Any, *, enters_records: bool = True) -> list[Any]:
+    """Returns a hint and all hints inside it, also those in aliases. It `enters_records` only of a `TypedDict`."""
     found = [hint]
     for each in found:
         kind = get_origin(each) or each
@@ -134,15 +138,11 @@ def _reached(hint: Any) -> list[Any]:
             parts.append(_value_in(kind))
         elif hasattr(kind, "__supertype__"):
             parts.append(kind.__supertype__)
-        elif hasattr(kind, "__optional_keys__"):
+        elif enters_records and hasattr(kind, "__optional_keys__"):
             with suppress(UndefinedHint):  # building its shape may find the name, and otherwise raises this
                 parts += hints_of(kind, own_annotations(kind), (kind,)).values()
         found += (part for part in parts if part not in found)
     return found
-
-
-def _has_only_json(hint: Any) -> bool:
-    return all(map(_is_json, _reached(hint)))
 
 
 def _is_json(hint: Any) -> bool:
@@ -185,18 +185,17 @@ def substituted(hint: Any, scope: Scope) -> Any:
 
 
 def variables_of(kind: type, arguments: tuple[Any, ...], field: str) -> dict[Any, Any]:
-    """Returns what the type variables stand for in the hint of a field, which a generic base class may declare."""
+    """Returns what the type variables stand for in the hint of a field, which a generic base class may declare.
+
+    A `TypedDict` has the annotations of its bases as its own, so their variables stay open. Stored data depends on it.
+    """
     variables = dict(zip(getattr(kind, "__parameters__", ()), arguments, strict=False))
-    is_dict = hasattr(kind, "__optional_keys__")  # it has the annotations of its bases, too
-    if is_dict or (typing.Generic in kind.__mro__ and field not in own_annotations(kind)):
+    if typing.Generic in kind.__mro__ and field not in own_annotations(kind):
         for hint in vars(kind).get("__orig_bases__", kind.__bases__):
             base = get_origin(hint) or hint
             if any(field in own_annotations(each) for each in getattr(base, "__mro__", ())):
                 given = tuple(substituted(each, Scope(variables=variables)) for each in get_args(hint))
-                inherited = variables_of(base, given, field)
-                if is_dict:  # raftfast 0.3 takes them for `Any`, and what it could store must keep its form
-                    return {key: each for key, each in inherited.items() if not _has_only_json(each)} | variables
-                return inherited
+                return variables_of(base, given, field)
     return variables
 
 
