@@ -108,6 +108,13 @@ class Failed(Exception):
     reason: str
 
 
+@pytest.mark.parametrize("level", [1, since.EXACT_VALUES])
+@pytest.mark.parametrize("value", [Declined("late"), Failed("late"), Square(3)], ids=repr)
+def test_value_that_is_stored_whole_is_also_accepted_beside_older_members(value: Any, level: int) -> None:
+    values = values_of(type(value))
+    assert repr(values.read(values.write(value, level))) == repr(value)
+
+
 def test_records_get_what_their_constructor_gives_them() -> None:
     square = Square(3)
     assert square.corners == 4

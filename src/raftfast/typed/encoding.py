@@ -17,7 +17,7 @@ and `pieces` does so in steps.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from types import ModuleType
 from typing import Any, TypeVar
 
@@ -86,7 +86,7 @@ class Form:
         losses = {record: each.loss for record, each in self.builder.records.items() if each.loss is not None}
         self.may_lose = bool(losses)
         """Whether `check` has anything to do."""
-        self._losses = LossCheck(losses, MAX_STORED_DEPTH)
+        self._check_losses = partial(LossCheck(losses, MAX_STORED_DEPTH).check, self.shape)
         self._earlier: dict[int, Form] = {}
         self.codec = twin.Codec(self.shape)
 
@@ -110,13 +110,15 @@ class Form:
             return self
         level = since.EXACT_VALUES if level >= since.EXACT_VALUES else 1
         if level not in self._earlier:
-            self._earlier[level] = Form(self.hint, self._known, self._dialect._replace(level=level), self._twin)
+            earlier = Form(self.hint, self._known, self._dialect._replace(level=level), self._twin)
+            earlier._check_losses = self._check_losses  # a call that works before and after an update works during it
+            self._earlier[level] = earlier
         return self._earlier[level]
 
     def check(self, value: Any, name: str = "") -> None:
         """Raises ValueError if a caller's value holds data that reading would not give back. Write the value first."""
         try:
-            self._losses.check(self.shape, value)
+            self._check_losses(value)
         except Refused as refused:
             raise self.error(refused, name) from None
 
