@@ -13,6 +13,7 @@ import pytest
 import raftfast
 from raftfast import State, blocking
 from raftfast.testing import Simulation, SimulationFailure
+from raftfast.typed.router import OWN, Router
 
 
 @dataclass
@@ -144,6 +145,16 @@ def test_a_log_begins_with_the_values_with_which_it_was_written(run: Any, tmp_pa
             assert await node.state.add() == 2
 
     run(main())
+
+
+def test_a_log_of_the_first_release_begins_with_the_values_of_the_class() -> None:
+    """raftfast 0.1 ignores the arguments, and records no program in front of its commands."""
+    first: Any = Router(Counter(value=5, step=10))
+    assert [first.apply(index, OWN + Counter.add.encode()) for index in (1, 2)] == [b"2", b"4"]
+    assert first.own._inner.forms.program.fields["step"] == ["int", 2]
+    second: Any = Router(Counter(value=5, step=10))
+    second.restore(first.snapshot())  # it leaves `step` out
+    assert second.apply(3, OWN + Counter.add.encode()) == b"6"
 
 
 def test_wrong_arguments_of_a_state_are_refused() -> None:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from node_cluster import CONFIG, error_of
-from raftfast import Rejected
+from raftfast import Rejected, State, command
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import is_ready
 from raftfast.testing import Cluster
@@ -158,5 +158,29 @@ def test_members_with_raftfast_0_1_work_beside_updated_members(run, tmp_path: Pa
             await rolling.update(0, 4)
             assert await rolling.state(0).put("a", new.Flag(owner="ann"), "ann") == 5
             await cluster.wait_until(cluster.converged)
+
+    run(main())
+
+
+class Total(State):
+    value: int = 0
+
+    @command
+    def add(self) -> int:
+        self.value += 1
+        return self.value
+
+
+def test_arguments_of_a_state_do_not_count_beside_members_with_raftfast_0_1(run, tmp_path: Path, monkeypatch) -> None:
+    async def main() -> None:
+        states = [Total(), Total(), Total(value=5)]
+        monkeypatch.setattr("raftfast.typed.shared.Versions", OldVersions)
+        async with Cluster(2, state=lambda: states.pop(0), directory=tmp_path, config=CONFIG) as cluster:
+            tables = cluster.nodes[0]._machine.access().tables
+            await cluster.wait_until(lambda: len(tables.table("versions")) == 2)
+            monkeypatch.undo()
+            await cluster.restart(cluster.nodes[1])
+            await cluster.wait_until(lambda: cluster.nodes[1].ready)
+            assert await cluster.nodes[1].state.add() == 1
 
     run(main())

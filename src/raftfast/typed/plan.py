@@ -151,6 +151,8 @@ class ClusterSchema:
 
         So a snapshot depends on the state alone, and not on when it is taken.
         """
+        self.has_arguments = False
+        """Whether the state got initial values as arguments, as in `Counter(value=5)`."""
         self._is_joined = False
         self._last_checked: Program | None = None
         """The last program that has passed `check_additions`, which is asked again and again during an update."""
@@ -165,6 +167,16 @@ class ClusterSchema:
         self._is_joined = True
         self.level = 1
         self.use(None)
+
+    def drop_arguments(self, values: dict[str, Any]) -> None:
+        """Gives the fields in `values`, and the program, the initial values of the class. Does nothing once agreed.
+
+        It is for a cluster that began with raftfast 0.1, which ignores the arguments and records no initial values.
+        """
+        if self.has_arguments and self._is_joined and self.agreed is None:
+            values.update({name: self._plan.fields[name].copy(value) for name, value in self._plan.values.items()})
+            self.program = self._plan.program(values)
+            self.use(None)
 
     def program_at(self, level: int) -> Program:
         """Returns `program` with its defaults as a cluster at this level can read them."""

@@ -24,7 +24,11 @@ class NewFields(Replacement):
         args, kwargs = state._inner.made_with
         self._state = state
         self._forms = forms
-        self._values = vars(type(state)(*args, **kwargs)) | forms.read(pieces)
+        initial = vars(type(state)(*args, **kwargs))
+        stored = forms.read(pieces)
+        if stored:
+            forms.drop_arguments(initial)
+        self._values = initial | stored
 
     def swap(self) -> None:
         inner = self._state._inner

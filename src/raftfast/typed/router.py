@@ -90,6 +90,8 @@ class Router(typed.Dispatcher, LeveledMachine):
         if self.own is None:
             raise InvariantViolation("other members have a state: start this node with the same state=")
         self._convert()
+        if self.own._inner.is_new:
+            self.own._inner.forms.drop_arguments(vars(self.own))
         return self.own.apply(index, command[len(OWN) :])
 
     def _on_fatal(self, index: int) -> None:
@@ -125,21 +127,24 @@ class Router(typed.Dispatcher, LeveledMachine):
             return
         self._convert()
         inner = self.own._inner
-        is_new = not (inner.index or inner.forms.stored)
         is_large = self.needs_pause()
-        self._set_conversion(inner.forms.agree(agreed, vars(self.own), inner.level(), is_new=is_new))
+        self._set_conversion(inner.forms.agree(agreed, vars(self.own), inner.level(), is_new=inner.is_new))
         if is_large and self._conversion is not None:
             self.defer(self._convert)
         else:
             self._convert()
 
     def _set_conversion(self, conversion: Conversion | None) -> None:
-        """Sends the user's commands through `_apply_other` during a conversion, or if the class overrides `apply`."""
+        """Sends the user's commands through `_apply_other` during a conversion, or if the class overrides `apply`.
+
+        They also go there while the state has initial values that the cluster has not agreed on.
+        """
         own = self.own
         self._conversion = conversion
         self._own_executor = None
         if own is not None and conversion is None and type(own).apply is State.apply:
-            self._own_executor = own._inner
+            forms = own._inner.forms
+            self._own_executor = None if forms.has_arguments and forms.agreed is None else own._inner
 
     def _convert(self) -> None:
         """Finishes the conversion, if there is one. Any thread may call it while no other applies commands."""

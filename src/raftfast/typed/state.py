@@ -179,6 +179,11 @@ class StateInternals(typed.Executor):
         name = verb[:80].decode(errors="replace")
         return InvariantViolation(f"{type(self.state).__name__} has no command {name}: {OTHER_VERSION}")
 
+    @property
+    def is_new(self) -> bool:
+        """Whether no command has changed the state yet."""
+        return not (self.index or self.forms.stored)
+
     def _without_node(self) -> NodeClosed:
         return NodeClosed(f"this {type(self.state).__name__} belongs to no node: give it to one as state=")
 
@@ -342,6 +347,7 @@ class State(StateMachine):
         vars(self).update({name: plan.fields[name].copy(value) for name, value in plan.values.items()})
         if cls.__init__ is object.__init__:
             vars(self).update(_given_fields(plan, args, kwargs))
+            self._inner.forms.has_arguments = bool(kwargs)
         return self
 
     def __setattr__(self, name: str, value: Any) -> None:

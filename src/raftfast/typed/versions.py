@@ -333,10 +333,13 @@ class Versions:
 
     def _first(self, others: list[Program]) -> Program:
         """Returns the first program that a cluster agrees on: what all members have."""
+        has_first_release = any(other.is_first for other in others)
+        if has_first_release and self._state.is_new:
+            self._forms.drop_arguments(vars(self._state.state))
         program = self._recordable()
         for other in others:
             program = common(program, other)
-        if any(other.is_first for other in others):
+        if has_first_release:
             stored = self._forms.stored or program.fields.keys()
             fields = {name: each for name, each in program.fields.items() if name in stored}
             program = program._replace(fields=fields, is_first=True)
