@@ -1,10 +1,7 @@
 """Locks that one task in the cluster holds at a time, through a lease that renews itself.
 
 A lock is a table that serves as a queue. Each waiting task has an entry with a time to live, and the first entry holds
-the lock.
-
-Within a process the lock passes without waiting for a commit: an entry also holds it if its own process has released
-all entries before it. These never hold the lock again, and tasks of other processes still wait for the entry itself.
+the lock. Within a process it passes earlier: see `hand_over`.
 """
 
 from __future__ import annotations
@@ -14,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import date
 from functools import partial
-from itertools import filterfalse, islice
+from itertools import islice
 from types import TracebackType
 from typing import Any, Self
 
@@ -23,6 +20,7 @@ from raftfast.errors import EntryError, LeaseLost, NodeClosed, RaftError
 from raftfast.runtime.background import until_done
 
 from .containers import TableAccess
+from .hand_over import HandOver
 from .leases import Held
 from .queue_tables import JobTables
 
@@ -30,9 +28,6 @@ __all__ = ["Held", "Lease", "Lock", "Once", "abandon", "acquire_patiently", "sin
 
 _MAX_REMOVED = 500
 """Number of entries that one command removes from the queue of a lock."""
-
-_MAX_PASSED = 128
-"""Number of entries at the front of a queue among which the holder is looked for. The others wait for a commit."""
 
 _MAX_LABEL_LENGTH = 1 << 16
 
@@ -65,11 +60,14 @@ class Lease(Held):
         self._until = 0.0
         self._stop_renewing()
         tables = self._access.tables
+        hand_over = tables.hand_over
         try:
+            facts = self._access.running()
+            # Any other outstanding command may be a write of this holder, which the next one must see.
+            if len(tables.table(self._name)) > 1 and not facts.has_more_pending(hand_over.open_commands()):
+                await self._pass_on(hand_over)
             removal = self._submit({self._key: None}, 0.0)
-            if len(tables.table(self._name)) > 1:
-                self._pass_on()
-            if self._ttl < self._facts.config.proposal_timeout:
+            if self._ttl < facts.config.proposal_timeout:
                 async with asyncio.timeout(self._ttl):
                     await removal
             else:
@@ -80,27 +78,26 @@ class Lease(Held):
             abandon(self)
             raise
         finally:
-            tables.passed_entries.discard(self._key)
+            hand_over.discard(self._name, self._key)
 
-    def _pass_on(self) -> None:
-        """Lets the next task of this process have the lock before the release is committed.
-
-        Not while another command is outstanding: it may be a write of this holder, which the next one must see.
-        """
+    async def _pass_on(self, hand_over: HandOver) -> None:
+        """Lets the next task of this process have the lock before the release is sent."""
         tables = self._access.tables
-        if not self._facts.has_more_pending(len(tables.lock_commands)):
-            tables.passed_entries.add(self._key)
-            if (first := self._first_key()) is not None:
-                tables.wake(self._name, first)
+        hand_over.add(self._name, self._key)
+        if (holder := hand_over.holder(self._name, tables.table(self._name))) is not None:
+            tables.wake(self._name, holder)
+        if not tables.is_closing:
+            tables.waiting_leases[self] = None  # so that a node that closes now removes the entry
+            try:
+                await hand_over.hold_back(asyncio.get_running_loop())
+            finally:
+                tables.waiting_leases.pop(self, None)
 
     def _submit(self, changes: dict[str, str | None], ttl: float) -> Any:
         """Proposes a `write` to the table of the lock. Returns the future for its raw answer."""
         tables = self._access.tables
-        commands = tables.lock_commands
-        while commands and commands[0].done():
-            commands.popleft()
         answer: Any = tables._inner.submit(b"write", (self._name, {}, changes, ttl))
-        commands.append(answer)
+        tables.hand_over.on_submitted(answer)
         return answer
 
     async def _propose_renewal(self) -> bool:
@@ -137,7 +134,7 @@ class Lease(Held):
                 sent = self._facts.lease_clock()
                 self.token = int((await self._join_queue())[6:-1])  # the answer is `[null,<revision>]`
                 self._keep(sent)
-                if self._has_turn() or await self._until_turn(wait):
+                if (self._is_holder() and self._is_valid() and not tables.is_closing) or await self._until_turn(wait):
                     return True
                 if self._is_waiting():
                     break
@@ -164,7 +161,7 @@ class Lease(Held):
         with self._access.tables.watching(self._name, self._key) as watcher:
             while self._is_waiting():
                 is_valid = self._is_valid()  # raises if the node has ended
-                if self._first_key() == self._key:
+                if self._is_holder():
                     if is_valid:
                         return True
                     await self.renew()  # the process was suspended or the node cut off: the entry may have expired
@@ -179,15 +176,10 @@ class Lease(Held):
         tables = self._access.tables
         return self._key in tables.table(self._name) and not tables.is_closing
 
-    def _has_turn(self) -> bool:
-        return self._first_key() == self._key and self._is_valid() and not self._access.tables.is_closing
-
-    def _first_key(self) -> str | None:
-        """Returns the entry that holds the lock in this member's copy. It does so until it is released or expires."""
+    def _is_holder(self) -> bool:
+        """Returns whether this entry holds the lock in this member's copy. It does until it is released or expires."""
         tables = self._access.tables
-        passed = tables.passed_entries
-        keys = tables.table(self._name)
-        return next(filterfalse(passed.__contains__, islice(keys, _MAX_PASSED)) if passed else iter(keys), None)
+        return tables.hand_over.holder(self._name, tables.table(self._name)) == self._key
 
 
 def abandon(lease: Lease) -> None:
@@ -256,7 +248,11 @@ class Lock:
         mine = asyncio.current_task()
         if mine not in self._held:  # a test fixture, for example, is closed by another task
             mine = next(iter(self._held))
-        await self._held.pop(mine).__aexit__(kind, error, trace)
+        lease = self._held.pop(mine)
+        try:
+            lease._exit_body(kind)
+        finally:
+            await lease.release()
 
 
 async def acquire_patiently(lock: Lock) -> Lease:

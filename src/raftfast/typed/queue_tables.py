@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 import secrets
 import time
@@ -16,6 +15,7 @@ from raftfast.runtime.background import Errands, run_until
 from raftfast.runtime.facts import NodeFacts
 
 from .ages import Ages
+from .hand_over import HandOver
 from .queue_moves import LINE_TTL, RECEIPT, JobMoves, Turn, names_of
 from .queue_retries import FIRST, RetryPolicy
 from .state import command
@@ -50,13 +50,9 @@ class JobTables(JobMoves):
         self.workers = WeakValueDictionary[str, Any]()
         """The `Workers` of this process, by queue."""
         self.waiting_leases: dict[Any, None] = {}
-        """The `Lease` of each task of this process that waits for a lock."""
+        """The `Lease` of each task of this process that waits for a lock, or has yet to send its release."""
         self.left_entries: dict[str, dict[str, None]] = {}
         """The entries that tasks of this process have left in the queues of locks, by table. An errand removes them."""
-        self.passed_entries: set[str] = set()
-        """The entries that this process is removing, and for whose removal its own tasks need not wait."""
-        self.lock_commands = deque[asyncio.Future[Any]]()
-        """The answers to this process's commands that take or release a lock, from the oldest open one on."""
         self.errands = Errands()
         self._begin_process()
         self.is_closing = False
@@ -64,6 +60,7 @@ class JobTables(JobMoves):
 
     def _begin_process(self) -> None:
         """Sets what a forked child must not share with its parent."""
+        self.hand_over = HandOver()
         self.new_ticket = _tickets().__next__
         self.process = self.new_ticket()
         """The name of this process in the lines of queues."""
@@ -88,8 +85,6 @@ class JobTables(JobMoves):
         self._watchers = {}
         self.waiting_leases = {}
         self.left_entries = {}
-        self.passed_entries = set()
-        self.lock_commands = deque()
         self.errands = Errands()
         self._begin_process()
         for workers in self.workers.values():
