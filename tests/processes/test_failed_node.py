@@ -161,7 +161,7 @@ asyncio.run(main())
 def test_program_goes_on_if_the_close_of_its_failed_node_takes_long(tmp_path: Path) -> None:
     script = """
 from raftfast.typed.shared import Machine
-Machine.hand_back_jobs = lambda _: asyncio.sleep(0.6)
+Machine.hand_back_jobs = lambda *_: asyncio.sleep(0.6)
 async def main():
     node = raftfast.Node(FOLDER)
     await node.start()

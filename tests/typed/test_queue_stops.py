@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftfast import LeaseLost, Node, blocking
-from raftfast.node.internals import tables_of
+from raftfast.node.internals import engine_of, tables_of
 from raftfast.typed import queue_fetches
 
 
@@ -140,7 +140,7 @@ def test_jobs_are_given_back_before_and_after_their_first_renewal(run, tmp_path:
             jobs = node.queue("jobs", int)
             await asyncio.gather(*map(jobs.put, range(2)))
             held = [await jobs.claim(1000)]
-            tables_of(node).young_leases._set_timers()
+            engine_of(node).young_leases._set_timers()
             held.append(await jobs.claim(1000))
         async with Node(tmp_path, bus_port=0) as node:
             assert set(tables_of(node).table("excused:jobs")) == {str(job.id) for job in held}

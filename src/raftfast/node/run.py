@@ -523,7 +523,8 @@ class Run:
     async def _close(self) -> None:
         try:
             await self._machine.background.stop(self._setup.config.shutdown_timeout)
-            await self._machine.hand_back_jobs()
+            if self.engine is not None:
+                await self._machine.hand_back_jobs(self.engine)
             await self._end_start()
             engine = self.engine
             if engine is None or engine.failed.done():

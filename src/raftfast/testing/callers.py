@@ -246,6 +246,6 @@ class Callers:
 
     def _restart(self, service: Service) -> None:
         """Closes a node as a service does, and starts it again."""
-        closing = service.loop.create_task(hand_back(service.access.tables, self.simulation.config.node_timeout))
+        closing = service.loop.create_task(hand_back(service.access.tables, service.access.running()))
         self.simulation.run_until(closing.done, 10.0)
         self.simulation.stop_gracefully(service.node, 0.2)

@@ -12,6 +12,7 @@ from weakref import WeakKeyDictionary
 
 from raftfast.errors import NodeClosed, RaftError
 from raftfast.runtime.background import Failures
+from raftfast.runtime.facts import NodeFacts
 from raftfast.version import since
 
 from .containers import TableAccess
@@ -318,22 +319,21 @@ def _fail(waiters: list[_Waiter], error: Exception) -> None:
             waiter.set_exception(error)
 
 
-async def hand_back(tables: JobTables, timeout: float) -> None:
+async def hand_back(tables: JobTables, facts: NodeFacts) -> None:
     """Gives up the jobs of this process, and its places in the queues of locks, before its node closes.
 
-    Waits for the cluster for up to `timeout` seconds. Locks that are held stay so: a thread may still rely on them.
+    Waits for the cluster for up to a node timeout. Locks that are held stay so: a thread may still rely on them.
     """
     tables.is_closing = True
     for lease in tables.waiting_leases:
         abandon(lease)
     all_workers: list[Workers] = list(tables.workers.values())
-    young = tables.young_leases.sent if hasattr(tables, "young_leases") else ()  # the node may never have run
-    for held in [*(job for workers in all_workers for job in workers.jobs), *young]:
+    for held in [*(job for workers in all_workers for job in workers.jobs), *facts.young_leases.sent]:
         if isinstance(held, _Holder):
             held._hand_back()
     excuse_interrupted(tables)
     with suppress(TimeoutError):
-        async with asyncio.timeout(timeout):
+        async with asyncio.timeout(facts.config.node_timeout):
             while any(workers._may_hold_items for workers in all_workers):
                 await asyncio.sleep(0.001)
             for workers in all_workers:

@@ -364,7 +364,7 @@ class Job(Held, Generic[T]):
         self._workers.jobs[self] = None
 
     def _stop_renewing(self) -> None:
-        if self not in self._young.sent:
+        if self not in self._facts.young_leases.sent:
             self._workers.jobs.pop(self, None)
         super()._stop_renewing()
 

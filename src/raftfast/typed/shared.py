@@ -299,10 +299,10 @@ class Machine:
         if self._router.own is not None and self._router.own._inner.plan.commands:
             self._versions = Versions(self._router.tables, facts, self._router.own)
 
-    async def hand_back_jobs(self) -> None:
+    async def hand_back_jobs(self, facts: NodeFacts) -> None:
         """Gives up the jobs that workers of this process hold. Call it before the node closes."""
         if self._router is not None:
-            await hand_back(self._router.tables, self._node.config.node_timeout)
+            await hand_back(self._router.tables, facts)
 
     @property
     def is_published(self) -> bool:
