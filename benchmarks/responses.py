@@ -203,15 +203,15 @@ def measure_large(build: Path | None, records: int) -> dict[str, float]:
         group.ask_all(others, "end_tasks")
         log_bytes = (group.folder(follower) / "nodes.conf").stat().st_size
         wait_for(lambda: all(len(states(number)) == 1 for number in others))
-        began = time.perf_counter()
         group.start([follower])
         if group.ask(follower, "count") != records:
             raise RuntimeError("the member has restarted with another number of records")
+        seconds, processor_seconds = group.ask(follower, "age")
         return {
             "longest call during a compaction under full load, ms": 1e3 * longest,
             "the longest log, MB": log_bytes / 1e6,
-            "restart with that log, s": time.perf_counter() - began,
-            "the same in processor time, s": group.ask(follower, "processor_seconds"),
+            "restart with that log, s": seconds,
+            "the same in processor time, s": processor_seconds,
         }
 
 

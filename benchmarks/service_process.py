@@ -83,6 +83,8 @@ class Process:
     address: str
     peers: list[str]
     calls: dict[str, Call] = field(default_factory=dict)
+    began: float = field(default_factory=time.perf_counter)
+    used_before: float = field(default_factory=time.process_time)
     node: Any = None
     worst: Worst = field(default_factory=Worst)
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
@@ -279,6 +281,7 @@ class Process:
 
         await self.calls["set"](key, record)
         listener = socket.create_server((HOST, 0))
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # asyncio does not set it for such a socket
         server = uvicorn.Server(uvicorn.Config(app, log_level="error", lifespan="off"))
         self.tasks.append(asyncio.create_task(server.serve([listener])))
         return listener.getsockname()[1]
@@ -300,8 +303,9 @@ class Process:
         while self.tasks:
             self.tasks.pop().cancel()
 
-    async def processor_seconds(self) -> float:
-        return time.process_time()
+    async def age(self) -> tuple[float, float]:
+        """Returns the seconds since the imports were done, by the clock and in processor time."""
+        return time.perf_counter() - self.began, time.process_time() - self.used_before
 
     async def count(self) -> int:
         """Returns the number of records, once this member has caught up."""
