@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable
-from types import TracebackType
 from typing import Self
 from weakref import ref
 
@@ -40,29 +39,28 @@ class Held:
     The base of `Lease` and of a queue's `Job`. Once nothing refers to the object, the renewals end.
     """
 
-    token = 0
-    """Fencing token: greater than the tokens of all earlier holders.
-
-    Pass it to a database so that it can refuse late writes of a former holder.
-    """
-
-    _until = 0.0
-    """When the safe part of the time to live ends, by the node's `lease_clock`. 0 if this is not held."""
-    _renewing: asyncio.Handle | asyncio.Task[None] | None = None
-    _failures: Failures | None = None
-    _body: asyncio.Task[object] | None = None
-    """The task that runs the body of `async with`."""
-    _body_timer: asyncio.Handle | None = None
-    _cancels_before = 0
-    """How often others had cancelled that task when the body began."""
-    _is_body_cancelled = False
-
     def __init__(self, access: TableAccess, ttl: float) -> None:
         """Raises NodeClosed if the node is not running."""
+        self.token = 0
+        """Fencing token: greater than the tokens of all earlier holders.
+
+        Pass it to a database so that it can refuse late writes of a former holder.
+        """
         self._access = access
         self._ttl = ttl
         self._pid = os.getpid()
         self._facts = access.running()
+        self._young = self._facts.young_leases
+        self._until = 0.0
+        """When the safe part of the time to live ends, by the node's `lease_clock`. 0 if this is not held."""
+        self._renewing: asyncio.Handle | asyncio.Task[None] | None = None
+        self._failures: Failures | None = None
+        self._body: asyncio.Task[object] | None = None
+        """The task that runs the body of `async with`."""
+        self._body_timer: asyncio.Handle | None = None
+        self._cancels_before = 0
+        """How often others had cancelled that task when the body began."""
+        self._is_body_cancelled = False
 
     def check(self) -> None:
         """Raises LeaseLost if another task may hold this by now. May be called from any thread."""
@@ -88,7 +86,7 @@ class Held:
     def _keep(self, sent: float) -> None:
         """Begins to renew the time to live, which started no earlier than `sent`."""
         self._until = sent + _SAFE_PART * self._ttl
-        young = self._facts.young_leases
+        young = self._young
         young.sent[self] = sent
         first_renewal = sent + self._ttl / _RENEWALS
         if first_renewal < young.due:
@@ -103,7 +101,7 @@ class Held:
         self._renewing = facts.loop.call_later(pause, _start_renewing, ref(self), facts)
 
     def _stop_renewing(self) -> None:
-        sent = self._facts.young_leases.sent.pop(self, None)
+        sent = self._young.sent.pop(self, None)
         if sent is not None and self._body is not None and self._body_timer is None:
             self._cancel_body_at(sent + _SAFE_PART * self._ttl)
         if self._renewing is not None:
@@ -171,7 +169,7 @@ class Held:
         if body is None:
             raise RuntimeError("a lock or a job must be used inside a task")
         self._cancels_before = body.cancelling()
-        if not self._until or self not in self._facts.young_leases.sent:
+        if not self._until or self not in self._young.sent:
             self._cancel_body_at(self._until)
 
     def _exit_body(self, kind: type[BaseException] | None) -> None:
@@ -192,11 +190,6 @@ class Held:
             self._until = 0.0
         self._enter_body()
         return self
-
-    async def _leave_body(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._exit_body(kind)
 
 
 def _start_renewing(weak: ref[Held], facts: NodeFacts) -> None:

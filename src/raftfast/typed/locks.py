@@ -43,7 +43,7 @@ class Lease(Held):
     """
 
     def __init__(self, access: TableAccess, name: str, ttl: float) -> None:
-        super().__init__(access, ttl)
+        Held.__init__(self, access, ttl)  # faster than `super()`
         self._name = name
         self._key = ""
 
@@ -245,10 +245,11 @@ class Lock:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        mine = asyncio.current_task()
-        if mine not in self._held:  # a test fixture, for example, is closed by another task
-            mine = next(iter(self._held))
-        lease = self._held.pop(mine)
+        held = self._held
+        if len(held) == 1:
+            _, lease = held.popitem()
+        else:  # another task may end the body, for example that of a test fixture
+            lease = held.pop(asyncio.current_task(), None) or held.pop(next(iter(held)))
         try:
             lease._exit_body(kind)
         finally:
