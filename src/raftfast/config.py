@@ -52,7 +52,7 @@ class Config:
 
     node_timeout: Seconds[float] = _default(1.5)
     """T, the node timeout in seconds: the duration of the leader's lease and the shortest election timeout. At least
-    0.1. All other timeouts derive from it."""
+    0.1. Heartbeats and the timeouts of calls derive from it."""
 
     max_append_bytes: int = 1 << 20
     """Maximum bytes of log entries in one AppendEntries. A single longer entry is still sent."""
@@ -132,7 +132,7 @@ class Config:
     """Number of voters up to which learners are promoted automatically."""
 
     max_level: int | None = None
-    """Highest level that this node agrees to (see "Updating raftfast, and going back").
+    """Highest level that this node agrees to (see docs/upgrading.md).
 
     None means the highest that this release knows; 1 if the node has no state machine. A cluster never goes back to a
     lower level.
