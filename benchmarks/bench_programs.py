@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
@@ -14,6 +15,7 @@ import cluster
 import flat
 import members
 import peer
+import picture
 import raftfast
 import responses
 import services
@@ -48,6 +50,14 @@ def test_plot_has_two_lines_for_each_panel() -> None:
 def test_services_has_a_row_for_each_call() -> None:
     rates = services.measure_rates(["raw", "typed"], rounds=1, seconds=0, callers=(2,))
     assert len(services.markdown(services.rates_table(rates)).splitlines()) == 11
+
+
+def test_picture_has_bars_in_proportion_to_the_rates() -> None:
+    rates = {(*bar, 64): rate for bar, rate in zip(picture.BARS, (21_040, 42_080, 4_208), strict=True)}
+    drawn = ElementTree.fromstring(picture.draw(rates))
+    widths = [float(bar.attrib["width"]) for bar in drawn.iterfind("{*}rect[@x]")]
+    assert [width / picture.LONGEST_BAR for width in widths] == [0.5, 1, 0.1]
+    assert [text.text for text in drawn.iterfind("{*}text")][-4:] == ["64 callers", "21,000", "42,000", "4,200"]
 
 
 def test_services_compares_threads_with_tasks() -> None:
