@@ -111,3 +111,16 @@ def test_job_stays_if_an_older_client_sends_a_pause_that_is_no_duration(pause: s
     queue = Queue()
     queue.apply("fail_job", "q", "1", queue.take("old", 0), pause, "Error")
     assert queue.texts("later") == "a"
+
+
+def test_commands_of_level_3_answer_as_release_0_3_does() -> None:
+    queue = Queue(level=3)
+    assert queue.apply("push_later", "q", "d", 5.0) is None
+    assert queue.apply("take_jobs", "q", 2, 10.0, 1, 0.0, 0.0) == [5, ["1", "2"]]
+    assert queue.apply("fail_job", "q", "1", 5, "last", "KeyError") is None
+    assert queue.apply("retry_job", "q", "1") is True
+    assert queue.apply("retry_job", "q", "1") is False
+    assert queue.apply("delete_job", "q", "1") is False
+    assert queue.apply("confirm_job", "q", "2", 5) is True
+    assert queue.apply("pop_jobs", "q", 5) == [["3", "c"], ["1", "a"]]
+    assert queue.tables.names() == ["later:q"]

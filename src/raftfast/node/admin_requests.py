@@ -159,14 +159,15 @@ class AdminRequests:
         return [int(key) for key in islice(access.tables.table(names_of(queue).failed), limit)]
 
     async def _end_failure(self, queue: str, id: int, *, retries: bool) -> bool | int:
-        """Retries or deletes a failed job. Answers as `JobTables.retry_job` does."""
+        """Retries or deletes a failed job. Returns whether it did, or the id of the job whose key prevents it."""
         access = self._access()
         await access.barrier()
         tables = access.tables
         if str(id) not in tables.table(names_of(queue).failed):  # as always below level 3, which lacks the commands
             return False
         try:
-            return await (tables.retry_job if retries else tables.delete_job)(queue, str(id))
+            is_done = await (tables.retry_job if retries else tables.delete_job)(queue, str(id))
+            return is_done or tables.rival(names_of(queue), str(id)) or False
         except RaftError as error:
             if error.may_take_effect:
                 raise Rejected(f"the change may still take effect: {error}") from error

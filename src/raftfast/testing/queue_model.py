@@ -365,8 +365,8 @@ class Model:
             case "retry_job" | "delete_job", [key]:
                 if key not in queue.failed:
                     return False
-                if verb == "retry_job" and (same_key := queue.with_key(queue.key_of.get(key))):
-                    return _OneOf(same_key)
+                if verb == "retry_job" and queue.with_key(queue.key_of.get(key)):
+                    return False
                 queue.remove(key)
                 user_key = self._forget(queue, key)[2]
                 if verb == "retry_job":

@@ -114,6 +114,11 @@ class JobMoves(Tables):
         """Returns how many attempts at a job have ended and count toward `max_attempts`."""
         return max(0, self.attempts(names, key)[0] - len(self._words(names.excused, key)))
 
+    def rival(self, names: Names, key: str) -> int:
+        """Returns the id of a job that waits or runs and has the same key as this failed one. 0 if there is none."""
+        others = self._words(names.by_key, self._text(names.key_of, key))
+        return int(others[0]) if others and key in self.table(names.failed) else 0
+
     def suspects(self, names: Names, policy: RetryPolicy | None) -> set[str]:
         """Returns the due jobs that may have killed their worker. A process tries only one such job at a time.
 

@@ -289,17 +289,15 @@ class JobTables(JobMoves):
                 self._move(names, key, repr(pause) if pause else FIRST)
 
     @command
-    def retry_job(self, queue: str, key: str) -> bool | int:
-        """Appends a failed job to the queue, with all its attempts ahead. Returns False if there is no such job.
+    def retry_job(self, queue: str, key: str) -> bool:
+        """Appends a failed job to the queue, with all its attempts ahead.
 
-        If a job with the same key waits or runs, changes nothing and returns the id of that one.
+        Returns False if there is no such job, or if it has a `rival`.
         """
         names = names_of(queue)
         item = self.table(names.failed).get(key)
-        if item is None:
+        if item is None or self.rival(names, key):
             return False
-        if others := self._words(names.by_key, self._text(names.key_of, key)):
-            return int(others[0])
         self._drop(names.failed, key)
         self._forget_attempts(names, key)
         self._put(names.queue, key, item.text)

@@ -232,10 +232,11 @@ class SharedQueue(Typed[T]):
 
         Raises Conflict if another job with the same key waits or runs.
         """
-        answer = await self._may_have_failed(id) and await self._tables.retry_job(self._queue, str(id))
-        if not isinstance(answer, bool):
-            raise Conflict(f"job {id} stays failed, because job {answer} has the same key and waits or runs")
-        return answer
+        if await self._may_have_failed(id) and await self._tables.retry_job(self._queue, str(id)):
+            return True
+        if rival := self._tables.rival(self._names, str(id)):
+            raise Conflict(f"job {id} stays failed, because job {rival} has the same key and waits or runs")
+        return False
 
     async def delete(self, id: int) -> bool:
         """Deletes a failed job. Returns False if it is not in `failed`."""
