@@ -56,7 +56,6 @@ class Reply(TypedDict, Generic[T]):
 
 
 class DateReply(Reply[date]):
-    data: date
     size: ReadOnly[NotRequired[int]]
 
 
@@ -129,6 +128,7 @@ EXAMPLES = [
     (Tree[date], [Tree[date](item=DAY, left={"item": DAY})]),
     (Step[date], [Step(DAY, [Step(DAY)])]),
     (DateReply, [{"data": DAY}, {"data": DAY, "size": 1}]),
+    (DaysReply, [{"data": [DAY]}, {"data": []}]),
     (Dated, [Dated(DAY)]),
     (Format, [Format.A4]),
     (Patch, [Patch(), Patch("a")]),
@@ -156,6 +156,11 @@ def test_values_are_read_as_they_were_written(hint: Any, values: list[Any], twin
 
 def test_hint_that_a_release_took_for_any_keeps_its_stored_form() -> None:
     assert form_of(CountReply).tree == form_of(DaysReply).tree == {"data": ["Any"]}
+    assert form_of(DateReply).decode('{"data":"2001-02-03"}') == {"data": "2001-02-03"}
+    with pytest.raises(TypeError, match="must be a JSON value, not date"):
+        form_of(DateReply).at(since.EXACT_VALUES).write({"data": DAY})
+    with pytest.raises(TypeError, match=r"CountReply\.data must be int, not date"):
+        form_of(CountReply).write({"data": DAY})
 
 
 def test_alias_that_a_typed_dict_contains_again_keeps_its_stored_form() -> None:

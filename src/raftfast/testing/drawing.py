@@ -126,6 +126,8 @@ class _Drawing:
                 return self._record(shape, depth + 1)
             case ConvertedShape() if shape.head == "hook":
                 return self._hooked(shape, depth)
+            case ConvertedShape(head="inherited"):
+                return self.value(shape.inner, depth)
             case ConvertedShape() if shape.kind is deque:
                 return deque(self.value(shape.inner, depth)[1], rng.choice((None, 3)))
             case CollectionShape() | TupleShape() | DictShape() | OptionalShape():

@@ -36,6 +36,7 @@ from .builtin_types import HOOKS, OLD_SHAPES, SHAPES, Flags, Hook, deque_of
 from .defaults import CONSTANT_FACTORIES, sample_of
 from .descriptions import Declared, Description
 from .fitting import read_fitted, warn_of_rival
+from .inherited import InheritedShape
 from .library_types import hook_for
 from .resolving import Scope, alternatives, is_literal, literals_of, resolved, stand_ins, substituted, variables_of
 from .shape_trees import tree_of
@@ -179,7 +180,7 @@ class Builder:
     def _build(self, hint: Any, known: Tree, scope: Scope) -> Shape:
         hints = alternatives(hint, scope)
         if Any in hints:
-            return _JSON
+            return self._any(hint, scope)
         is_known = head_of(known) == "optional"
         has_none = type(None) in hints and len(hints) > 1
         if has_none:
@@ -193,6 +194,16 @@ class Builder:
         if has_none:
             return OptionalShape(inner, is_known=is_known or self._known_values(known) is None)
         return OptionalShape(inner, is_allowed_here=False) if is_known else inner
+
+    def _any(self, hint: Any, scope: Scope) -> Shape:
+        """Returns the shape of a hint that stands for `Any`, perhaps only because a `TypedDict` has inherited it."""
+        real = scope._replace(variables=scope.inherited or {}, inherited=None)
+        if not scope.inherited or Any in alternatives(hint, real):
+            return _JSON
+        if not (self._has(since.WHOLE_VALUES) or self._dialect.is_key):
+            return _JSON
+        dialect = self._dialect._replace(unwritten=Unwritten.UNKNOWN)
+        return InheritedShape(_JSON, lambda: Builder(hint, None, dialect, real).shape, MAX_STORED_DEPTH)
 
     def _single(self, hint: Any, known: Tree, scope: Scope) -> Shape:
         """Returns the shape of a resolved hint that is no union."""
@@ -338,6 +349,8 @@ class Builder:
             path = f"{scope.path or kind.__name__}.{name}"
             variables = variables_of(kind, arguments, name)
             inside = Scope(path, enclosing, variables, description.has_enum_values, description.takes_enum_values)
+            if adapter.is_dict:
+                inside = inside._replace(inherited=variables_of(kind, arguments, name, is_dict=True))
             shape = self._build(declared.hint, tree, inside)
             missing = self._missing(f"{kind.__name__}.{name}", declared, shape, recorded)
             record.fields[name] = RecordField(name, shape, missing, is_optional=declared.is_optional)

@@ -73,6 +73,8 @@ class Scope(NamedTuple):
     has_enum_values: bool = False
     takes_enum_values: bool = False
     """See `Description` for both."""
+    inherited: dict[Any, Any] | None = None
+    """The arguments of the generic `TypedDict` from which the enclosing one has this key."""
 
 
 def resolved(hint: Any, scope: Scope) -> Any:
@@ -184,18 +186,18 @@ def substituted(hint: Any, scope: Scope) -> Any:
     return hint[tuple(scope.variables.get(each, Any) for each in variables)] if variables else hint
 
 
-def variables_of(kind: type, arguments: tuple[Any, ...], field: str) -> dict[Any, Any]:
+def variables_of(kind: type, arguments: tuple[Any, ...], field: str, *, is_dict: bool = False) -> dict[Any, Any]:
     """Returns what the type variables stand for in the hint of a field, which a generic base class may declare.
 
-    A `TypedDict` has the annotations of its bases as its own, so their variables stay open. Stored data depends on it.
+    A `TypedDict` has the annotations of its bases as its own, so they are searched only if `is_dict`.
     """
     variables = dict(zip(getattr(kind, "__parameters__", ()), arguments, strict=False))
-    if typing.Generic in kind.__mro__ and field not in own_annotations(kind):
+    if is_dict or (typing.Generic in kind.__mro__ and field not in own_annotations(kind)):
         for hint in vars(kind).get("__orig_bases__", kind.__bases__):
             base = get_origin(hint) or hint
             if any(field in own_annotations(each) for each in getattr(base, "__mro__", ())):
                 given = tuple(substituted(each, Scope(variables=variables)) for each in get_args(hint))
-                return variables_of(base, given, field)
+                return variables_of(base, given, field, is_dict=is_dict)
     return variables
 
 

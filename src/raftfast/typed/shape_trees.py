@@ -68,6 +68,8 @@ class _Linker:
             case UnionShape():
                 trees = {name: self.tree(shape.alternatives[name]) for name in shape.written}
                 return ["union", *([name, trees[name]] for name in shape.alternatives)]
+            case ConvertedShape(head="inherited"):
+                return self.tree(shape.inner)
             case ConvertedShape():
                 return [shape.head, self.tree(shape.inner)]
             case Flags():
