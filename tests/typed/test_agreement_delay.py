@@ -177,12 +177,11 @@ def test_a_lone_node_goes_back_or_agrees_when_the_time_is_over(run, tmp_path: Pa
 
 def test_the_time_begins_again_after_a_member_was_down_or_has_changed() -> None:
     node = SimpleNamespace(id="a", place="app-1:7000", failed=False)
-    member = SimpleNamespace(config=replace(CONFIG, agreement_delay=10), state=SimpleNamespace(nodes={"a": node}))
-    engine: Any = SimpleNamespace(member=member, is_client=False)
-    delay = AgreementDelay(Tables(), engine)
+    facts: Any = SimpleNamespace(config=replace(CONFIG, agreement_delay=10), members={"a": node}, is_client=False)
+    delay = AgreementDelay(Tables(), facts)
 
     def holds(now: float, rev: int, *, is_down: bool = False) -> bool:
-        engine.clock = lambda: now
+        facts.clock = lambda: now
         node.failed = is_down
         return delay.holds({"a": rev})
 
