@@ -32,7 +32,6 @@ NAVIGATION = {
         "docs/updating",
         "docs/testing",
         "docs/limits",
-        "docs/faq",
         "docs/reference",
         "docs/glossary",
     ],
