@@ -24,7 +24,7 @@ from .hand_over import HandOver
 from .leases import Held
 from .queue_tables import JobTables
 
-__all__ = ["Held", "Lease", "Lock", "Once", "abandon", "acquire_patiently", "singleton"]
+__all__ = ["Lease", "Lock", "Once", "abandon", "acquire_patiently", "singleton"]
 
 _MAX_REMOVED = 500
 """Number of entries that one command removes from the queue of a lock."""

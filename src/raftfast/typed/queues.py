@@ -23,7 +23,7 @@ from . import job_loops
 from .background_work import BackgroundWork
 from .containers import TableAccess, Typed
 from .fifo import in_order
-from .locks import Held
+from .leases import Held
 from .queue_endings import excuse, note_interruption
 from .queue_fetches import Offer
 from .queue_moves import lease_text
