@@ -18,7 +18,7 @@ def checked_seconds(name: str, duration: Duration, *, allow_zero: bool = False, 
 
     A timeout may also be infinite, 0 or negative, because callers compute it from a deadline that may have passed.
     """
-    seconds = _seconds(duration)
+    seconds = duration if type(duration) is float else _seconds(duration)
     if 0 < seconds < math.inf or (allow_zero and seconds == 0) or (is_timeout and not math.isnan(seconds)):
         return seconds
     wanted = "a" if is_timeout else "0 or a positive" if allow_zero else "a positive"

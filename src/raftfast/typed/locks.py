@@ -44,6 +44,7 @@ class Lease(Held):
 
     def __init__(self, access: TableAccess, name: str, ttl: float) -> None:
         Held.__init__(self, access, ttl)  # faster than `super()`
+        self._tables = access.tables
         self._name = name
         self._key = ""
 
@@ -59,7 +60,7 @@ class Lease(Held):
             return
         self._until = 0.0
         self._stop_renewing()
-        tables = self._access.tables
+        tables = self._tables
         hand_over = tables.hand_over
         try:
             facts = self._access.running()
@@ -82,7 +83,7 @@ class Lease(Held):
 
     async def _pass_on(self, hand_over: HandOver) -> None:
         """Lets the next task of this process have the lock before the release is sent."""
-        tables = self._access.tables
+        tables = self._tables
         hand_over.add(self._name, self._key)
         if (holder := hand_over.holder(self._name, tables.table(self._name))) is not None:
             tables.wake(self._name, holder)
@@ -95,13 +96,13 @@ class Lease(Held):
 
     def _submit(self, changes: dict[str, str | None], ttl: float) -> Any:
         """Proposes a `write` to the table of the lock. Returns the future for its raw answer."""
-        tables = self._access.tables
+        tables = self._tables
         answer: Any = tables._inner.submit(b"write", (self._name, {}, changes, ttl))
         tables.hand_over.on_submitted(answer)
         return answer
 
     async def _propose_renewal(self) -> bool:
-        return await self._access.tables.renew(self._name, self._key)
+        return await self._tables.renew(self._name, self._key)
 
     async def __aenter__(self) -> Self:
         if not self._is_valid():
@@ -124,7 +125,7 @@ class Lease(Held):
 
         Leaves the queue if it returns False or raises.
         """
-        tables = self._access.tables
+        tables = self._tables
         waiting = tables.waiting_leases
         waiting[self] = None
         try:
@@ -149,7 +150,7 @@ class Lease(Held):
 
     def _join_queue(self) -> Any:
         """Joins the end of the queue under a new key, so that delayed commands for an earlier entry have no effect."""
-        tables = self._access.tables
+        tables = self._tables
         self._key = f"{tables.new_ticket()}."  # with the dot, no key is a prefix of another one
         changes: dict[str, str | None] = {self._key: ""}
         if left := tables.left_entries.get(self._name):  # else `try_acquire` may fail because of a wait that has ended
@@ -158,7 +159,7 @@ class Lease(Held):
 
     async def _until_turn(self, wait: bool) -> bool:
         """Returns False if the entry has expired or the node closes. Without `wait`, also if another task is ahead."""
-        with self._access.tables.watching(self._name, self._key) as watcher:
+        with self._tables.watching(self._name, self._key) as watcher:
             while self._is_waiting():
                 is_valid = self._is_valid()  # raises if the node has ended
                 if self._is_holder():
@@ -173,12 +174,12 @@ class Lease(Held):
         return False
 
     def _is_waiting(self) -> bool:
-        tables = self._access.tables
+        tables = self._tables
         return self._key in tables.table(self._name) and not tables.is_closing
 
     def _is_holder(self) -> bool:
         """Returns whether this entry holds the lock in this member's copy. It does until it is released or expires."""
-        tables = self._access.tables
+        tables = self._tables
         return tables.hand_over.holder(self._name, tables.table(self._name)) == self._key
 
 
@@ -249,7 +250,8 @@ class Lock:
         if len(held) == 1:
             _, lease = held.popitem()
         else:  # another task may end the body, for example that of a test fixture
-            lease = held.pop(asyncio.current_task(), None) or held.pop(next(iter(held)))
+            mine = asyncio.current_task()
+            lease = held.pop(mine if mine in held else next(iter(held)))
         try:
             lease._exit_body(kind)
         finally:

@@ -211,6 +211,7 @@ class Machine:
         self._node = node
         self.state = state
         self._router: Router | None = None
+        self._access: TableAccess | None = None
         self._versions: Versions | None = None
         self._gate = stale.Gate(before_read)
         self.background = BackgroundWork()
@@ -227,6 +228,7 @@ class Machine:
             state.belong(*_links(node, OWN))
         self.machine = self._router = Router(state, node.config.heartbeat_interval)
         self._router.tables.belong(*_links(node, TABLES))
+        self._access = TableAccess(self._router.tables, node.running, node.barrier, self._gate)
 
     def forget(self) -> None:
         """Resets the state machine before the node restarts; the restart restores it from the node's folder."""
@@ -339,9 +341,9 @@ class Machine:
 
     def access(self) -> TableAccess:
         """Returns access to the ready-made types. Raises ConfigError if the node has a `state_machine`."""
-        if self._router is None:
+        if self._access is None:
             raise ConfigError("a node with state_machine= has no ready-made types: pass state= instead, or neither")
-        return TableAccess(self._router.tables, self._node.running, self._node.barrier, self._gate)
+        return self._access
 
 
 def _links(node: NodeCalls, name: bytes) -> tuple[Link, LinkMany]:
