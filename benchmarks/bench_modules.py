@@ -78,7 +78,7 @@ def test_snapshot(benchmark: Any, verb: str, name: str, ttl: float, twin: str) -
         return typed.item_lines("dict:users", table.items(), seconds, 1 << 30)
 
     def restore(lines: bytes) -> Any:
-        rows = typed.TableSet(Lifetimes(0.0), {}, dict)
+        rows = typed.TableSet(Lifetimes(0.0), {}, dict, "queue:", "lock:")
         rows.load(lines, decode, 0.0)
         return rows.tables["dict:users"]
 

@@ -320,7 +320,7 @@ SECONDS = Form(float).codec
 
 class PlainTables(JobTables):
     def _new_rows(self) -> Any:
-        return typed_py.TableSet(Lifetimes(0.0), self._watchers, Fifo)
+        return typed_py.TableSet(Lifetimes(0.0), self._watchers, Fifo, "queue:", "lock:")
 
 
 def typed(data: bytes) -> None:
@@ -348,7 +348,7 @@ def typed(data: bytes) -> None:
 
 
 def _load_lines(lines: bytes) -> None:
-    loaded, placed = (typed_c.TableSet(Lifetimes(0.0), {}, Fifo) for _ in range(2))
+    loaded, placed = (typed_c.TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:") for _ in range(2))
 
     def place() -> None:
         for name, key, rev, text, ttl in ROWS.decode(b"[%b]" % lines.replace(b"\n", b",")):

@@ -100,7 +100,7 @@ def test_tables_agree_with_a_model_after_random_writes(impl: str) -> None:
     seconds = Form(float, twin=load_twin(impl, "codec")).codec
     rng = Random(1)
     notified: list[str] = []
-    rows = typed.TableSet(Lifetimes(0.0), {"dict:a": SimpleNamespace(changed=notified.append)}, Fifo)
+    rows = typed.TableSet(Lifetimes(0.0), {"dict:a": SimpleNamespace(changed=notified.append)}, Fifo, "queue:", "lock:")
     model: dict[tuple[str, str], tuple[int, str, float]] = {}
     for rev in range(1, 1000):
         name = rng.choice(["dict:a", "queue:b", "lock:c"])
@@ -121,7 +121,7 @@ def test_tables_agree_with_a_model_after_random_writes(impl: str) -> None:
         items = iter(table.items())
         lines = list(iter(lambda name=name, items=items: typed.item_lines(name, items, seconds, 1), b""))
         assert lines == [f"{row.write(each)}\n".encode() for each in expected]
-        loaded = typed.TableSet(Lifetimes(0.0), {}, Fifo)
+        loaded = typed.TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
         loaded.load(b"".join(lines)[:-1], Form(list[row.hint]).decode, 100.0)
         assert [item.end for item in loaded.tables.get(name, {}).values()] == [t and 100 + t for *_, t in expected]
 
@@ -137,7 +137,7 @@ def test_long_lines_have_the_bytes_of_the_codec_for_all_characters(impl: str) ->
 
 
 def test_keys_move_in_order_and_lose_their_time_to_live(impl: str) -> None:
-    rows = load_twin(impl, "typed").TableSet(Lifetimes(0.0), {}, Fifo)
+    rows = load_twin(impl, "typed").TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
     rows.write("queue:a", {"x": "1", "y": "2", "z": "3"}, 1, 5.0, 5.0)
     rows.move("queue:a", "taken:a", ["y", "x"], 2)
     assert [rows.discard("queue:a", "z"), rows.discard("queue:a", "z")] == [True, False]

@@ -263,20 +263,28 @@ cdef class TableSet:
     cdef readonly int64_t newest_waiting
     cdef dict _watchers
     cdef object _queue_type
+    cdef str _queue_prefix
+    cdef str _lock_prefix
     cdef object _on_lock_passed
     cdef dict _steps
 
-    def __init__(self, lifetimes, dict watchers not None, queue_type, on_lock_passed=bool):
+    def __init__(
+        self, lifetimes, dict watchers not None, queue_type, str queue_prefix not None, str lock_prefix not None,
+        on_lock_passed=bool,
+    ):
         """`lifetimes.steps` gets the keys that expire. The `watchers` of a table learn which of its keys change.
 
-        The tables of queues have the class `queue_type`. `on_lock_passed` is called if a key leaves the table of a lock
-        whose holder is then in another process. The keys of one process begin with the same 16 characters.
+        A table whose name begins with `queue_prefix` is a queue, and has the class `queue_type`. One whose name begins
+        with `lock_prefix` is a lock. `on_lock_passed` is called if a key leaves a lock whose holder is then in another
+        process. The keys of one process begin with the same 16 characters.
         """
         self.tables = {}
         self.lifetimes = lifetimes
         self._steps = lifetimes.steps
         self._watchers = watchers
         self._queue_type = queue_type
+        self._queue_prefix = queue_prefix
+        self._lock_prefix = lock_prefix
         self._on_lock_passed = on_lock_passed
 
     def place(self, str name not None, str key not None, Item item not None):
@@ -287,7 +295,7 @@ cdef class TableSet:
         cdef Item before
         table = self.tables.get(name)
         if table is None:
-            table = self._queue_type() if name.startswith("queue:") else {}
+            table = self._queue_type() if name.startswith(self._queue_prefix) else {}
             self.tables[name] = table
             self.queues += type(table) is not dict
         before = (<dict>table).get(key) if type(table) is dict else table.get(key)
@@ -329,7 +337,7 @@ cdef class TableSet:
         if not table:
             del self.tables[name]
             self.queues -= type(table) is not dict
-        elif name.startswith("lock:"):
+        elif name.startswith(self._lock_prefix):
             holder = next(iter(table))
             self._notify(name, holder)
             if holder[:16] != key[:16]:

@@ -218,12 +218,19 @@ class TableSet:
     """Tables by name, each with items by key. A table exists while it has a key: there may be one for each user."""
 
     def __init__(
-        self, lifetimes: Any, watchers: dict[str, Any], queue_type: type, on_lock_passed: Callable[[], object] = bool
+        self,
+        lifetimes: Any,
+        watchers: dict[str, Any],
+        queue_type: type,
+        queue_prefix: str,
+        lock_prefix: str,
+        on_lock_passed: Callable[[], object] = bool,
     ) -> None:
         """`lifetimes.steps` gets the keys that expire. The `watchers` of a table learn which of its keys change.
 
-        The tables of queues have the class `queue_type`. `on_lock_passed` is called if a key leaves the table of a lock
-        whose holder is then in another process. The keys of one process begin with the same 16 characters.
+        A table whose name begins with `queue_prefix` is a queue, and has the class `queue_type`. One whose name begins
+        with `lock_prefix` is a lock. `on_lock_passed` is called if a key leaves a lock whose holder is then in another
+        process. The keys of one process begin with the same 16 characters.
         """
         self.tables: dict[str, dict[str, Item]] = {}
         self.lifetimes = lifetimes
@@ -236,13 +243,15 @@ class TableSet:
         self._steps: dict[float, dict[tuple[str, str], None]] = lifetimes.steps
         self._watchers = watchers
         self._queue_type = queue_type
+        self._queue_prefix = queue_prefix
+        self._lock_prefix = lock_prefix
         self._on_lock_passed = on_lock_passed
 
     def place(self, name: str, key: str, item: Item) -> None:
         """Sets an item and starts its time to live. Watchers are not notified."""
         table = self.tables.get(name)
         if table is None:
-            table = self.tables[name] = self._queue_type() if name.startswith("queue:") else {}
+            table = self.tables[name] = self._queue_type() if name.startswith(self._queue_prefix) else {}
             self.queues += type(table) is not dict
         before = table.get(key)
         table[key] = item
@@ -270,7 +279,7 @@ class TableSet:
         if not table:
             del self.tables[name]
             self.queues -= type(table) is not dict
-        elif name.startswith("lock:"):
+        elif name.startswith(self._lock_prefix):
             holder = next(iter(table))
             self._notify(name, holder)
             if holder[:16] != key[:16]:

@@ -58,7 +58,7 @@ class Tables(State):
         """Returns the level that the cluster has agreed on. See `LeveledMachine`."""
 
     def _new_rows(self) -> typed.TableSet:
-        return typed.TableSet(Lifetimes(self.clock()), self._watchers, Fifo, self._on_lock_passed)
+        return typed.TableSet(Lifetimes(self.clock()), self._watchers, Fifo, "queue:", "lock:", self._on_lock_passed)
 
     def _on_lock_passed(self) -> None:
         self.announce()
