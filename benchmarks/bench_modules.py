@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from cases import THOUSAND_NODES, VERBS, append_entries, plain_nodes
-from raftfast.typed.encoding import Form
-from raftfast.typed.expiry import Lifetimes
+from raftfast.typed.containers.tables.expiry import Lifetimes
+from raftfast.typed.values.encoding import Form
 
 pytestmark = pytest.mark.benchmark(max_time=0.5)
 
@@ -23,13 +23,17 @@ ENCODE = "encode an AppendEntries of 100 entries"
 FIELDS = ("leader_id", "term", "prev_log_index", "prev_log_term", "leader_commit", "terms", "lines", "round")
 
 
+def load(module: str, twin: str) -> Any:
+    return importlib.import_module(f"raftfast.{module}_{'c' if twin == 'compiled' else 'py'}")
+
+
 @pytest.mark.parametrize("verb", VERBS)
 @pytest.mark.parametrize("twin", ["compiled", "pure"])
 def test_module(benchmark: Any, verb: str, twin: str) -> None:
     module, make = VERBS[verb]
     benchmark.group = verb
     benchmark.name = twin
-    benchmark(make(importlib.import_module(f"raftfast.hot.{module}_{'c' if twin == 'compiled' else 'py'}")))
+    benchmark(make(load(f"hot.{module}", twin)))
 
 
 @dataclass
@@ -53,7 +57,7 @@ def test_values(benchmark: Any, verb: str, name: str) -> None:
         read = msgspec.json.Decoder(hint).decode
         calls = {"write": write, "read": read, "copy": lambda value: read(write(value))}
     else:
-        form = Form(hint, twin=importlib.import_module(f"raftfast.hot.codec_{'c' if name == 'compiled' else 'py'}"))
+        form = Form(hint, twin=load("typed.values.codec", name))
         calls = {"write": form.write, "read": form.decode, "copy": form.copy}
     benchmark.group = f"{verb} a dict of 1000 dataclasses"
     benchmark.name = name
@@ -65,20 +69,18 @@ def test_values(benchmark: Any, verb: str, name: str) -> None:
 @pytest.mark.parametrize(("name", "ttl"), [("Ann", 0.0), ("Zoë 安", 60.0)], ids=["plain", "ttl"])
 @pytest.mark.parametrize("twin", ["compiled", "pure"])
 def test_snapshot(benchmark: Any, verb: str, name: str, ttl: float, twin: str) -> None:
-    typed, codec = (
-        importlib.import_module(f"raftfast.hot.{module}_{'c' if twin == 'compiled' else 'py'}")
-        for module in ("typed", "codec")
-    )
+    dispatch = load("typed.state.dispatch", twin)
+    codec = load("typed.values.codec", twin)
     seconds = Form(float, twin=codec).codec
     decode = Form(list[tuple[str, str, int, str, float]], twin=codec).decode
     record = Form(User).write(User(name, "ann0000001@example.org", 30, 0.5, True))
-    table = {f"user:{n:07}": typed.Item(n, record, ttl) for n in range(10_000)}
+    table = {f"user:{n:07}": dispatch.Item(n, record, ttl) for n in range(10_000)}
 
     def write() -> bytes:
-        return typed.item_lines("dict:users", table.items(), seconds, 1 << 30)
+        return dispatch.item_lines("dict:users", table.items(), seconds, 1 << 30)
 
     def restore(lines: bytes) -> Any:
-        rows = typed.TableSet(Lifetimes(0.0), {}, dict, "queue:", "lock:")
+        rows = dispatch.TableSet(Lifetimes(0.0), {}, dict, "queue:", "lock:")
         rows.load(lines, decode, 0.0)
         return rows.tables["dict:users"]
 

@@ -10,7 +10,7 @@ import sys
 
 import atheris
 
-with atheris.instrument_imports(include=["raftfast.hot"]):
+with atheris.instrument_imports(include=["raftfast.hot", "raftfast.typed.state.dispatch_py", "raftfast.typed.values"]):
     import targets
 
 if __name__ == "__main__":

@@ -22,25 +22,14 @@ sys.path[:0] = [str(ROOT / "tests" / folder) for folder in ("hot", "support")]
 from codec_cases import CASES, ODD_TEXTS  # noqa: E402
 from nodesconf_cases import resealed  # noqa: E402
 
-from raftfast.hot import (  # noqa: E402  # noqa: E402
-    batch_c,
-    batch_py,
-    codec_c,
-    codec_py,
-    log_c,
-    log_py,
-    nodesconf_c,
-    nodesconf_py,
-    typed_c,
-    typed_py,
-    wire_c,
-    wire_py,
-)
-from raftfast.typed.encoding import MAX_STORED_DEPTH, Form, Unreadable, packed  # noqa: E402
-from raftfast.typed.expiry import Lifetimes  # noqa: E402
-from raftfast.typed.fifo import Fifo  # noqa: E402
-from raftfast.typed.queue_tables import JobTables  # noqa: E402
+from raftfast.hot import batch_c, batch_py, log_c, log_py, nodesconf_c, nodesconf_py, wire_c, wire_py  # noqa: E402
+from raftfast.typed.containers.tables.expiry import Lifetimes  # noqa: E402
+from raftfast.typed.containers.tables.fifo import Fifo  # noqa: E402
+from raftfast.typed.containers.tables.job_tables import JobTables  # noqa: E402
 from raftfast.typed.router import Router  # noqa: E402
+from raftfast.typed.state import dispatch_c, dispatch_py  # noqa: E402
+from raftfast.typed.values import codec_c, codec_py  # noqa: E402
+from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, Unreadable, packed  # noqa: E402
 
 TOP = (1 << 64) - 1
 
@@ -320,10 +309,10 @@ SECONDS = Form(float).codec
 
 class PlainTables(JobTables):
     def _new_rows(self) -> Any:
-        return typed_py.TableSet(Lifetimes(0.0), self._watchers, Fifo, "queue:", "lock:")
+        return dispatch_py.TableSet(Lifetimes(0.0), self._watchers, Fifo, "queue:", "lock:")
 
 
-def typed(data: bytes) -> None:
+def dispatch(data: bytes) -> None:
     if data[:1] == b"l":
         _load_lines(data[1:])
         return
@@ -334,25 +323,25 @@ def typed(data: bytes) -> None:
         tables.clock = lambda tables=tables: tables._inner.index / 8
         tables._watchers.update(dict.fromkeys(("dict:a", "lock:a", "queue:a"), SimpleNamespace(changed=keys.append)))
     for index, command in enumerate(data[1:].split(b"\xff"), 1):
-        same(_result(router.apply, index, typed_py.TABLES + command), _result(plain.apply, index, command))
+        same(_result(router.apply, index, dispatch_py.TABLES + command), _result(plain.apply, index, command))
         same(_contents(router.tables._rows), _contents(plain._rows))
         equal(*changed)
     for name, table in router.tables._rows.tables.items():
-        lines = both((typed_c, typed_py), "item_lines", name, table.items(), SECONDS, 1 << 30)
+        lines = both((dispatch_c, dispatch_py), "item_lines", name, table.items(), SECONDS, 1 << 30)
         rows = [(name, key, item.rev, item.text, item.ttl) for key, item in table.items()]
         equal(lines, b"".join(ROWS.codec.encode([row], 2)[1:-1] + b"\n" for row in rows))
         _load_lines(lines[:-1])
         for _, key, _, text, _ in rows:
-            command = both((typed_c, typed_py), "set_command", name, key, text)
+            command = both((dispatch_c, dispatch_py), "set_command", name, key, text)
             equal(command, JobTables.write.encode(name, {}, {key: text}, 0.0))
 
 
 def _load_lines(lines: bytes) -> None:
-    loaded, placed = (typed_c.TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:") for _ in range(2))
+    loaded, placed = (dispatch_c.TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:") for _ in range(2))
 
     def place() -> None:
         for name, key, rev, text, ttl in ROWS.decode(b"[%b]" % lines.replace(b"\n", b",")):
-            placed.place(name, key, typed_c.Item(rev, text, ttl, 5.0 + ttl if ttl else 0.0))
+            placed.place(name, key, dispatch_c.Item(rev, text, ttl, 5.0 + ttl if ttl else 0.0))
 
     if same(_result(loaded.load, lines, ROWS.decode, 5.0), _result(place)) is None:
         same(_contents(loaded), _contents(placed))
@@ -396,7 +385,7 @@ def table_commands(rng: Random, count: int) -> list[bytes]:
             JobTables.push.encode(name, rng.choice(texts)),
             JobTables.add.encode(name, key, int(amount)),
             *[JobTables.increase.encode(name, key, amount, ttl)] * 3,
-            JobTables.end.encode([(typed_py.TIMERS + name, key, rng.randrange(index))]),
+            JobTables.end.encode([(dispatch_py.TIMERS + name, key, rng.randrange(index))]),
         ]
         commands.append(rng.choice(choices))
     return commands
@@ -408,7 +397,7 @@ TARGETS: dict[str, Callable[[bytes], None]] = {
     "wire": wire,
     "log": log,
     "nodesconf": nodesconf,
-    "typed": typed,
+    "dispatch": dispatch,
 }
 
 
@@ -432,7 +421,7 @@ def seeds(module: str) -> Iterator[bytes]:
         for at, (_, value) in enumerate(CASES):
             yield bytes([at, 5]) + packed(FORMS[at][1].write(value))
             yield from (bytes([at, 40]) + text for text in ODD_TEXTS[at % 4 :: 4])
-    elif module == "typed":
+    elif module == "dispatch":
         rng = Random(0)
         yield from (b"c" + b"\xff".join(table_commands(rng, count)) for count in [1, 2, 4, 8] * 5)
         for row in (("t", "k", 7, '{"a":1}', 0.0), ('"', "\x01\té", 10**17, "", 60), ("queue:a", "", 1, "€", 0.25)):

@@ -49,12 +49,12 @@ from .node import Node, Session
 from .runtime.pubsub import Message
 from .statemachine import StateMachine
 from .status import LinkStatus, PeerStatus, Status
-from .typed.containers import Change, SharedCounter, SharedDict, SharedSet, Transaction, TransactionDict
-from .typed.encoding import store_as
-from .typed.locks import Lease
-from .typed.queue_puts import TransactionQueue
-from .typed.queues import FailedJob, Job, SharedQueue
-from .typed.state import State, command
+from .typed.containers.dicts import Change, SharedCounter, SharedDict, SharedSet, Transaction, TransactionDict
+from .typed.containers.job_puts import TransactionQueue
+from .typed.containers.locks import Lease
+from .typed.containers.queues.queues import FailedJob, Job, SharedQueue
+from .typed.state.state import State, command
+from .typed.values.encoding import store_as
 from .version import VERSION
 
 if TYPE_CHECKING:

@@ -32,13 +32,15 @@ from .node.internals import background_of, load_in_child
 from .node.loop_thread import LoopThread, timeout
 from .runtime.pubsub import Message
 from .status import Status
-from .typed import containers, locks, periodic, queues
-from .typed.containers import D, T, Transaction, TransactionDict
-from .typed.queue_puts import TransactionQueue
-from .typed.queue_retries import MAX_PAUSE, PAUSE
-from .typed.queues import FailedJob
-from .typed.state import BlockingState as State
-from .typed.state import Call
+from .typed.containers import dicts, locks
+from .typed.containers.background import periodic
+from .typed.containers.dicts import D, T, Transaction, TransactionDict
+from .typed.containers.job_puts import TransactionQueue
+from .typed.containers.queues import queues
+from .typed.containers.queues.queues import FailedJob
+from .typed.containers.tables.retries import MAX_PAUSE, PAUSE
+from .typed.state.state import BlockingState as State
+from .typed.state.state import Call
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm, TypeVar
@@ -187,20 +189,20 @@ def _reads(function: Callable[Concatenate[_X, _P], _R]) -> Callable[Concatenate[
 # ---------------------------------------------------------------------- the ready-made types
 
 
-class SharedDict(_Wrapper[containers.SharedDict[T]]):
+class SharedDict(_Wrapper[dicts.SharedDict[T]]):
     """A replicated dict, like `raftfast.SharedDict`. Returned by `Node.dict`."""
 
-    set = _waits(containers.SharedDict[T].set)
-    delete = _waits(containers.SharedDict[T].delete)
-    watch = _iterates(containers.SharedDict[T].watch)
-    transaction = _enters(containers.SharedDict[T].transaction)
-    rev = _reads(containers.SharedDict[T].rev)
-    keys = _reads(containers.SharedDict[T].keys)
-    items = _reads(containers.SharedDict[T].items)
-    values = _reads(containers.SharedDict[T].values)
-    __contains__ = _reads(containers.SharedDict.__contains__)
-    __iter__ = _reads(containers.SharedDict.__iter__)
-    __len__ = _reads(containers.SharedDict.__len__)
+    set = _waits(dicts.SharedDict[T].set)
+    delete = _waits(dicts.SharedDict[T].delete)
+    watch = _iterates(dicts.SharedDict[T].watch)
+    transaction = _enters(dicts.SharedDict[T].transaction)
+    rev = _reads(dicts.SharedDict[T].rev)
+    keys = _reads(dicts.SharedDict[T].keys)
+    items = _reads(dicts.SharedDict[T].items)
+    values = _reads(dicts.SharedDict[T].values)
+    __contains__ = _reads(dicts.SharedDict.__contains__)
+    __iter__ = _reads(dicts.SharedDict.__iter__)
+    __len__ = _reads(dicts.SharedDict.__len__)
 
     def __getitem__(self, key: str) -> T:
         return self._inner[key]
@@ -216,9 +218,7 @@ class SharedDict(_Wrapper[containers.SharedDict[T]]):
         """
         return self._thread.run(self._inner.get(key, default), TimedOut)
 
-    def add(
-        self: SharedDict[containers.N], key: str, amount: containers.N | int = 1, *, ttl: Duration | None = None
-    ) -> containers.N:
+    def add(self: SharedDict[dicts.N], key: str, amount: dicts.N | int = 1, *, ttl: Duration | None = None) -> dicts.N:
         """Adds to a number and returns the sum, like `raftfast.SharedDict.add`."""
         return self._thread.run(self._inner.add(key, amount, ttl=ttl), ProposalTimeout)
 
@@ -226,7 +226,7 @@ class SharedDict(_Wrapper[containers.SharedDict[T]]):
 
     def get_many(self, keys: Iterable[str]) -> dict[str, T]:
         """Returns the current values of those keys that exist, all from the same moment. Raises as `get` does."""
-        return self._thread.run(self._inner.get_many(containers.key_list(keys)), TimedOut)
+        return self._thread.run(self._inner.get_many(dicts.key_list(keys)), TimedOut)
 
     def set_many(self, items: Mapping[str, T] | Iterable[tuple[str, T]], *, ttl: Duration | None = None) -> None:
         """Sets any number of values, like `raftfast.SharedDict.set_many`. It is no transaction."""
@@ -235,27 +235,27 @@ class SharedDict(_Wrapper[containers.SharedDict[T]]):
 
     def delete_many(self, keys: Iterable[str]) -> None:
         """Deletes any number of keys, as `set_many` sets them. Missing keys are skipped."""
-        self._thread.run(self._inner.delete_many(containers.key_list(keys)), ProposalTimeout)
+        self._thread.run(self._inner.delete_many(dicts.key_list(keys)), ProposalTimeout)
 
 
-class SharedSet(_Wrapper[containers.SharedSet[T]]):
+class SharedSet(_Wrapper[dicts.SharedSet[T]]):
     """A replicated set, like `raftfast.SharedSet`. Returned by `Node.set`."""
 
-    add = _waits(containers.SharedSet[T].add)
-    discard = _waits(containers.SharedSet[T].discard)
-    has = _waits(containers.SharedSet[T].has, TimedOut)
-    __contains__ = _reads(containers.SharedSet.__contains__)
-    __len__ = _reads(containers.SharedSet.__len__)
+    add = _waits(dicts.SharedSet[T].add)
+    discard = _waits(dicts.SharedSet[T].discard)
+    has = _waits(dicts.SharedSet[T].has, TimedOut)
+    __contains__ = _reads(dicts.SharedSet.__contains__)
+    __len__ = _reads(dicts.SharedSet.__len__)
 
     def __iter__(self) -> Iterator[T]:
         return iter(self._inner)
 
 
-class SharedCounter(_Wrapper[containers.SharedCounter]):
+class SharedCounter(_Wrapper[dicts.SharedCounter]):
     """A replicated counter, like `raftfast.SharedCounter`. Returned by `Node.counter`."""
 
-    add = _waits(containers.SharedCounter.add)
-    get = _waits(containers.SharedCounter.get, TimedOut)
+    add = _waits(dicts.SharedCounter.add)
+    get = _waits(dicts.SharedCounter.get, TimedOut)
 
     @property
     def value(self) -> int:

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder
 from importlib.util import spec_from_file_location
 
 from .spelling import FALSE_WORDS
 
-__all__ = ["COMPILED", "MODULES"]
+__all__ = ["COMPILED", "MODULES", "importing_compiled"]
 
 MODULES = (
     "core.consensus.durability",
@@ -25,14 +26,14 @@ MODULES = (
     "core.metadata.session_table",
     "core.replication.pending",
     "hot.batch_c",
-    "hot.codec_c",
     "hot.disk_c",
     "hot.log_c",
     "hot.nodesconf_c",
-    "hot.typed_c",
     "hot.wire_c",
+    "typed.state.dispatch_c",
+    "typed.values.codec_c",
 )
-"""The compiled modules. Those in `core` are made from the `.py` file of the same name, and those in `hot` are twins."""
+"""The compiled modules. Those in `core` are made from the `.py` file of the same name, and the others are twins."""
 
 
 def _path_of(module: str, suffix: str) -> str:
@@ -70,6 +71,18 @@ def _choose() -> bool:
             f"raftfast is only partly built: {', '.join(absent)} missing; reinstall it, or set RAFTFAST_NO_EXTENSIONS=1"
         )
     return True
+
+
+@contextmanager
+def importing_compiled() -> Iterator[None]:
+    """Adds the usual cause to an ImportError of a compiled twin."""
+    try:
+        yield
+    except ImportError as error:
+        raise ImportError(
+            f"{error}: the compiled modules do not match the sources; in a checkout, run "
+            "`python setup.py build_ext --inplace`"
+        ) from error
 
 
 COMPILED: bool = _choose()

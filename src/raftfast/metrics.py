@@ -20,9 +20,9 @@ from .core.histogram import BOUNDS, Histogram
 from .errors import NodeClosed
 from .node import Node
 from .node.internals import background_of, engine_of, tables_of
-from .typed.periodic import record_of
-from .typed.queue_moves import names_of
-from .typed.queue_tables import JobTables
+from .typed.containers.background.periodic import record_of
+from .typed.containers.tables.job_moves import names_of
+from .typed.containers.tables.job_tables import JobTables
 from .version import VERSION
 
 __all__ = ["NodeCollector", "look_at"]

@@ -57,7 +57,7 @@ class since:
     STAMPS: Final = 4
     """The first entry of each leader has a random stamp, which tells histories apart (PROTOCOL 18)."""
     TICKETS: Final = 4
-    """A queue remembers what it gave to each fetch, so that a process can undo one (`typed/queue_fetches.py`)."""
+    """A queue remembers what it gave to each fetch, so that a process can undo one (`queues/fetches.py`)."""
     WHOLE_VALUES: Final = 4
     """Commands get private attributes, rows of SQLModel and members of enums as they were written (docs/values.md)."""
     LATEST_VALUES: Final = WHOLE_VALUES
@@ -67,12 +67,12 @@ class since:
     SPACE_NOTICES: Final = 4
     """Voters tell each other that their disks are short of space (PROTOCOL 6.7)."""
     INCREASE: Final = 4
-    """Dicts of numbers have the command `increase`, which keeps a time to live (`typed/tables.py`)."""
+    """Dicts of numbers have the command `increase`, which keeps a time to live (`tables/tables.py`)."""
     EXCUSED_ATTEMPTS: Final = 4
-    """An attempt at a job that a graceful stop ends does not count (`typed/queue_endings.py`)."""
+    """An attempt at a job that a graceful stop ends does not count (`queues/endings.py`)."""
     JOB_HANDLES: Final = 4
-    """Jobs have keys, can be cancelled, and can be added by a transaction (`typed/queue_puts.py`)."""
+    """Jobs have keys, can be cancelled, and can be added by a transaction (`typed/containers/job_puts.py`)."""
     JOB_TURNS: Final = 4
-    """Idle workers take turns, and one command confirms many jobs (`typed/queue_turns.py`)."""
+    """Idle workers take turns, and one command confirms many jobs (`queues/turns.py`)."""
     OWN_ERRORS: Final = 4
-    """An exception that a command declares is stored as its answer (`typed/own_errors.py`)."""
+    """An exception that a command declares is stored as its answer (`typed/state/own_errors.py`)."""

@@ -25,9 +25,10 @@ from nodesconf_cases import BAD_RECORDS, WRONG_TYPES
 from wire_cases import INVALID, VALID, message_of
 
 from raftfast import messages
-from raftfast.hot import batch_c, codec_c, disk_c, log_c, nodesconf_c, wire_c
+from raftfast.hot import batch_c, disk_c, log_c, nodesconf_c, wire_c
 from raftfast.records import NodeRecord, NodesConf
-from raftfast.typed.encoding import Form
+from raftfast.typed.values import codec_c
+from raftfast.typed.values.encoding import Form
 
 CALLS = 30_000
 SLOW_CALLS = 6_000

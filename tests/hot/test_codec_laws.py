@@ -1,4 +1,4 @@
-"""The laws of `raftfast.typed.encoding`, for drawn classes and values, on both twins."""
+"""The laws of `raftfast.typed.values.encoding`, for drawn classes and values, on both twins."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 import raftfast
-from raftfast.typed.encoding import Dialect, Form, Unreadable, Unwritten, packed
-from raftfast.typed.program import with_recorded_defaults
+from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
-from raftfast.typed.tables import Tables
+from raftfast.typed.state.program import with_recorded_defaults
+from raftfast.typed.values.encoding import Dialect, Form, Unreadable, Unwritten, packed
 from twins import IMPLEMENTATIONS, load_twin
 
 TWINS: list[ModuleType] = [load_twin(impl, "codec") for impl in IMPLEMENTATIONS]

@@ -14,7 +14,7 @@ import pytest
 from twins import IMPLEMENTATIONS
 
 pytestmark = pytest.mark.skipif(IMPLEMENTATIONS != ("c", "py"), reason="RAFTFAST_PURE_TESTS: there is one twin")
-MODULES = ("batch", "codec", "wire", "log", "nodesconf", "typed")
+MODULES = ("batch", "codec", "wire", "log", "nodesconf", "dispatch")
 SEED = 20_261_124
 
 
@@ -51,13 +51,13 @@ def test_twins_agree_on_mutated_fuzz_seeds(targets: Any, module: str) -> None:
 def test_usual_commands_of_tables_do_what_their_methods_do_also_with_one_wrong_byte(targets: Any) -> None:
     rng = random.Random(SEED)
     for _ in range(20):
-        targets.typed(b"c" + b"\xff".join(targets.table_commands(rng, 40)))
-    seeds = [data for data in targets.seeds("typed") if len(data) < 150]
+        targets.dispatch(b"c" + b"\xff".join(targets.table_commands(rng, 40)))
+    seeds = [data for data in targets.seeds("dispatch") if len(data) < 150]
     for _ in range(1500):
         data = bytearray(rng.choice(seeds))
         at = rng.randrange(1, len(data) + 1)
         data[at : at + rng.randrange(2)] = bytes(rng.sample(b'\0\n "\\,:.-0019eEu[]{}\xc3\xed', rng.randrange(2)))
-        targets.typed(bytes(data))
+        targets.dispatch(bytes(data))
 
 
 @pytest.mark.parametrize(

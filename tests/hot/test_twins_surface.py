@@ -12,9 +12,9 @@ MODULES = (
     "batch",
     "codec",
     "disk",
+    "dispatch",
     "log",
     "nodesconf",
-    "typed",
     "wire",
 )
 

@@ -1,4 +1,4 @@
-"""Both twins of `typed`: the way of a command to its method, and tables against a plain model."""
+"""Both twins of `dispatch`: the way of a command to its method, and tables against a plain model."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from typing import Any
 
 import pytest
 
-from raftfast.typed.encoding import Form
-from raftfast.typed.expiry import Lifetimes
-from raftfast.typed.fifo import Fifo
+from raftfast.typed.containers.tables.expiry import Lifetimes
+from raftfast.typed.containers.tables.fifo import Fifo
+from raftfast.typed.values.encoding import Form
 from twins import load_twin
 
 
 def new_dispatcher(impl: str, function: Any, longest: float = 60) -> Any:
     """Returns a dispatcher with one command, `f`, of three ints. Its `rare` lists the rare cases that it met."""
-    typed = load_twin(impl, "typed")
+    dispatch = load_twin(impl, "dispatch")
     rare: list[Any] = []
 
-    class Spec(typed.Spec):
+    class Spec(dispatch.Spec):
         def bound(self, args: Any, kwargs: Any) -> Any:
             return (*args, *kwargs.values())
 
@@ -34,11 +34,11 @@ def new_dispatcher(impl: str, function: Any, longest: float = 60) -> Any:
         def _encode_result(self, result: Any, level: int) -> bytes:
             return b"other"
 
-    class Executor(typed.Executor):
+    class Executor(dispatch.Executor):
         def _unknown(self, verb: bytes) -> Exception:
             return LookupError(verb)
 
-    class Dispatcher(typed.Dispatcher):
+    class Dispatcher(dispatch.Dispatcher):
         def _apply_other(self, index: int, command: bytes) -> bytes:
             return b"not applied"
 
@@ -95,12 +95,14 @@ def test_fatal_and_slow_commands_are_reported(impl: str) -> None:
 
 
 def test_tables_agree_with_a_model_after_random_writes(impl: str) -> None:
-    typed = load_twin(impl, "typed")
+    dispatch = load_twin(impl, "dispatch")
     row = Form(tuple[str, str, int, str, float], twin=load_twin(impl, "codec"))
     seconds = Form(float, twin=load_twin(impl, "codec")).codec
     rng = Random(1)
     notified: list[str] = []
-    rows = typed.TableSet(Lifetimes(0.0), {"dict:a": SimpleNamespace(changed=notified.append)}, Fifo, "queue:", "lock:")
+    rows = dispatch.TableSet(
+        Lifetimes(0.0), {"dict:a": SimpleNamespace(changed=notified.append)}, Fifo, "queue:", "lock:"
+    )
     model: dict[tuple[str, str], tuple[int, str, float]] = {}
     for rev in range(1, 1000):
         name = rng.choice(["dict:a", "queue:b", "lock:c"])
@@ -117,27 +119,27 @@ def test_tables_agree_with_a_model_after_random_writes(impl: str) -> None:
         assert (rows.queues, bool(rows.lifetimes)) == ("queue:b" in rows.tables, any(t for *_, t in model.values()))
         table = rows.tables.get(name, {})
         expected = [(*at, *item) for at, item in model.items() if at[0] == name]
-        assert typed.rev_sum(table.values()) == sum(each[2] for each in expected)
+        assert dispatch.rev_sum(table.values()) == sum(each[2] for each in expected)
         items = iter(table.items())
-        lines = list(iter(lambda name=name, items=items: typed.item_lines(name, items, seconds, 1), b""))
+        lines = list(iter(lambda name=name, items=items: dispatch.item_lines(name, items, seconds, 1), b""))
         assert lines == [f"{row.write(each)}\n".encode() for each in expected]
-        loaded = typed.TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
+        loaded = dispatch.TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
         loaded.load(b"".join(lines)[:-1], Form(list[row.hint]).decode, 100.0)
         assert [item.end for item in loaded.tables.get(name, {}).values()] == [t and 100 + t for *_, t in expected]
 
 
 def test_long_lines_have_the_bytes_of_the_codec_for_all_characters(impl: str) -> None:
-    typed = load_twin(impl, "typed")
+    dispatch = load_twin(impl, "dispatch")
     texts = ["".join(map(chr, range(0, stop, 1 + stop // 30_000))) for stop in (0x80, 0x100, 0x10000, 0x110000)]
     rows = [("\0" * 9, text, -(2**63), text, ttl) for text in texts for ttl in (5, 5.0, 0.0, 1 / 3)]
-    items = [(key, typed.Item(rev, text, ttl)) for _, key, rev, text, ttl in rows]
+    items = [(key, dispatch.Item(rev, text, ttl)) for _, key, rev, text, ttl in rows]
     codec = Form(tuple[str, str, int, str, float]).codec
-    lines = typed.item_lines("\0" * 9, items, Form(float).codec, 1 << 30)
+    lines = dispatch.item_lines("\0" * 9, items, Form(float).codec, 1 << 30)
     assert lines == b"".join(codec.encode(row, 1) + b"\n" for row in rows)
 
 
 def test_keys_move_in_order_and_lose_their_time_to_live(impl: str) -> None:
-    rows = load_twin(impl, "typed").TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
+    rows = load_twin(impl, "dispatch").TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
     rows.write("queue:a", {"x": "1", "y": "2", "z": "3"}, 1, 5.0, 5.0)
     rows.move("queue:a", "taken:a", ["y", "x"], 2)
     assert [rows.discard("queue:a", "z"), rows.discard("queue:a", "z")] == [True, False]

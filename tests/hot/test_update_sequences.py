@@ -11,13 +11,13 @@ from drawn_updates import Release, described, releases
 from hypothesis import HealthCheck, Phase, given, settings
 
 import raftfast
-from raftfast import blocking, hot
-from raftfast.typed import encoding
-from raftfast.typed.encoding import Unwritten
-from raftfast.typed.program import common, with_recorded_defaults
+from raftfast import blocking
+from raftfast.typed.containers.tables.tables import Item, Tables
+from raftfast.typed.containers.texts import SetIndex, values_of
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
-from raftfast.typed.tables import Item, Tables
-from raftfast.typed.values import SetIndex, values_of
+from raftfast.typed.state.program import common, with_recorded_defaults
+from raftfast.typed.values import encoding
+from raftfast.typed.values.encoding import Unwritten
 from raftfast.version import since
 from twins import IMPLEMENTATIONS, load_twin
 
@@ -32,7 +32,7 @@ drawing = settings(
 @pytest.fixture(params=IMPLEMENTATIONS)
 def codec(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Makes all new forms use one twin."""
-    monkeypatch.setattr(hot.codec, "Codec", load_twin(request.param, "codec").Codec)
+    monkeypatch.setattr(encoding.codec, "Codec", load_twin(request.param, "codec").Codec)
     encoding._cached.cache_clear()
     yield
     encoding._cached.cache_clear()

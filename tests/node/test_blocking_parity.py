@@ -13,7 +13,7 @@ import raftfast
 from raftfast import blocking
 from raftfast.node import ValkeyCluster
 from raftfast.node.arguments import NodeOptions
-from raftfast.typed.locks import Lock
+from raftfast.typed.containers.locks import Lock
 
 ORIGINALS: dict[str, type] = {**vars(raftfast), "Lock": Lock, "ValkeyCluster": ValkeyCluster}
 WRAPPED = sorted(kind.__name__ for kind in blocking._Wrapper.__subclasses__() if kind.__module__ == blocking.__name__)

@@ -32,7 +32,7 @@ from raftfast.node import ValkeyCluster
 from raftfast.node.inbox import Inbox, ThreadCall
 from raftfast.node.internals import engine_of, tables_of
 from raftfast.node.loop_thread import LoopThread
-from raftfast.typed.locks import Lock
+from raftfast.typed.containers.locks import Lock
 from waiting_calls import COVERED, ONLY_IN, ROWS, WITH_BYTES, Trial, run_at_once
 
 # An interrupt may come between the creation of a coroutine and its start, or in a finalizer.
@@ -204,7 +204,7 @@ class Site:
 
 @pytest.fixture
 def run_site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> Iterator[Any]:
-    monkeypatch.setattr("raftfast.typed.queue_workers._RECEIPT_PAUSE", 0.05)
+    monkeypatch.setattr("raftfast.typed.containers.queues.workers._RECEIPT_PAUSE", 0.05)
     monkeypatch.setattr("raftfast.runtime.background.RETRY_PAUSE", 0.05)
     put = LoopThread._put
     run = LoopThread.run

@@ -375,7 +375,7 @@ async def lose_answer(fetch, count, received):
     Fetch.run = run
     raise raftfast.UnknownOutcome("the link broke")
 
-from raftfast.typed.queue_fetches import Fetch
+from raftfast.typed.containers.queues.fetches import Fetch
 run = Fetch.run
 Fetch.run = lose_answer
 with node:

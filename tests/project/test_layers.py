@@ -10,6 +10,8 @@ import sys
 import tomllib
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "src" / "raftfast"
 CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["tool"]["importlinter"]["contracts"]
@@ -17,12 +19,15 @@ CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
 BREACHES = {
     "Layers of the package": ("typed/sizes.py", "from raftfast.node import Node"),
     "Layers of the core": ("core/consensus/lag.py", "from raftfast.core.metadata import keyslot"),
+    "Layers of typed state": ("typed/state/stale.py", "from raftfast.typed.containers.tables import fifo"),
+    "Layers of the containers": ("typed/containers/tables/ages.py", "from raftfast.typed.containers import leases"),
     "Layers of the applications": ("valkey/store/sets.py", "from raftfast.valkey.server import users"),
     "No import cycles": ("cli/text.py", "from . import serve"),
     "Network and storage know neither Raft nor each other": ("runtime/storage/disk.py", "import raftfast.runtime.net"),
     "Typed state knows only the facts of a node": ("typed/sizes.py", "import raftfast.runtime.engine"),
     "The core and the driver do no I/O": ("core/phase.py", "def now():\n    import time"),
     "Only the package hot chooses a twin": ("node/node.py", "from raftfast.hot.log_py import RaftLog"),
+    "Only their packages choose the twins of typed state": ("typed/state/plan.py", "from .dispatch_py import Spec"),
     "The library needs only the standard library": ("node/node.py", "import click"),
 }
 """For each contract, a file and an import that breaks it."""
@@ -51,10 +56,17 @@ def test_each_contract_can_be_broken(tmp_path: Path) -> None:
     assert [name for name in BREACHES if f"{name} BROKEN" not in report] == [], report
 
 
-def test_compiled_modules_import_only_the_lowest_layer() -> None:
-    """import-linter reads no Cython."""
-    lowest = set(CONTRACTS[0]["layers"][-1].split(" : "))
-    text = "\n".join(path.read_text(encoding="utf-8") for path in PACKAGE.rglob("*.p[yx][xi]"))
-    imported = set(re.findall(r"^\s*(?:from|c?import) (?:\.\.|raftfast(?:\.| c?import ))\s*(\w+)", text, re.MULTILINE))
-    assert "errors" in imported
-    assert imported - lowest - {"hot"} == set()
+@pytest.mark.parametrize(
+    ("folder", "below", "usual"),
+    [("hot", (), "errors"), ("typed/values", (), None), ("typed/state", ("typed.values",), "typed.values.shapes")],
+)
+def test_compiled_modules_import_only_their_folder_and_what_is_below(
+    folder: str, below: tuple[str, ...], usual: str | None
+) -> None:
+    """import-linter reads no Cython. `usual` is an import that the search must find."""
+    allowed = (*CONTRACTS[0]["layers"][-1].split(" : "), folder.replace("/", "."), *below)
+    text = "\n".join(path.read_text(encoding="utf-8") for path in (PACKAGE / folder).rglob("*.p[yx][xi]"))
+    imported = re.findall(r"^\s*(?:from|c?import) (?:\.\.|raftfast(?:\.| c?import ))\s*([\w.]+)", text, re.MULTILINE)
+    assert text
+    assert usual is None or usual in imported
+    assert [name for name in imported if not name.startswith(allowed)] == []

@@ -195,7 +195,7 @@ def test_sdist_has_sources_and_no_build_products(sdist):
         names = {name.partition("/")[2] for name in archive.getnames()}
     for module in MODULES:
         assert sources_of(module) <= names
-    assert {str(path.relative_to(ROOT)) for path in (ROOT / HOT).glob("*.pxi")} <= names
+    assert {str(path.relative_to(ROOT)) for path in (ROOT / "src").rglob("*.pxi")} <= names
     assert {
         "README.md",
         "CHANGELOG.md",

@@ -1,7 +1,8 @@
 """Checks that no folder of the package uses a private attribute that only another folder defines.
 
 `testing` is exempt, because its checks inspect the internals of a node. The names of `hot` are free to use, because
-other folders derive their classes from it.
+other folders derive their classes from it. `typed` with its parts is one folder, because its containers skip calls
+for speed.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ def foreign_uses(files: Mapping[str, str]) -> list[str]:
     defined = defaultdict(set)
     used = []
     for path, source in files.items():
-        folder = path.rpartition("/")[0].removesuffix("/kv") or path
+        folder = "typed" if path.startswith("typed/") else path.rpartition("/")[0].removesuffix("/kv") or path
         for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.ClassDef) and not is_protocol(node):
                 for item in node.body:

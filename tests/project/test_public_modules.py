@@ -1,13 +1,17 @@
-"""The import paths of the releases work: `raftfast.store`, and `wire` and `nodesconf` with either twin."""
+"""The import paths of the releases work: `raftfast.store`, `wire` and `nodesconf` with either twin, and two classes."""
 
 from __future__ import annotations
 
 import os
+import pickle
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
+import raftfast
+from raftfast.typed.locks import Lock
 from twins import IMPLEMENTATIONS
 
 PROGRAM = """
@@ -51,3 +55,15 @@ def test_store_has_the_names_of_all_releases() -> None:
     names: dict[str, object] = {}
     exec("from raftfast.store import *", names)
     assert set(RELEASED_NAMES_OF_STORE.split()) - set(names) == set()
+
+
+def test_lock_has_the_path_that_the_reference_gives(tmp_path: Path) -> None:
+    assert type(raftfast.Node(tmp_path).lock("report")) is Lock
+
+
+def test_change_that_a_release_has_pickled_can_be_read() -> None:
+    pickled = (
+        b"ccopy_reg\n_reconstructor\np0\n(craftfast.typed.containers\nChange\np1\nc__builtin__\nobject\np2\nNtp3\n"
+        b"Rp4\n(lp5\nVann\np6\naI2\naI1\naI7\nab."
+    )
+    assert pickle.loads(pickled) == raftfast.Change("ann", 2, 1, 7)

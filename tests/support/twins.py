@@ -14,7 +14,10 @@ __all__ = ["IMPLEMENTATIONS", "load_twin"]
 
 IMPLEMENTATIONS = ("py",) if os.environ.get("RAFTFAST_PURE_TESTS", "") not in ("", "0") else ("c", "py")
 
+_PACKAGES = {"codec": "typed.values", "dispatch": "typed.state"}
+"""The packages of the twins that are not in `hot`."""
+
 
 def load_twin(impl: str, name: str) -> ModuleType:
-    """Returns the twin `impl` (`c` or `py`) of a module: `batch`, `log`, `wire`, `nodesconf` or `disk`."""
-    return importlib.import_module(f"raftfast.hot.{name}_{impl}")
+    """Returns the twin `impl` (`c` or `py`) of a module, such as `log` or `codec`."""
+    return importlib.import_module(f"raftfast.{_PACKAGES.get(name, 'hot')}.{name}_{impl}")

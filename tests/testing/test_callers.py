@@ -6,11 +6,11 @@ import pytest
 
 from raftfast.testing import SimulationFailure
 from raftfast.testing.callers import Callers
-from raftfast.typed import locks
-from raftfast.typed.ages import Ages
-from raftfast.typed.fifo import Fifo
-from raftfast.typed.queue_retries import LAST, RetryPolicy
-from raftfast.typed.queue_workers import Workers
+from raftfast.typed.containers import locks
+from raftfast.typed.containers.queues.workers import Workers
+from raftfast.typed.containers.tables.ages import Ages
+from raftfast.typed.containers.tables.fifo import Fifo
+from raftfast.typed.containers.tables.retries import LAST, RetryPolicy
 
 
 @pytest.mark.raft_seeds(1)

@@ -11,8 +11,8 @@ import raftfast
 from raftfast import State
 from raftfast.testing import Simulation, SimulationFailure
 from raftfast.testing.drawing import commands_of
+from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import OWN, TABLES, Router
-from raftfast.typed.tables import Tables
 
 
 class Bank(State):

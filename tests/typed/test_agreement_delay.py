@@ -19,7 +19,7 @@ from raftfast.cli import run as run_command
 from raftfast.testing import Cluster
 from raftfast.typed import versions
 from raftfast.typed.agreement_delay import AgreementDelay
-from raftfast.typed.tables import Tables
+from raftfast.typed.containers.tables.tables import Tables
 from releases import release
 
 OLD, NEW = release(0), release(4)

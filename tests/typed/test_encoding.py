@@ -19,7 +19,7 @@ from uuid import UUID
 import pytest
 
 from raftfast.testing.drawing import value_of
-from raftfast.typed.encoding import form_of, packed, parsed
+from raftfast.typed.values.encoding import form_of, packed, parsed
 
 
 class Colour(Enum):

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from raftfast.errors import Dropped
-from raftfast.typed import expiry
-from raftfast.typed.tables import Tables
+from raftfast.typed.containers.tables import expiry
+from raftfast.typed.containers.tables.tables import Tables
 
 
 class Site:

@@ -13,7 +13,7 @@ from client_cluster import on_a_loop, until
 from node_cluster import CONFIG, Journal
 from raftfast import EntryError, Lease, Node, StorageError, TimedOut, blocking
 from raftfast.node.internals import engine_of, tables_of
-from raftfast.typed.locks import abandon
+from raftfast.typed.containers.locks import abandon
 
 
 class float64(float):

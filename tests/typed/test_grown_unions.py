@@ -22,12 +22,12 @@ import raftfast
 from node_cluster import CONFIG, error_of
 from raftfast import InvariantViolation, Rejected, State
 from raftfast.testing import Cluster
-from raftfast.typed.encoding import Unreadable, form_of
-from raftfast.typed.fitting import warn_of_rival
-from raftfast.typed.program import is_same, with_recorded_defaults
+from raftfast.typed.containers.tables.tables import Tables
+from raftfast.typed.containers.texts import values_of
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
-from raftfast.typed.tables import Tables
-from raftfast.typed.values import values_of
+from raftfast.typed.state.program import is_same, with_recorded_defaults
+from raftfast.typed.values.encoding import Unreadable, form_of
+from raftfast.typed.values.fitting import warn_of_rival
 from raftfast.version import since
 
 

@@ -14,7 +14,7 @@ import pytest
 from node_cluster import CONFIG, error_of, until
 from raftfast import Busy, Lease, LeaseLost, Node
 from raftfast.testing import Cluster
-from raftfast.typed.hand_over import HandOver
+from raftfast.typed.containers.tables.hand_over import HandOver
 
 
 def entries_of(node: Node, name: str = "x") -> list[str]:

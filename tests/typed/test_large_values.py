@@ -17,10 +17,10 @@ from test_updates import agree
 import raftfast
 from raftfast import statemachine
 from raftfast.typed import router as routers
-from raftfast.typed.encoding import form_of
-from raftfast.typed.freeing import free
+from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import OWN, TABLES, Router
-from raftfast.typed.tables import Tables
+from raftfast.typed.values.encoding import form_of
+from raftfast.typed.values.freeing import free
 
 
 def with_dict(count: int, text: str) -> Router:

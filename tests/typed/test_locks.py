@@ -12,8 +12,8 @@ from node_cluster import CONFIG, error_of, until
 from raftfast import Lease, LeaseLost, Node, NodeClosed, State
 from raftfast.runtime.storage import Disk
 from raftfast.testing import Cluster
-from raftfast.typed import leases
-from raftfast.typed.locks import Once
+from raftfast.typed.containers import leases
+from raftfast.typed.containers.locks import Once
 
 
 class Nothing(State):

@@ -13,8 +13,8 @@ import raftfast
 from client_cluster import on_a_loop, site, until
 from raftfast import CommandFailed, Dropped, UnknownOutcome, blocking
 from raftfast.hot import batch
-from raftfast.typed import state as state_module
 from raftfast.typed.router import OWN, Router
+from raftfast.typed.state import state as state_module
 
 
 class OutOfStock(Exception):

@@ -17,7 +17,7 @@ from node_cluster import PATIENCE
 from raftfast import Config, Lease, Node, blocking
 from raftfast.metrics import NodeCollector
 from raftfast.node.internals import tables_of
-from raftfast.typed import periodic
+from raftfast.typed.containers.background import periodic
 
 DAY = 86400
 

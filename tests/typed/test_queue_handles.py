@@ -11,7 +11,7 @@ import pytest
 from node_cluster import CONFIG
 from raftfast import Conflict, Node, Rejected, blocking
 from raftfast.node.internals import tables_of
-from raftfast.typed.queue_moves import names_of
+from raftfast.typed.containers.tables.job_moves import names_of
 
 
 def leftovers(node: Node[None]) -> list[str]:

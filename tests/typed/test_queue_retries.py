@@ -16,7 +16,7 @@ import pytest
 from node_cluster import CONFIG, error_of
 from raftfast import LeaseLost, Node, Rejected, SharedQueue
 from raftfast.testing import Cluster
-from raftfast.typed.queue_tables import JobTables
+from raftfast.typed.containers.tables.job_tables import JobTables
 
 
 def tables_of(node: Node[Any]) -> JobTables:

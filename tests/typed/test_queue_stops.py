@@ -11,7 +11,7 @@ import pytest
 
 from raftfast import LeaseLost, Node, blocking
 from raftfast.node.internals import engine_of, tables_of
-from raftfast.typed import queue_fetches
+from raftfast.typed.containers.queues import fetches
 
 
 async def end_leases(node: Node[Any]) -> None:
@@ -127,7 +127,7 @@ def test_without_a_limit_jobs_are_tried_apart_after_two_deaths(run, tmp_path: Pa
             await first
             await node.barrier()
             assert len(jobs) == 1
-            monkeypatch.setattr(queue_fetches, "_MAX_TRIAL", 0.0)  # the first one never ends
+            monkeypatch.setattr(fetches, "_MAX_TRIAL", 0.0)  # the first one never ends
             assert (await second).attempt == 3
 
     run(main())

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from raftfast.typed import fifo
-from raftfast.typed.fifo import Fifo, in_order
-from raftfast.typed.queue_moves import names_of
-from raftfast.typed.queue_tables import JobTables
+from raftfast.typed.containers.tables import fifo
+from raftfast.typed.containers.tables.fifo import Fifo, in_order
+from raftfast.typed.containers.tables.job_moves import names_of
+from raftfast.typed.containers.tables.job_tables import JobTables
 
 
 def test_fifo_keeps_the_order_of_an_ordered_dict(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -137,7 +137,7 @@ def test_former_leader_does_not_take_a_mark_with_an_equal_time_for_its_own() -> 
 
 
 def test_marks_are_thinned_out_and_ages_are_never_too_high(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftfast.typed.ages._PRECISION", 0.02)
+    monkeypatch.setattr("raftfast.typed.containers.tables.ages._PRECISION", 0.02)
     time = [0.0]
     site = Site([], time)
     written = {}

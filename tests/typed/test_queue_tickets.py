@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from raftfast.typed.fifo import in_order
-from raftfast.typed.queue_tables import JobTables
+from raftfast.typed.containers.tables.fifo import in_order
+from raftfast.typed.containers.tables.job_tables import JobTables
 
 
 class Queue:
@@ -69,7 +69,7 @@ def test_fetch_that_arrives_after_its_undoing_gets_nothing() -> None:
 
 
 def test_receipts_of_killed_processes_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftfast.typed.queue_tables._MAX_RECEIPTS", 2)
+    monkeypatch.setattr("raftfast.typed.containers.tables.job_tables._MAX_RECEIPTS", 2)
     queue = Queue()
     for ticket in "xyz":
         queue.get(ticket, 1)

@@ -10,10 +10,10 @@ from node_cluster import CONFIG
 from raftfast import Node
 from raftfast.node.internals import tables_of
 from raftfast.testing import Cluster
-from raftfast.typed import queue_turns
-from raftfast.typed.queue_fetches import Fetch
-from raftfast.typed.queue_moves import names_of
-from raftfast.typed.queue_tables import JobTables
+from raftfast.typed.containers.queues import turns as queue_turns
+from raftfast.typed.containers.queues.fetches import Fetch
+from raftfast.typed.containers.tables.job_moves import names_of
+from raftfast.typed.containers.tables.job_tables import JobTables
 
 LINE = names_of("jobs").line
 

@@ -11,7 +11,7 @@ import pytest
 from node_cluster import CONFIG, error_of
 from raftfast import Config, Job, LeaseLost, Node, NodeClosed, State
 from raftfast.testing import Cluster
-from raftfast.typed.queues import SharedQueue
+from raftfast.typed.containers.queues.queues import SharedQueue
 
 
 class Nothing(State):

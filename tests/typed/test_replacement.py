@@ -14,9 +14,9 @@ import pytest
 import raftfast
 from client_cluster import Ledger, on_a_loop, site
 from raftfast.statemachine import prepare_restore
+from raftfast.typed.containers.tables.tables import Tables
+from raftfast.typed.containers.tables.watchers import Watcher
 from raftfast.typed.router import Router
-from raftfast.typed.tables import Tables
-from raftfast.typed.watchers import Watcher
 
 
 class OwnFormat(raftfast.State):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftfast.typed.queue_tables import JobTables
-from raftfast.typed.reserve import RULES
+from raftfast.typed.containers.reserve import RULES
+from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.typed.router import TABLES, Router
 
 

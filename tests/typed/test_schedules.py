@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from raftfast.typed.schedules import schedule_of
+from raftfast.typed.containers.background.schedules import schedule_of
 
 
 def test_interval_begins_at_multiples_of_its_length() -> None:

@@ -19,8 +19,8 @@ import pytest
 
 import raftfast
 from raftfast import ConfigError, InvariantViolation, Node, NodeClosed, SnapshotError, State, blocking
+from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES, Router
-from raftfast.typed.tables import Tables
 from raftfast.valkey.store import KeyValueStore
 
 

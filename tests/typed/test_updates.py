@@ -11,10 +11,10 @@ import pytest
 
 import raftfast
 from raftfast import InvariantViolation, SnapshotError, State
-from raftfast.typed.compat import program_of, shape_of
-from raftfast.typed.program import Program, common, is_same, with_recorded_defaults
+from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
-from raftfast.typed.tables import Tables
+from raftfast.typed.state.compat import program_of, shape_of
+from raftfast.typed.state.program import Program, common, is_same, with_recorded_defaults
 from releases import release
 
 

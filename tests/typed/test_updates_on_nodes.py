@@ -14,9 +14,9 @@ from raftfast import Rejected, State, command
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import is_ready
 from raftfast.testing import Cluster
-from raftfast.typed.commands import CommandSpec
-from raftfast.typed.compat import shape_of
-from raftfast.typed.tables import Tables
+from raftfast.typed.containers.tables.tables import Tables
+from raftfast.typed.state.commands import CommandSpec
+from raftfast.typed.state.compat import shape_of
 from releases import release
 
 

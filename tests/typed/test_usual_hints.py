@@ -21,11 +21,11 @@ from typing_extensions import ReadOnly, TypeAliasType, TypedDict, TypeVar
 
 import raftfast
 from raftfast.testing.drawing import value_of
-from raftfast.typed import encoding
-from raftfast.typed.builtin_types import HOOKS
-from raftfast.typed.encoding import Dialect, Form, Unreadable, Unwritten, form_of, packed
-from raftfast.typed.trees import common_tree
-from raftfast.typed.values import values_of
+from raftfast.typed.containers.texts import values_of
+from raftfast.typed.values import encoding
+from raftfast.typed.values.builtin_types import HOOKS
+from raftfast.typed.values.encoding import Dialect, Form, Unreadable, Unwritten, form_of, packed
+from raftfast.typed.values.trees import common_tree
 from raftfast.version import since
 from twins import IMPLEMENTATIONS, load_twin
 

@@ -24,12 +24,12 @@ import pytest
 import raftfast
 from raftfast import InvariantViolation, State
 from raftfast.testing.drawing import value_of
-from raftfast.typed.compat import shape_of
-from raftfast.typed.encoding import MAX_DEPTH, Dialect, Form, Lacking, Unreadable, Unwritten, form_of, packed
-from raftfast.typed.program import with_recorded_defaults
+from raftfast.typed.containers.tables.tables import Tables
+from raftfast.typed.containers.texts import values_of
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
-from raftfast.typed.tables import Tables
-from raftfast.typed.values import values_of
+from raftfast.typed.state.compat import shape_of
+from raftfast.typed.state.program import with_recorded_defaults
+from raftfast.typed.values.encoding import MAX_DEPTH, Dialect, Form, Lacking, Unreadable, Unwritten, form_of, packed
 from twins import IMPLEMENTATIONS, load_twin
 
 T = TypeVar("T")

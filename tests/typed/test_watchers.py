@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftfast import Node, NodeClosed
-from raftfast.typed.watchers import Watcher
+from raftfast.typed.containers.tables.watchers import Watcher
 
 
 @pytest.fixture

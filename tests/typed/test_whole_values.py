@@ -16,9 +16,9 @@ import pytest
 
 import raftfast
 from raftfast import State
-from raftfast.typed.encoding import Form, packed
+from raftfast.typed.containers.texts import values_of
 from raftfast.typed.router import OWN, Router
-from raftfast.typed.values import values_of
+from raftfast.typed.values.encoding import Form, packed
 from raftfast.version import since
 from twins import IMPLEMENTATIONS, load_twin
 

@@ -9,9 +9,9 @@ from uuid import UUID
 
 import click
 
-from raftfast.hot.codec_record import MARK
 from raftfast.node.access import Access
-from raftfast.typed.encoding import form_of
+from raftfast.typed.values.encoding import form_of
+from raftfast.typed.values.records import MARK
 
 from .bus import Bus, RequestRefused, Unanswered, access_options, at_most_one, open_bus, path_of
 from .flag_types import Duration

@@ -11,9 +11,9 @@ from typing import Any
 import click
 
 from raftfast.node.access import Access
-from raftfast.typed.library_types import masked, masked_command
-from raftfast.typed.queue_moves import names_of
-from raftfast.typed.queue_tables import JobTables
+from raftfast.typed.containers.tables.job_moves import names_of
+from raftfast.typed.containers.tables.job_tables import JobTables
+from raftfast.typed.values.library_types import masked, masked_command
 
 from .backup import fetch_from_bus
 from .bus import access_options, open_bus, path_of

@@ -20,10 +20,10 @@ from raftfast.hot import batch
 from raftfast.node.environment import arguments_in_environment
 from raftfast.records import Address, NodesConf
 from raftfast.runtime import storage
-from raftfast.typed.encoding import parsed
-from raftfast.typed.program import Program
-from raftfast.typed.queue_tables import JobTables
+from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, split_snapshot
+from raftfast.typed.state.program import Program
+from raftfast.typed.values.encoding import parsed
 from raftfast.version import since
 
 __all__ = ["Stored", "read_stored", "value_of"]

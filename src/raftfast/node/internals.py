@@ -6,8 +6,8 @@ from collections.abc import Awaitable
 from typing import Any
 
 from raftfast.runtime.engine import Engine
-from raftfast.typed.background_work import BackgroundWork
-from raftfast.typed.queue_tables import JobTables
+from raftfast.typed.containers.background.work import BackgroundWork
+from raftfast.typed.containers.tables.job_tables import JobTables
 
 from .node import Node
 

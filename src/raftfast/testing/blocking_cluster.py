@@ -17,7 +17,7 @@ from raftfast.config import Config
 from raftfast.durations import Duration, checked_seconds
 from raftfast.node.loop_thread import LoopThread
 from raftfast.statemachine import StateMachine
-from raftfast.typed.state import State
+from raftfast.typed.state.state import State
 
 from .cluster import DEFAULT_TIMEOUT, POLL_INTERVAL, Cluster
 

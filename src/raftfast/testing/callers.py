@@ -12,11 +12,11 @@ from dataclasses import replace
 from random import Random
 
 from raftfast.errors import RaftError
-from raftfast.typed.containers import SharedDict
-from raftfast.typed.locks import Lease, Lock, singleton
-from raftfast.typed.queue_workers import hand_back
+from raftfast.typed.containers.dicts import SharedDict
+from raftfast.typed.containers.locks import Lease, Lock, singleton
+from raftfast.typed.containers.queues.workers import hand_back
+from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES
-from raftfast.typed.tables import Tables
 from raftfast.version import since
 
 from .faults import draw_config, draw_faults

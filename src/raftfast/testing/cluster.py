@@ -19,7 +19,7 @@ from raftfast.errors import MeetError, NodeClosed
 from raftfast.messages import Role
 from raftfast.node import Node
 from raftfast.statemachine import StateMachine
-from raftfast.typed.state import State
+from raftfast.typed.state.state import State
 
 __all__ = ["DEFAULT_TIMEOUT", "POLL_INTERVAL", "Cluster"]
 

@@ -17,8 +17,11 @@ from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from raftfast.hot.codec_record import RecordShape
-from raftfast.hot.codec_shapes import (
+from raftfast.typed.state.state import State
+from raftfast.typed.values.builtin_types import Flags
+from raftfast.typed.values.encoding import MAX_DEPTH, Form, form_of
+from raftfast.typed.values.records import RecordShape
+from raftfast.typed.values.shapes import (
     ChoiceShape,
     CollectionShape,
     ConvertedShape,
@@ -30,10 +33,7 @@ from raftfast.hot.codec_shapes import (
     SizeBudget,
     TupleShape,
 )
-from raftfast.hot.codec_unions import UnionShape
-from raftfast.typed.builtin_types import Flags
-from raftfast.typed.encoding import MAX_DEPTH, Form, form_of
-from raftfast.typed.state import State
+from raftfast.typed.values.unions import UnionShape
 
 __all__ = ["commands_of", "value_of"]
 

@@ -13,9 +13,9 @@ from itertools import chain
 
 from raftfast.errors import InvariantViolation, RaftError, SnapshotError
 from raftfast.statemachine import LeveledMachine, LiveSnapshot, Replacement, StateMachine, prepare_restore
-from raftfast.typed.own_errors import MARK
 from raftfast.typed.router import Router, state_command
-from raftfast.typed.state import State
+from raftfast.typed.state.own_errors import MARK
+from raftfast.typed.state.state import State
 
 from .states import MachineFault, excerpt
 

@@ -1,6 +1,6 @@
 """A plain model of queues and expiry, which follows the commands of a simulated cluster.
 
-It shares no code with `typed/queue_tables.py`. After each command, it compares its lists with the tables of the member
+It shares no code with `JobTables`. After each command, it compares its lists with the tables of the member
 that applied the command first.
 """
 
@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from raftfast.typed.fifo import in_order
+from raftfast.typed.containers.tables.fifo import in_order
+from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES, Router
-from raftfast.typed.tables import Tables
 
 from .invariants import BrokenInvariant
 

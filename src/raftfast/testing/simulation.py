@@ -20,7 +20,7 @@ from raftfast.core.metadata.entries import NodeForget
 from raftfast.core.metadata.state import ClusterState
 from raftfast.runtime.ready import is_ready
 from raftfast.statemachine import StateMachine
-from raftfast.typed.state import State
+from raftfast.typed.state.state import State
 
 from . import catching_up, disk_sizes, second_process
 from .drawing import commands_of

@@ -8,13 +8,13 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, cast
 
-from raftfast.typed.encoding import Form, form_of, packed
-from raftfast.typed.own_errors import MARK
-from raftfast.typed.program import Changed, Program, is_same, with_recorded_defaults
+from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router, state_command
-from raftfast.typed.state import State
-from raftfast.typed.tables import Tables
-from raftfast.typed.trees import common_tree
+from raftfast.typed.state.own_errors import MARK
+from raftfast.typed.state.program import Changed, Program, is_same, with_recorded_defaults
+from raftfast.typed.state.state import State
+from raftfast.typed.values.encoding import Form, form_of, packed
+from raftfast.typed.values.trees import common_tree
 
 from .drawing import commands_of
 

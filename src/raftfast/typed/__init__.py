@@ -1,4 +1,9 @@
-"""Typed replicated state: the `State` base class and the ready-made dict, set, counter, queue and lock.
+"""Typed replicated state, in three folders. Each uses only those before it.
 
-`state.py` has what services subclass.
+- `values` converts values to JSON and back, by their type hints.
+- `state` has `State`, which services subclass, and its commands.
+- `containers` has the ready-made dict, set, counter, queue and lock.
+
+The files here join them. `router` is the node's state machine, `shared` has the node's methods, and `versions` lets
+members run different programs.
 """

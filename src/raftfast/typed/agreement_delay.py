@@ -11,7 +11,7 @@ import math
 from raftfast.runtime.facts import NodeFacts
 from raftfast.version import since
 
-from .tables import Tables
+from .containers.tables.tables import Tables
 
 __all__ = ["AgreementDelay"]
 

@@ -10,7 +10,7 @@ import hashlib
 
 from raftfast.runtime.facts import NodeFacts
 
-from .tables import Tables
+from .containers.tables.tables import Tables
 
 __all__ = ["ClientPrograms", "digest_of"]
 

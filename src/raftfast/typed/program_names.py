@@ -7,8 +7,8 @@ import logging
 from typing import NamedTuple
 
 from .client_programs import digest_of
-from .encoding import Tree
-from .program import Program
+from .state.program import Program
+from .values.encoding import Tree
 
 __all__ = ["Programs", "log_changes", "name_of"]
 

@@ -12,24 +12,23 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 
 from raftfast.errors import ConfigError, InvariantViolation, SnapshotError
-from raftfast.hot import typed
 from raftfast.statemachine import LeveledMachine, LiveSnapshot, Replacement
 from raftfast.version import VERSION
 
-from . import stale
-from .plan import Conversion
-from .program import Program, is_same
-from .queue_tables import JobTables
-from .replacement import NewAttributes, NewFields
-from .reserve import may_use_reserve
+from .containers.reserve import may_use_reserve
+from .containers.tables.job_tables import JobTables
+from .containers.tables.tables import Item
 from .sizes import MAX_STATE_BYTES, MAX_TABLES_BYTES, SizeWatch
-from .state import State
-from .tables import Item
+from .state import dispatch, stale
+from .state.plan import Conversion
+from .state.program import Program, is_same
+from .state.replacement import NewAttributes, NewFields
+from .state.state import State
 
 __all__ = ["AGREED", "OWN", "PROGRAM", "TABLES", "Router", "split_snapshot", "state_command"]
 
-OWN = typed.OWN
-TABLES = typed.TABLES
+OWN = dispatch.OWN
+TABLES = dispatch.TABLES
 
 PROGRAM = "program"
 AGREED = "agreed"
@@ -41,7 +40,7 @@ _SKIP = "RAFTFAST_SKIP"
 _log = logging.getLogger("raftfast.node")
 
 
-class Router(typed.Dispatcher, LeveledMachine):
+class Router(dispatch.Dispatcher, LeveledMachine):
     """Combines the user's own state, if there is one, with the tables of the ready-made types.
 
     Logs commands that take longer than `longest` seconds: they block the event loop, and with it heartbeats.

@@ -19,18 +19,18 @@ from raftfast.errors import CommandFailed, ConfigError, Rejected
 from raftfast.runtime.facts import NodeFacts
 from raftfast.statemachine import StateMachine
 
-from . import stale
-from .background_work import BackgroundWork
 from .client_programs import digest_of
-from .commands import CommandSpec
-from .containers import SharedCounter, SharedDict, SharedSet, T, TableAccess, Transaction, transaction
-from .locks import Lease, Lock, singleton
-from .periodic import every
+from .containers.background.periodic import every
+from .containers.background.work import BackgroundWork
+from .containers.dicts import SharedCounter, SharedDict, SharedSet, T, TableAccess, Transaction, transaction
+from .containers.locks import Lease, Lock, singleton
+from .containers.queues.queues import SharedQueue
+from .containers.queues.workers import hand_back
 from .program_names import Programs
-from .queue_workers import hand_back
-from .queues import SharedQueue
 from .router import OWN, TABLES, Router
-from .state import Call, Link, LinkMany, State
+from .state import stale
+from .state.commands import CommandSpec
+from .state.state import Call, Link, LinkMany, State
 from .versions import Versions
 
 if TYPE_CHECKING:

@@ -23,14 +23,14 @@ from raftfast.runtime.facts import NodeFacts
 
 from .agreement_delay import AgreementDelay
 from .client_programs import ClientPrograms, digest_of
-from .commands import CommandSpec
-from .compat import program_of, shape_of
-from .encoding import Lacking, Tree, Unwritten
-from .program import Program, common, is_same, with_recorded_defaults
+from .containers.tables.tables import Tables, Write
 from .program_names import Programs, log_changes, name_of
 from .router import AGREED, PROGRAM
-from .state import State
-from .tables import Tables, Write
+from .state.commands import CommandSpec
+from .state.compat import program_of, shape_of
+from .state.program import Program, common, is_same, with_recorded_defaults
+from .state.state import State
+from .values.encoding import Lacking, Tree, Unwritten
 
 __all__ = ["Versions"]
 

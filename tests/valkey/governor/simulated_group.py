@@ -17,7 +17,7 @@ from unittest import mock
 from simulated_server import SimulatedServer
 
 from raftfast.errors import RaftError
-from raftfast.typed.state import Command
+from raftfast.typed.state.state import Command
 from raftfast.valkey.governor import Governor, Group
 from raftfast.valkey.governor.orders import Order
 from raftfast.valkey.governor.reports import ServerInfo

@@ -511,7 +511,7 @@ def test_expired_key_is_hidden_and_removed_by_a_log_entry(monkeypatch):
     now = [1_000_000]
     monkeypatch.setattr("raftfast.valkey.store.key_value_machine.now_ms", lambda: now[0])
     monkeypatch.setattr("raftfast.valkey.server.kv.key_commands.now_ms", lambda: now[0])
-    monkeypatch.setattr("raftfast.typed.expiry._PAUSE", 1000)
+    monkeypatch.setattr("raftfast.typed.containers.tables.expiry._PAUSE", 1000)
 
     async def body(site: Site) -> None:
         raw = await site.connect()
@@ -537,7 +537,7 @@ def test_only_the_leader_removes_expired_keys_that_nobody_reads(leads, monkeypat
         return look(self, now, most)
 
     monkeypatch.setattr(KeyValueStore, "over", over)
-    monkeypatch.setattr("raftfast.typed.expiry._PAUSE", 0.001)
+    monkeypatch.setattr("raftfast.typed.containers.tables.expiry._PAUSE", 0.001)
 
     async def body(site: Site) -> None:
         site.node.status_changes = {"leader_id": site.node.node_id if leads else "b" * 40}

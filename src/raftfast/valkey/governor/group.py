@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftfast.typed.state import State, command
+from raftfast.typed.state.state import State, command
 
 from .lineage import Lineage
 from .reports import ServerInfo

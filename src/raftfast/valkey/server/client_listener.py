@@ -22,7 +22,7 @@ from raftfast.errors import ConfigError
 from raftfast.node import Node
 from raftfast.runtime.net import Acceptor
 from raftfast.runtime.pubsub import PubSub
-from raftfast.typed.expiry import sweep
+from raftfast.typed.containers.tables.expiry import sweep
 from raftfast.valkey.resp import Row, put
 from raftfast.valkey.store import COMMANDS, KeyValueStore, encode_command
 

@@ -1,0 +1,78 @@
+"""The jobs that a transaction adds, and the checks that it shares with `SharedQueue.put`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from raftfast.durations import Duration, checked_seconds
+from raftfast.errors import Rejected
+from raftfast.version import since
+
+from .tables.job_tables import JobTables, NewJob
+from .tables.tables import Write
+
+__all__ = ["Puts", "TransactionQueue", "checked_key", "require_handles"]
+
+T = TypeVar("T")
+
+
+def checked_key(key: object) -> str:
+    """Returns the key of a job. Raises TypeError or ValueError if it is none."""
+    if not isinstance(key, str):
+        raise TypeError(f"key must be str, not {type(key).__name__}")
+    if not key:
+        raise ValueError("key must not be empty: pass None for a job without a key")
+    return key
+
+
+def require_handles(level: int, what: str) -> None:
+    """Raises Rejected if this level lacks keys, cancelling and jobs in transactions."""
+    if level < since.JOB_HANDLES:
+        raise Rejected(f"{what} needs level 4, which the cluster reaches once all members run raftfast 0.4")
+
+
+class Puts:
+    """The jobs of one transaction."""
+
+    def __init__(self) -> None:
+        self.jobs: list[tuple[str, str, float, str | None]] = []
+        """The queue, the text, the delay and the key of each."""
+        self.ids: dict[str, list[int]] = {}
+        """By queue, after the commit."""
+
+    async def commit(
+        self, tables: JobTables, counts: dict[str, int], rev_sums: dict[str, int], writes: list[Write]
+    ) -> tuple[str | None, int]:
+        """Does `Tables.write_unchanged`, and adds the jobs in the same step."""
+        # An id is the revision of a command. So each further job of a queue needs an empty command beforehand.
+        lasts = {job[0]: at for at, job in enumerate(self.jobs)}
+        calls = [JobTables.new_job_id.call() for _ in range(len(self.jobs) - len(lasts))]
+        spare = iter(await tables._inner.call_many(calls) if calls else ())
+        jobs: list[NewJob] = [
+            (queue, 0 if lasts[queue] == at else next(spare), text, delay, key)
+            for at, (queue, text, delay, key) in enumerate(self.jobs)
+        ]
+        conflict, rev, ids = await tables.write_with_jobs(counts, rev_sums, writes, jobs)
+        for job, id in zip(jobs, ids, strict=False):
+            self.ids.setdefault(job[0], []).append(id)
+        return conflict, rev
+
+
+class TransactionQueue(Generic[T]):
+    """A `SharedQueue` within a transaction. Returned by `Transaction.queue`."""
+
+    def __init__(self, name: str, write: Callable[[T], str], puts: Puts) -> None:
+        self._name = name
+        self._write = write
+        self._puts = puts
+
+    def put(self, item: T, *, delay: Duration = 0.0, key: str | None = None) -> None:
+        """Adds a job if the transaction is committed. The arguments work as in `SharedQueue.put`."""
+        delay = checked_seconds("delay", delay, allow_zero=True)
+        self._puts.jobs.append((self._name, self._write(item), delay, None if key is None else checked_key(key)))
+
+    @property
+    def ids(self) -> list[int]:
+        """The id for each `put` to this queue, in order. Empty until the transaction is committed."""
+        return list(self._puts.ids.get(self._name, ()))

@@ -1,0 +1,211 @@
+"""What locks and jobs share: a time to live that renews itself, and a body that is cancelled before it can end.
+
+Members count the time to live from when they *applied* the last renewal. The holder counts from when it *sent* the
+renewal, and subtracts a margin. It therefore stops before another task can take over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable
+from typing import Self
+from weakref import ref
+
+from raftfast.errors import LeaseLost
+from raftfast.runtime.background import Failures
+from raftfast.runtime.facts import NodeFacts
+
+from .dicts import TableAccess
+
+__all__ = ["Held"]
+
+_SAFE_PART = 0.9
+"""The part of the time to live that a holder relies on.
+
+The rest covers clock drift and the time that cancelling takes.
+"""
+
+_RENEWALS = 3
+"""Renewals per time to live."""
+
+_CHECKS = 30
+"""Checks per time to live whether a renewal is committed, while it is not answered."""
+
+
+class Held:
+    """Something that one task in the cluster holds for a time to live. This object renews it.
+
+    The base of `Lease` and of a queue's `Job`. Once nothing refers to the object, the renewals end.
+    """
+
+    def __init__(self, access: TableAccess, ttl: float) -> None:
+        """Raises NodeClosed if the node is not running."""
+        self.token = 0
+        """Fencing token: greater than the tokens of all earlier holders.
+
+        Pass it to a database so that it can refuse late writes of a former holder.
+        """
+        self._access = access
+        self._ttl = ttl
+        self._pid = os.getpid()
+        self._facts = access.running()
+        self._young = self._facts.young_leases
+        self._until = 0.0
+        """When the safe part of the time to live ends, by the node's `lease_clock`. 0 if this is not held."""
+        self._renewing: asyncio.Handle | asyncio.Task[None] | None = None
+        self._failures: Failures | None = None
+        self._body: asyncio.Task[object] | None = None
+        """The task that runs the body of `async with`."""
+        self._body_timer: asyncio.Handle | None = None
+        self._cancels_before = 0
+        """How often others had cancelled that task when the body began."""
+        self._is_body_cancelled = False
+
+    def check(self) -> None:
+        """Raises LeaseLost if another task may hold this by now. May be called from any thread."""
+        if not self._is_valid():
+            raise self._lost()
+
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether this process is a forked child of the holder. It must neither rely on this nor end it."""
+        return self._pid != os.getpid()
+
+    def _is_valid(self) -> bool:
+        """Returns whether the time to live is certainly not over."""
+        return self._pid == os.getpid() and self._access.running().lease_clock() < self._until
+
+    def _lost(self) -> LeaseLost:
+        raise NotImplementedError
+
+    async def _propose_renewal(self) -> bool:
+        """Restarts the time to live on all members. Returns False if another task may hold this."""
+        raise NotImplementedError
+
+    def _keep(self, sent: float) -> None:
+        """Begins to renew the time to live, which started no earlier than `sent`."""
+        self._until = sent + _SAFE_PART * self._ttl
+        young = self._young
+        young.sent[self] = sent
+        first_renewal = sent + self._ttl / _RENEWALS
+        if first_renewal < young.due:
+            young.advance(first_renewal, self._facts.lease_clock())
+
+    def _set_timers(self, sent: float) -> None:
+        facts = self._facts
+        self._renew_later(facts, sent + self._ttl / _RENEWALS - facts.lease_clock())
+        self._cancel_body_at(self._until)
+
+    def _renew_later(self, facts: NodeFacts, pause: float) -> None:
+        self._renewing = facts.loop.call_later(pause, _start_renewing, ref(self), facts)
+
+    def _stop_renewing(self) -> None:
+        sent = self._young.sent.pop(self, None)
+        if sent is not None and self._body is not None and self._body_timer is None:
+            self._cancel_body_at(sent + _SAFE_PART * self._ttl)
+        if self._renewing is not None:
+            self._renewing.cancel()
+
+    async def renew(self) -> bool:
+        """Restarts the time to live. If another task may hold this, returns False and cancels the body at once."""
+        return not self._is_inherited and await self._renew_by(self._propose_renewal)
+
+    async def _renew_by(self, propose: Callable[[], Awaitable[bool]]) -> bool:
+        sent = self._access.running().lease_clock()
+        is_held = await propose()
+        if self._until:
+            self._hold_until(sent + _SAFE_PART * self._ttl if is_held else 0.0, self._facts)
+        return is_held
+
+    async def _renew_despite_pause(self) -> bool:
+        """Proposes a renewal. While this member applies nothing, it counts once it is committed in an open session.
+
+        That is safe if the time to live has not ended by then. No leader can have proposed the expiry yet, so the
+        renewal comes first in the log, and makes any later expiry of the old revision void.
+        """
+        facts = self._access.running()
+        interval = min(self._ttl / _CHECKS, facts.config.heartbeat_interval)
+        renewal = asyncio.ensure_future(self._propose_renewal())
+        keys: set[bytes] = set()
+        try:
+            while not (await asyncio.wait([renewal], timeout=interval))[0]:
+                if keys and facts.will_apply(keys) and self._is_valid():
+                    return True
+                if not facts.is_paused:
+                    keys = set()
+                elif not keys:
+                    keys = facts.open_entries()  # the renewal is one of them
+            return renewal.result()
+        finally:
+            renewal.cancel()
+
+    def _hold_until(self, until: float, facts: NodeFacts) -> None:
+        """Sets the end of the safe time, at which the body is cancelled. With 0, it is cancelled at once."""
+        self._until = until
+        self._cancel_body_at(until)
+
+    # ------------------------------------------------------------------ the body of `async with`
+
+    def _cancel_body_at(self, until: float) -> None:
+        if self._body is None or self._is_body_cancelled:
+            return
+        if self._body_timer is not None:
+            self._body_timer.cancel()
+        left = until - self._facts.lease_clock() if until else 0.0
+        loop = self._body.get_loop()
+        if left > 0:
+            self._body_timer = loop.call_later(left, self._cancel_body, self._body)
+        else:
+            self._body_timer = loop.call_soon(self._cancel_body, self._body)
+
+    def _cancel_body(self, body: asyncio.Task[object]) -> None:
+        self._is_body_cancelled = True
+        body.cancel()
+
+    def _enter_body(self) -> None:
+        """Has the current task cancelled when the safe time ends, until `_exit_body`."""
+        body = self._body = asyncio.current_task()
+        if body is None:
+            raise RuntimeError("a lock or a job must be used inside a task")
+        self._cancels_before = body.cancelling()
+        if not self._until or self not in self._young.sent:
+            self._cancel_body_at(self._until)
+
+    def _exit_body(self, kind: type[BaseException] | None) -> None:
+        """Raises LeaseLost if the body was cancelled because the time to live was over, and for no other reason."""
+        body = self._body
+        self._body = None
+        if self._body_timer is None or body is None:
+            return
+        self._body_timer.cancel()
+        self._body_timer = None
+        if self._is_body_cancelled:
+            self._is_body_cancelled = False
+            if body.uncancel() <= self._cancels_before and kind is asyncio.CancelledError:
+                raise self._lost() from None
+
+    async def __aenter__(self) -> Self:
+        if self._is_inherited:
+            self._until = 0.0
+        self._enter_body()
+        return self
+
+
+def _start_renewing(weak: ref[Held], facts: NodeFacts) -> None:
+    """Renews something that is still held. The weak reference frees a lock if its caller gave up waiting."""
+    held = weak()
+    if held is not None and not facts.closing.done():
+        held._renewing = facts.loop.create_task(_renew(held, facts))
+
+
+async def _renew(held: Held, facts: NodeFacts) -> None:
+    pause = held._ttl / _RENEWALS
+    try:
+        if not await held._renew_by(held._renew_despite_pause):
+            return  # it expired: the body was cancelled, and `check` raises
+    except Exception as error:
+        held._failures = held._failures or Failures("renew a lock or a job", facts.log)
+        held._failures.note(error)
+        pause /= 10
+    held._renew_later(facts, pause)

@@ -1,0 +1,313 @@
+"""Locks that one task in the cluster holds at a time, through a lease that renews itself.
+
+A lock is a table that serves as a queue. Each waiting task has an entry with a time to live, and the first entry holds
+the lock. Within a process it passes earlier: see `hand_over`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import date
+from functools import partial
+from itertools import islice
+from types import TracebackType
+from typing import Any, Self
+
+from raftfast.durations import Duration, checked_seconds
+from raftfast.errors import EntryError, LeaseLost, NodeClosed, RaftError
+from raftfast.runtime.background import until_done
+
+from .dicts import TableAccess
+from .leases import Held
+from .tables.hand_over import HandOver
+from .tables.job_tables import JobTables
+
+__all__ = ["Lease", "Lock", "Once", "abandon", "acquire_patiently", "singleton"]
+
+_MAX_REMOVED = 500
+"""Number of entries that one command removes from the queue of a lock."""
+
+_MAX_LABEL_LENGTH = 1 << 16
+
+_MAX_LABELS = 1000
+"""Number of finished works that the cluster remembers for each `singleton`."""
+
+
+class Lease(Held):
+    """A lock that this task holds. Renews itself until it is released or garbage collected.
+
+    Used with `async with`, the lease cancels the body and raises LeaseLost if it can't be renewed in time. This happens
+    before another task can get the lock. Code that can't be cancelled, such as a thread, must call `check()`.
+    """
+
+    def __init__(self, access: TableAccess, name: str, ttl: float) -> None:
+        Held.__init__(self, access, ttl)  # faster than `super()`
+        self._tables = access.tables
+        self._name = name
+        self._key = ""
+
+    def _lost(self) -> LeaseLost:
+        return LeaseLost(f"the lock {self._name.partition(':')[2]} could not be renewed in time")
+
+    async def release(self) -> None:
+        """Releases the lock, so that the next task in the queue gets it at once.
+
+        If the cluster can't be reached, the node goes on trying. The lock is free after its time to live at the latest.
+        """
+        if self._is_inherited:
+            return
+        self._until = 0.0
+        self._stop_renewing()
+        tables = self._tables
+        hand_over = tables.hand_over
+        try:
+            facts = self._access.running()
+            # Any other outstanding command may be a write of this holder, which the next one must see.
+            if len(tables.table(self._name)) > 1 and not facts.has_more_pending(hand_over.open_commands()):
+                await self._pass_on(hand_over)
+            removal = self._submit({self._key: None}, 0.0)
+            if self._ttl < facts.config.proposal_timeout:
+                async with asyncio.timeout(self._ttl):
+                    await removal
+            else:
+                await removal  # it fails earlier by itself
+        except (RaftError, TimeoutError):
+            abandon(self)
+        except asyncio.CancelledError:
+            abandon(self)
+            raise
+        finally:
+            hand_over.discard(self._name, self._key)
+
+    async def _pass_on(self, hand_over: HandOver) -> None:
+        """Lets the next task of this process have the lock before the release is sent."""
+        tables = self._tables
+        hand_over.add(self._name, self._key)
+        if (holder := hand_over.holder(self._name, tables.table(self._name))) is not None:
+            tables.wake(self._name, holder)
+        if not tables.is_closing:
+            tables.waiting_leases[self] = None  # so that a node that closes now removes the entry
+            try:
+                await hand_over.hold_back(asyncio.get_running_loop())
+            finally:
+                tables.waiting_leases.pop(self, None)
+
+    def _submit(self, changes: dict[str, str | None], ttl: float) -> Any:
+        """Proposes a `write` to the table of the lock. Returns the future for its raw answer."""
+        tables = self._tables
+        answer: Any = tables._inner.submit(b"write", (self._name, {}, changes, ttl))
+        tables.hand_over.on_submitted(answer)
+        return answer
+
+    async def _propose_renewal(self) -> bool:
+        return await self._tables.renew(self._name, self._key)
+
+    async def __aenter__(self) -> Self:
+        if not self._is_valid():
+            await self.release()
+            raise self._lost()
+        return await super().__aenter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            self._exit_body(kind)
+        finally:
+            await self.release()
+
+    # ------------------------------------------------------------------ the queue
+
+    async def _take_lock(self, *, wait: bool) -> bool:
+        """Takes the lock. With `wait`, waits for its turn. Otherwise returns False if another task holds the lock.
+
+        Leaves the queue if it returns False or raises.
+        """
+        tables = self._tables
+        waiting = tables.waiting_leases
+        waiting[self] = None
+        try:
+            while True:
+                if tables.is_closing:
+                    raise NodeClosed("the node is closed")
+                sent = self._facts.lease_clock()
+                self.token = int((await self._join_queue())[6:-1])  # the answer is `[null,<revision>]`
+                self._keep(sent)
+                if (self._is_holder() and self._is_valid() and not tables.is_closing) or await self._until_turn(wait):
+                    return True
+                if self._is_waiting():
+                    break
+                self._stop_renewing()
+        except (Exception, asyncio.CancelledError):
+            abandon(self)
+            raise
+        finally:
+            del waiting[self]
+        await self.release()
+        return False
+
+    def _join_queue(self) -> Any:
+        """Joins the end of the queue under a new key, so that delayed commands for an earlier entry have no effect."""
+        tables = self._tables
+        self._key = f"{tables.new_ticket()}."  # with the dot, no key is a prefix of another one
+        changes: dict[str, str | None] = {self._key: ""}
+        if left := tables.left_entries.get(self._name):  # else `try_acquire` may fail because of a wait that has ended
+            changes |= dict.fromkeys(islice(reversed(left), 8))
+        return self._submit(changes, self._ttl)
+
+    async def _until_turn(self, wait: bool) -> bool:
+        """Returns False if the entry has expired or the node closes. Without `wait`, also if another task is ahead."""
+        with self._tables.watching(self._name, self._key) as watcher:
+            while self._is_waiting():
+                is_valid = self._is_valid()  # raises if the node has ended
+                if self._is_holder():
+                    if is_valid:
+                        return True
+                    await self.renew()  # the process was suspended or the node cut off: the entry may have expired
+                elif wait:
+                    watcher.event.clear()
+                    await watcher.event.wait()
+                else:
+                    break
+        return False
+
+    def _is_waiting(self) -> bool:
+        tables = self._tables
+        return self._key in tables.table(self._name) and not tables.is_closing
+
+    def _is_holder(self) -> bool:
+        """Returns whether this entry holds the lock in this member's copy. It does until it is released or expires."""
+        tables = self._tables
+        return tables.hand_over.holder(self._name, tables.table(self._name)) == self._key
+
+
+def abandon(lease: Lease) -> None:
+    """Releases a lock, or leaves its queue, without waiting for the cluster."""
+    if lease._is_inherited or not lease._key:
+        return
+    lease._until = 0.0
+    lease._stop_renewing()
+    tables = lease._access.tables
+    tables.left_entries.setdefault(lease._name, {})[lease._key] = None
+    # One task for all, because callers may give up many times during an outage.
+    tables.errands.start("release a lock", partial(_remove_left_entries, tables), key=_remove_left_entries)
+
+
+async def _remove_left_entries(tables: JobTables) -> None:
+    left = tables.left_entries
+    while left:
+        name = next(iter(left))
+        keys = list(islice(left[name], _MAX_REMOVED))
+        with suppress(EntryError):  # the name is too long, as its caller was told; the other locks must go on
+            await tables.write(name, {}, dict.fromkeys(keys), 0.0)
+        rest = left.pop(name)
+        for key in keys:
+            del rest[key]
+        if rest:
+            left[name] = rest  # behind the other locks
+
+
+class Lock:
+    """A lock that all members share. Returned by `Node.lock`. Several tasks may use the same object.
+
+    A task that waits for a lock that it already holds waits forever.
+    """
+
+    def __init__(self, access: TableAccess, name: str, ttl: Duration) -> None:
+        """Raises ValueError if `ttl` is not positive and finite."""
+        self._access = access
+        self._name = name
+        self._ttl = checked_seconds("ttl", ttl)
+        self._held: dict[asyncio.Task[object] | None, Lease] = {}
+
+    async def acquire(self) -> Lease:
+        """Waits for the lock and returns its lease. Tasks get the lock in the order in which they asked.
+
+        The caller must release the lease, best with `async with`.
+        """
+        lease = Lease(self._access, self._name, self._ttl)
+        await lease._take_lock(wait=True)
+        return lease
+
+    async def try_acquire(self) -> Lease | None:
+        """Returns the lock's lease, or None if another task holds the lock."""
+        lease = Lease(self._access, self._name, self._ttl)
+        return lease if await lease._take_lock(wait=False) else None
+
+    async def __aenter__(self) -> Lease:
+        lease = Lease(self._access, self._name, self._ttl)
+        await lease._take_lock(wait=True)
+        lease._enter_body()
+        self._held[lease._body] = lease
+        return lease
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        held = self._held
+        if len(held) == 1:
+            _, lease = held.popitem()
+        else:  # another task may end the body, for example that of a test fixture
+            mine = asyncio.current_task()
+            lease = held.pop(mine if mine in held else next(iter(held)))
+        try:
+            lease._exit_body(kind)
+        finally:
+            await lease.release()
+
+
+async def acquire_patiently(lock: Lock) -> Lease:
+    """Does `acquire`, and goes on waiting through outages."""
+    what = f"wait for the lock {lock._name.partition(':')[2]!r}"
+    return await until_done(what, lock.acquire, lock._access.tables.errands.log)
+
+
+class Once:
+    """The shared record that work with a `label` was done, so that no member repeats it. Empty without a label."""
+
+    def __init__(self, lock: Lock, label: str | date | None) -> None:
+        """Raises TypeError or ValueError for a label that can't be stored."""
+        if isinstance(label, date):
+            label = label.isoformat()
+        if not isinstance(label, str | None):
+            raise TypeError(f"once must be a str or a date, not {type(label).__name__}")
+        if label is not None and len(label) > _MAX_LABEL_LENGTH:
+            raise ValueError(f"once must have at most {_MAX_LABEL_LENGTH} characters, not {len(label)}")
+        self._tables = lock._access.tables
+        self._name = f"done:{lock._name.partition(':')[2]}"
+        self._label = label
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the work is done. The holder of the lock knows it for certain."""
+        return self._label in self._tables.table(self._name)
+
+    async def record(self) -> None:
+        """Records that the work is done. Tries again until the cluster has stored it."""
+        if self._label is not None:
+            await until_done("record that work is done", partial(self._write, self._label), self._tables.errands.log)
+
+    async def _write(self, label: str) -> None:
+        forgotten = list(self._tables.table(self._name))[: 1 - _MAX_LABELS]
+        await self._tables.write(self._name, {}, {**dict.fromkeys(forgotten), label: ""}, 0.0)
+
+
+async def singleton(lock: Lock, work: Callable[[Lease], Awaitable[None]], label: str | date | None = None) -> None:
+    """Runs `work` while holding the lock, and again after the lock was lost and regained.
+
+    Returns when `work` returns, or once any member has done it under the same label.
+    """
+    once = Once(lock, label)
+    has_returned = False
+    while not once.is_done:
+        lease = await acquire_patiently(lock)
+        with suppress(LeaseLost):
+            async with lease:
+                if not (has_returned or once.is_done):
+                    await work(lease)
+                    has_returned = True
+                if not once.is_done:
+                    await once.record()
+                return

@@ -1,0 +1,146 @@
+"""One command that fetches jobs for the workers of this process, and the way back for those that nobody gets.
+
+From level 4 on, a fetch has a *ticket*, under which the cluster remembers what it gave. So the process can undo a fetch
+whose answer it never saw, after any time and as often as necessary. Below that level it can return only what it saw.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+from raftfast.errors import RaftError
+from raftfast.typed.containers.tables.job_moves import Turn, names_of
+from raftfast.typed.containers.tables.job_tables import JobTables
+from raftfast.typed.containers.tables.retries import RetryPolicy
+from raftfast.version import since
+
+from .compat import ReleasedJobs
+
+__all__ = ["Fetch", "Offer"]
+
+_MAX_TRIAL = 300.0
+"""Seconds for which a suspect keeps other ones from its process. A job may never end, or wait for another one."""
+
+
+class Offer:
+    """A job that was fetched for a worker."""
+
+    __slots__ = ("fetch", "is_open", "key", "text", "token")
+
+    def __init__(self, fetch: Fetch, key: str, text: str, token: int) -> None:
+        self.fetch = fetch
+        self.key = key
+        self.text = text
+        self.token = token
+        """0 if the job has no lease, because it is for `get`."""
+        self.is_open = True
+        """For `get`: whether the item has neither reached its caller nor gone back. The caller's thread clears it."""
+
+
+class Fetch:
+    """Fetches jobs of a queue: with a lease, or for `get` if `policy` is None."""
+
+    def __init__(
+        self, tables: JobTables, queue: str, policy: RetryPolicy | None, sent: float, turn: Turn | None
+    ) -> None:
+        self.policy = policy
+        self.sent = sent
+        """When the command was sent, by the engine's `lease_clock`."""
+        self.ticket = tables.new_ticket() if tables.level() >= since.TICKETS else ""
+        self.task: object = None
+        """The task that waits for the answer. The event loop refers to it only weakly."""
+        self.leaves_line = turn is not None and turn.get(tables.process) is False
+        """Whether this process gives up its place in the line until it has done a job."""
+        self._turn = turn
+        self._suspects: list[Offer] | None = None
+        """The suspects that it has brought, if it is a trial. None until the answer."""
+        self._tables = tables
+        self._queue = queue
+
+    def is_trying(self, now: float) -> bool:
+        """Returns whether this process may be at work on a suspect of this fetch. See `JobMoves.suspects`."""
+        if now > self.sent + _MAX_TRIAL:
+            return False
+        taken = names_of(self._queue).taken
+        return self._suspects is None or any(self._tables.rev(taken, job.key) == job.token for job in self._suspects)
+
+    async def run(self, count: int, received: list[str]) -> list[Offer]:
+        """Fetches up to `count` jobs. Needs level 3. `received` has the tickets whose receipts can go."""
+        offers = []
+        try:
+            offers = await self._run(count, received)
+        finally:
+            if self._tables.trial is self:
+                died = self._tables.table(names_of(self._queue).died)
+                self._suspects = [offer for offer in offers if offer.key in died]
+        return offers
+
+    async def _run(self, count: int, received: list[str]) -> list[Offer]:
+        tables = self._tables
+        queue = self._queue
+        if self.policy is None:
+            if not self.ticket:
+                return [Offer(self, key, text, 0) for key, text in await tables.pop_jobs(queue, count)]
+            jobs = await tables.hand_out_jobs(queue, self.ticket, tables.fence, count, received, self._turn)
+            return [Offer(self, key, text, 0) for key, text, _ in jobs]
+        if self.ticket:
+            max_suspects = int(tables.trial is self)
+            token, keys = await tables.lease_jobs(
+                queue, self.ticket, tables.fence, count, *self.policy, max_suspects, self._turn
+            )
+        else:
+            token, keys = await tables.take_jobs(queue, count, *self.policy)
+        taken = tables.table(names_of(queue).taken)
+        offers = [Offer(self, key, taken[key].text, token) for key in keys if key in taken and taken[key].rev == token]
+        if self.ticket and len(offers) < len(keys):  # their leases have ended before the answer came
+            ended = sorted(set(keys) - {offer.key for offer in offers})
+            self._start(partial(tables.undo_fetch, queue, self.ticket, ended, 0.0))
+        return offers
+
+    def undo(self) -> Awaitable[None]:
+        """Returns all jobs of a fetch with a ticket whose outcome is unknown. It can't take effect afterwards."""
+        return self._tables.undo_fetch(self._queue, self.ticket, None, 0.0)
+
+    def give_back(self, offers: list[Offer], pause: float = 0.0) -> None:
+        """Returns jobs that no worker has begun: to the front of the queue, or else after a pause. Does not wait."""
+        tables = self._tables
+        keys = [offer.key for offer in offers]
+        if self.ticket:
+            self._start(partial(self._undo_offers, offers, pause))
+        elif not offers[0].token:
+            for offer in reversed(offers):
+                self._start(partial(self._put_back_item, offer, pause))
+        elif tables.level() >= since.JOB_ATTEMPTS:
+            self._start(partial(tables.return_jobs, self._queue, keys, offers[0].token, pause))
+        else:
+            released = ReleasedJobs(tables, names_of(self._queue))
+            for offer in offers:
+                self._start(partial(released.put_back, offer.key, offer.text, offer.token, to_front=not pause))
+
+    def _start(self, call: Callable[[], Awaitable[Any]]) -> None:
+        self._tables.errands.start(f"give back a job of the queue {self._queue!r}", call)
+
+    async def _undo_offers(self, offers: list[Offer], pause: float) -> None:
+        await self._tables.undo_fetch(self._queue, self.ticket, [offer.key for offer in offers], pause)
+        for offer in offers:
+            offer.is_open = False
+
+    async def _put_back_item(self, offer: Offer, pause: float) -> None:
+        """Returns an item of `get` below level 4. A second copy of the command could give the item twice."""
+        tables = self._tables
+        names = names_of(self._queue)
+        try:
+            if not pause:
+                await tables.give_back(names.queue, offer.key, offer.text)
+            elif tables.level() >= since.DELAYED_JOBS:
+                await tables.write(names.later, {}, {offer.key: offer.text}, pause)
+            else:
+                await tables.write(names.queue, {}, {offer.key: offer.text}, 0.0)
+        except RaftError as error:
+            if not error.may_take_effect:
+                raise
+            what = f"item {offer.key} of the queue {self._queue!r}"
+            tables.errands.log(logging.WARNING, f"{what} may be lost, because the cluster is below level 4: {error}")

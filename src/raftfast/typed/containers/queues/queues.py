@@ -1,0 +1,511 @@
+"""The ready-made queue, whose jobs come back if their worker fails.
+
+`JobTables` has the replicated part. `workers` serves the tasks that wait, by way of `fetches`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import dataclass, field
+from functools import lru_cache, partial
+from itertools import chain
+from traceback import format_exception_only
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from raftfast.durations import Duration, checked_seconds
+from raftfast.errors import Conflict, LeaseLost, NodeClosed, RaftError, Rejected
+from raftfast.typed.containers.background import job_loops
+from raftfast.typed.containers.background.work import BackgroundWork
+from raftfast.typed.containers.dicts import TableAccess, Typed
+from raftfast.typed.containers.job_puts import checked_key, require_handles
+from raftfast.typed.containers.leases import Held
+from raftfast.typed.containers.tables.fifo import in_order
+from raftfast.typed.containers.tables.job_moves import lease_text
+from raftfast.typed.containers.tables.job_tables import JobTables
+from raftfast.typed.containers.tables.retries import FIRST, LAST, MAX_PAUSE, PAUSE, RetryPolicy
+from raftfast.typed.containers.tables.tables import Write
+from raftfast.version import since
+
+from .endings import excuse, note_interruption
+from .fetches import Offer
+from .workers import Workers
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
+__all__ = ["FailedJob", "Job", "SharedQueue", "ensure_finish", "give_back", "next_item", "worker_for"]
+
+T = TypeVar("T")
+_Ended = TypeVar("_Ended", bound=Awaitable[object])
+
+_CLOSING_TTL = 2.0
+"""Seconds for which a job stays taken after its node has closed, so that a thread can end the step that it is in."""
+
+_MAX_ERROR_LENGTH = 1000
+
+_PUSH = JobTables.push.verb
+
+
+@dataclass(frozen=True, slots=True)
+class FailedJob(Generic[T]):
+    """A job that has used up its attempts. Returned by `SharedQueue.failed`."""
+
+    id: int
+    attempts: int
+    error: str
+    """The type and the text of the last attempt's error, cut to 1000 characters."""
+    _text: str = field(repr=False)
+    _read: Callable[[str], T] = field(repr=False, compare=False)
+
+    @property
+    def item(self) -> T:
+        """The item. Raises TypeError or ValueError if this version of the program can't read it."""
+        return self._read(self._text)
+
+
+class SharedQueue(Typed[T]):
+    """A replicated queue of jobs, which begin in the order in which they became due. Returned by `Node.queue`.
+
+    `take` gives an item to one worker, and to another one if that worker fails. `get` removes an item at once, so that
+    it is lost if its worker dies. Both leave an item that this version of the program can't read to other members.
+
+    `len()` and iteration read this member's copy, which may lag slightly behind. They have the jobs that are due, then
+    those that are delayed or pause. They leave out taken and failed jobs.
+    """
+
+    def __init__(
+        self, access: TableAccess, name: str, kind: TypeForm[T], background: BackgroundWork | None = None
+    ) -> None:
+        super().__init__(access, name, kind)
+        self._background = background or BackgroundWork()
+        self._queue = name.partition(":")[2]
+        known = access.tables.workers
+        self._workers: Workers = known.get(self._queue) or known.setdefault(self._queue, Workers(access, self._queue))
+        self._names = self._workers.names
+
+    async def put(self, item: T, *, delay: Duration = 0.0, key: str | None = None) -> int:
+        """Appends an item to the queue, or does so after `delay` seconds, never earlier. Returns the id of the job.
+
+        If a job with the same `key` waits or runs, adds nothing and returns the id of that job.
+
+        A key needs level 4, and a delay level 3. Below that, raises Rejected. A delayed job has its id from level 4 on:
+        at level 3 the result is 0.
+        """
+        text = self._write(item)
+        if type(delay) is not float or delay:
+            delay = checked_seconds("delay", delay, allow_zero=True)
+        if key is None and not delay:
+            return int(await self._tables._inner.submit(_PUSH, (self._name, text)))  # `push` without its coroutine
+        level = self._access.running().next_level
+        if key is not None:
+            checked_key(key)
+            require_handles(level, "key=")
+        if level >= since.JOB_HANDLES:
+            return await self._tables.put_job(self._queue, text, delay, key)
+        if level < since.DELAYED_JOBS:
+            raise Rejected("delay= needs level 3, which the cluster reaches once all members run raftfast 0.3")
+        await self._tables.push_later(self._queue, text, delay)
+        return 0
+
+    async def cancel(self, id: int) -> bool:
+        """Removes a job that is due, is delayed or pauses after an attempt. Raises Rejected below level 4.
+
+        Returns False if a worker has the job, or if it is done or has failed.
+        """
+        _check_id(id)
+        require_handles(self._access.running().next_level, "cancel")
+        return await self._tables.cancel_job(self._queue, str(id))
+
+    def take(
+        self,
+        ttl: Duration = 10.0,
+        *,
+        max_attempts: int | None = None,
+        pause: Duration = PAUSE,
+        max_pause: Duration = MAX_PAUSE,
+    ) -> AbstractAsyncContextManager[Job[T]]:
+        """Takes the next due job for the time of the body. Waits until there is one::
+
+            async with jobs.take() as job:
+                await send(job.item)
+
+        When the body ends, the job is removed for good. If the body raises, the job is due again after `pause` seconds.
+        The pause doubles with each attempt, up to `max_pause`. If the process dies, the pause begins after `ttl`
+        seconds. If the body is cancelled, there is no pause. After `max_attempts` attempts the job is kept in `failed`.
+        An attempt that a graceful stop ends does not count toward that limit.
+
+        If this node can't reach the cluster for `ttl` seconds, or closes, the body is cancelled, and LeaseLost is
+        raised. Another worker then does the job too. See `Job` for how a database refuses the second result.
+        """
+        return _Taking(self, _policy(ttl, max_attempts, pause, max_pause))
+
+    def worker(
+        self,
+        *,
+        concurrency: int = 1,
+        ttl: Duration = 10.0,
+        max_attempts: int | None = None,
+        pause: Duration = PAUSE,
+        max_pause: Duration = MAX_PAUSE,
+    ) -> Callable[[Callable[[Job[T]], _Ended]], Callable[[Job[T]], _Ended]]:
+        """Makes the node call a function for each job that this process takes, while the node runs::
+
+            @mails.worker(concurrency=8, max_attempts=5)
+            async def send(job: raftfast.Job[Mail]) -> None: ...
+
+        The function is the body of `take`, which describes the other arguments. If it raises, the error is logged, and
+        the worker goes on. Up to `concurrency` jobs run at a time in this process.
+
+        If the node stops gracefully, it takes no more jobs, and gives the running ones `shutdown_timeout` seconds.
+        """
+        return worker_for(self, concurrency, ttl, max_attempts, pause, max_pause)
+
+    async def claim(
+        self,
+        ttl: Duration,
+        *,
+        max_attempts: int | None = None,
+        pause: Duration = PAUSE,
+        max_pause: Duration = MAX_PAUSE,
+    ) -> Job[T]:
+        """Waits for a job and takes it. The caller must call the job's `finish`, or use it with `async with`."""
+        return await self._claim(_policy(ttl, max_attempts, pause, max_pause))
+
+    async def _claim(self, policy: RetryPolicy) -> Job[T]:
+        workers = self._workers
+        while True:
+            try:
+                offer, item = await self._next(policy)
+            except RaftError as error:
+                await workers.failures.pause_after(error)
+                continue
+            job = Job(workers, offer, item, policy)
+            if job._is_valid() and not self._tables.is_closing:
+                return job
+            give_back(job)  # the answer came too late: another worker may have the job
+
+    async def get(self) -> T:
+        """Removes the next due item and returns it. Waits until there is one.
+
+        The item is lost if this process dies before it finishes the work: `take` prevents that. If the wait is
+        cancelled or fails, the item stays in the queue, or returns to its front once the cluster can be reached.
+        """
+        offer, item = await self._next(None)
+        offer.is_open = False
+        return item
+
+    async def _next(self, policy: RetryPolicy | None) -> tuple[Offer, T]:
+        """Waits for a job that this program can read."""
+        while True:
+            waiter = self._workers.wait(policy)
+            try:
+                offer = await waiter
+            except asyncio.CancelledError:
+                self._workers.give_up(waiter)
+                raise
+            try:
+                return offer, self._read(offer.text)
+            except Exception as error:  # a class of the user may raise anything
+                self._workers.skip(offer, error)
+            except BaseException:
+                self._workers.give_back([offer])
+                raise
+
+    # ------------------------------------------------------------------ failed jobs
+
+    def failed(self) -> list[FailedJob[T]]:
+        """Returns the jobs that have used up their attempts, the earliest first. Reads this member's copy."""
+        tables = self._local_tables
+        names = self._names
+        items, attempts = tables.between_commands(
+            lambda: (in_order(tables.table(names.failed)), tables.table(names.attempts).copy())
+        )
+        return [
+            FailedJob(int(key), *tables.read_attempts(attempts.get(key)), item.text, self._read) for key, item in items
+        ]
+
+    async def retry(self, id: int) -> bool:
+        """Appends a failed job to the queue, with attempts from 1 again. Returns False if it is not in `failed`.
+
+        Raises Conflict if another job with the same key waits or runs.
+        """
+        if await self._may_have_failed(id) and await self._tables.retry_job(self._queue, str(id)):
+            return True
+        if rival := self._tables.rival(self._names, str(id)):
+            raise Conflict(f"job {id} stays failed, because job {rival} has the same key and waits or runs")
+        return False
+
+    async def delete(self, id: int) -> bool:
+        """Deletes a failed job. Returns False if it is not in `failed`."""
+        return await self._may_have_failed(id) and await self._tables.delete_job(self._queue, str(id))
+
+    async def _may_have_failed(self, id: int) -> bool:
+        """Returns False below level 3, where no job fails and other members lack the commands."""
+        _check_id(id)
+        if self._tables.level() < since.JOB_ATTEMPTS:
+            await self._access.barrier()
+        return self._tables.level() >= since.JOB_ATTEMPTS
+
+    # ------------------------------------------------------------------ local
+
+    @property
+    def _local_tables(self) -> JobTables:
+        if not self._gate.is_open[0]:
+            self._gate.on_closed()
+        return self._tables
+
+    def __iter__(self) -> Iterator[T]:
+        tables = self._local_tables
+        names = self._names
+        copies = tables.between_commands(
+            lambda: [in_order(tables.table(name)) for name in (names.held, names.taken, names.queue, names.later)]
+        )
+        held = dict(copies[0])
+        return iter([self._read(item.text) for key, item in chain(*copies[1:]) if key not in held])
+
+    def __len__(self) -> int:
+        tables = self._local_tables
+        names = self._names
+        return max(0, tables.between_commands(lambda: tables.count_due(names) + len(tables.table(names.later))))
+
+
+def _check_id(id: object) -> None:
+    if type(id) is not int:
+        raise TypeError(f"id must be the id of a job, not {type(id).__name__}")
+
+
+def _policy(ttl: Duration, max_attempts: int | None, pause: Duration, max_pause: Duration) -> RetryPolicy:
+    """Returns the checked arguments of `take`. Raises ValueError for a wrong one."""
+    try:
+        return _checked_policy(ttl, max_attempts, pause, max_pause)
+    except TypeError:  # an argument is not hashable, and the check has the better error
+        return _checked_policy.__wrapped__(ttl, max_attempts, pause, max_pause)
+
+
+@lru_cache(maxsize=64, typed=True)
+def _checked_policy(ttl: Duration, max_attempts: int | None, pause: Duration, max_pause: Duration) -> RetryPolicy:
+    if max_attempts is not None and not (type(max_attempts) is int and max_attempts > 0):
+        raise ValueError(f"max_attempts must be a positive integer or None, not {max_attempts!r}")
+    pause = checked_seconds("pause", pause, allow_zero=True)
+    max_pause = max(pause, checked_seconds("max_pause", max_pause, allow_zero=True))
+    return RetryPolicy(checked_seconds("ttl", ttl), max_attempts or 0, pause, max_pause)
+
+
+def worker_for(
+    queue: SharedQueue[T],
+    concurrency: int,
+    ttl: Duration,
+    max_attempts: int | None,
+    pause: Duration,
+    max_pause: Duration,
+    for_thread: Callable[[Job[T]], object] | None = None,
+) -> Callable[[Any], Any]:
+    """Does `worker`. With `for_thread`, the function runs in threads, and gets what `for_thread` makes of a job."""
+    claim = partial(queue._claim, _policy(ttl, max_attempts, pause, max_pause))
+    return job_loops.worker(queue._background, queue._queue, claim, concurrency, for_thread)
+
+
+class _Taking(Generic[T]):
+    """The context of `SharedQueue.take`. A generator would make each job a fifth slower."""
+
+    __slots__ = ("_job", "_policy", "_queue")
+
+    def __init__(self, queue: SharedQueue[T], policy: RetryPolicy) -> None:
+        self._queue = queue
+        self._policy = policy
+
+    async def __aenter__(self) -> Job[T]:
+        job = self._job = await self._queue._claim(self._policy)
+        job._enter_body()
+        return job
+
+    def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> Coroutine[Any, Any, None]:
+        return self._job.__aexit__(kind, error, trace)
+
+
+class Job(Held, Generic[T]):
+    """An item that this worker has taken from a queue. Returned by `SharedQueue.take`.
+
+    A worker that is cut off from the cluster, or whose process hangs, may still be working when another one gets the
+    item. Two numbers let a database refuse the second result:
+
+    - `id` is the same each time that the item is taken. Store it in a unique column, in the transaction of the result.
+    - `token` is greater each time. Refuse a write if a greater one was stored.
+
+    `attempt` is 1 the first time. It counts each start, also one that does not count toward `max_attempts`.
+    """
+
+    attempt = 1
+    _counted = 1
+    """The number of this attempt among those that count toward `max_attempts`."""
+    _is_handed_back = False
+    _is_finishing = False
+
+    def __init__(self, workers: Workers, offer: Offer, item: T, policy: RetryPolicy) -> None:
+        super().__init__(workers.access, policy.ttl)
+        self.item = item
+        self.id = int(offer.key)
+        self.token = offer.token
+        tables = workers.access.tables
+        if offer.key in tables.table(workers.names.attempts):
+            self.attempt += tables.attempts(workers.names, offer.key)[0]
+            self._counted += tables.counted_attempts(workers.names, offer.key)
+        self._workers = workers
+        self._offer = offer
+        self._policy = policy
+        self._keep(offer.fetch.sent)
+
+    def _set_timers(self, sent: float) -> None:
+        super()._set_timers(sent)
+        self._workers.jobs[self] = None
+
+    def _stop_renewing(self) -> None:
+        if self not in self._facts.young_leases.sent:
+            self._workers.jobs.pop(self, None)
+        super()._stop_renewing()
+
+    @property
+    def _is_stopped(self) -> bool:
+        return self._is_handed_back or self._access.tables.is_closing
+
+    def _lost(self) -> LeaseLost:
+        why = "is given back, as its worker stops" if self._is_stopped else "could not be renewed in time"
+        return LeaseLost(f"a job of the queue {self._workers.queue} {why}: another worker may do it too")
+
+    async def _propose_renewal(self) -> bool:
+        return await self._write_lease(self._policy.pause_after(self._counted), self._ttl)
+
+    async def _write_lease(self, pause: str, ttl: float) -> bool:
+        """Restarts the lease, and sets the pause that follows its end. Returns False if the job was lost."""
+        names = self._workers.names
+        key = self._offer.key
+        text = "" if self._workers.released else lease_text(pause, self._offer.fetch.ticket)
+        writes: list[Write] = [(names.taken, {key: self.token}, {}, 0.0), (names.held, {}, {key: text}, ttl)]
+        return (await self._access.tables.write_all(writes))[0] is None
+
+    def _end_lease(self) -> None:
+        """Makes `check` raise, and ends the renewals."""
+        self._until = 0.0
+        self._stop_renewing()
+
+    @property
+    def _pause_if_stopped(self) -> str:
+        """The pause if the worker is stopped: none. Only the first attempt keeps its place, since a job may hang."""
+        is_excused = self._is_handed_back and self._access.tables.level() >= since.EXCUSED_ATTEMPTS
+        if not is_excused and self._policy.pause_after(self._counted) == LAST:
+            return LAST
+        return FIRST if self._counted == 1 else "0"
+
+    def _hand_back(self) -> None:
+        """Cancels the body and lets the lease end soon, because the worker stops. The attempt does not count."""
+        self._is_handed_back = True
+        excuse(self._access.tables, self._workers.queue, [(self._offer.key, self.token)])
+        self._end_lease()
+        with suppress(NodeClosed):
+            self._hold_until(0.0, self._access.running())
+        shorten = partial(self._write_lease, self._pause_if_stopped, min(self._ttl, _CLOSING_TTL))
+        self._access.tables.errands.start("give back a job", shorten)
+
+    async def finish(self, error: BaseException | None = None) -> None:
+        """Removes the job for good, or ends the attempt if the work raised `error`.
+
+        Raises LeaseLost if another worker may have the job. If the wait is cancelled, the node still does it.
+        """
+        if self._is_inherited:
+            return
+        self._is_finishing = True
+        if error is not None:
+            note_interruption(self._access.tables, self._workers.queue, self._offer.key, self.token, error)
+            await self._fail(error)
+            return
+        try:
+            while True:
+                try:
+                    is_done = await self._send_confirmation()
+                    break
+                except RaftError as failure:  # tries again while no other worker can have the job
+                    if not isinstance(failure, NodeClosed):
+                        self.check()
+                    await self._workers.failures.pause_after(failure)
+            if not is_done:
+                raise self._lost()
+        except asyncio.CancelledError:
+            self._finish_later(None)
+            raise
+        except Exception as failure:
+            await self._fail(failure)
+            raise
+        self._stop_renewing()
+
+    def _finish_later(self, error: BaseException | None) -> None:
+        """Does what `finish` does, without waiting for the cluster."""
+        self._end_lease()
+        send = self._send_confirmation if error is None else self._failure_report(error)
+        self._access.tables.errands.start("finish a job", send)
+
+    def _send_confirmation(self) -> Awaitable[bool]:
+        offer = self._offer
+        if offer.fetch.ticket:  # it has level 4
+            return self._workers.confirmations.confirm(offer.key, self.token, rejoins=offer.fetch.leaves_line)
+        if (released := self._workers.released) is not None:
+            return released.confirm(self._offer.key, self.token)
+        return self._access.tables.confirm_job(self._workers.queue, self._offer.key, self.token)
+
+    async def _fail(self, error: BaseException) -> None:
+        """Ends the attempt. If the cluster can't be reached, the node goes on trying."""
+        self._end_lease()
+        try:
+            async with asyncio.timeout(self._ttl):
+                await self._failure_report(error)()
+        except (RaftError, TimeoutError):
+            self._finish_later(error)
+        except asyncio.CancelledError:
+            self._finish_later(error)
+            raise
+
+    def _failure_report(self, error: BaseException) -> Callable[[], Awaitable[None]]:
+        """Returns the call that ends the attempt. Repeating it has no effect."""
+        workers = self._workers
+        offer = self._offer
+        is_stopped = not isinstance(error, Exception) or self._is_stopped
+        if (released := workers.released) is not None:
+            to_front = is_stopped or isinstance(error, LeaseLost)
+            return partial(released.put_back, offer.key, offer.text, self.token, to_front=to_front)
+        pause = self._pause_if_stopped if is_stopped else self._policy.pause_after(self._counted)
+        text = "".join(format_exception_only(error)).strip()[:_MAX_ERROR_LENGTH]
+        return partial(self._access.tables.fail_job, workers.queue, offer.key, self.token, pause, text)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            self._exit_body(kind)
+        except LeaseLost as lost:
+            await self._fail(lost)
+            raise
+        await self.finish(error)
+
+
+# ---------------------------------------------------------------------- for threads, which may leave a call at any time
+
+
+def next_item(queue: SharedQueue[T]) -> Coroutine[Any, Any, tuple[Offer, T]]:
+    """Waits as `get` does. The caller must clear the offer's `is_open` once it has the item, or give the offer back."""
+    return queue._next(None)
+
+
+def give_back(job: Job[Any]) -> None:
+    """Returns a job that no worker has begun."""
+    job._end_lease()
+    job._workers.give_back([job._offer])
+
+
+def ensure_finish(job: Job[Any], error: BaseException | None) -> None:
+    """Finishes a job if its thread was interrupted before `finish` began."""
+    if not (job._is_finishing or job._is_inherited):
+        job._finish_later(error)

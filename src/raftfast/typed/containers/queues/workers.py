@@ -1,0 +1,346 @@
+"""The tasks of this process that wait for jobs of a queue. One command fetches jobs for all of them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import OrderedDict
+from contextlib import ExitStack, suppress
+from itertools import islice, takewhile
+from typing import Protocol, TypeAlias, runtime_checkable
+from weakref import WeakKeyDictionary
+
+from raftfast.errors import NodeClosed, RaftError
+from raftfast.runtime.background import Failures
+from raftfast.runtime.facts import NodeFacts
+from raftfast.typed.containers.dicts import TableAccess
+from raftfast.typed.containers.locks import abandon
+from raftfast.typed.containers.tables.job_moves import names_of
+from raftfast.typed.containers.tables.job_tables import JobTables
+from raftfast.typed.containers.tables.retries import RetryPolicy
+from raftfast.typed.containers.tables.watchers import Watcher
+from raftfast.version import since
+
+from .compat import ReleasedJobs
+from .endings import Confirmations, excuse_interrupted
+from .fetches import Fetch, Offer
+from .turns import Line
+
+__all__ = ["Workers", "hand_back"]
+
+_MAX_BATCH = 256
+"""Maximum number of jobs that one command fetches."""
+
+_UNREADABLE_PAUSE = 5.0
+"""Seconds until a job that a worker could not read is due again."""
+
+_RECEIPT_PAUSE = 1.0
+"""Seconds after which receipts are removed by a command of their own, if no further fetch has done it."""
+
+_TRIAL_PAUSE = 0.1
+"""Seconds between two checks whether this process may take the next suspect. The last may be of another queue."""
+
+
+@runtime_checkable
+class _Holder(Protocol):
+    def _hand_back(self) -> None: ...
+
+
+_Waiter: TypeAlias = asyncio.Future[Offer]
+
+
+class Workers(Watcher):
+    """The workers of one queue in this process. They get jobs in the order in which they asked."""
+
+    def __init__(self, access: TableAccess, queue: str) -> None:
+        self.access = access
+        self.queue = queue
+        self.names = names_of(queue)
+        self.jobs = WeakKeyDictionary[_Holder, None]()
+        """The jobs that workers hold, except for those that are still among the `YoungLeases`."""
+        self._tables = access.tables
+        self.failures = Failures(f"work on the queue {queue!r}", access.tables.errands.log)
+        self.confirmations = Confirmations(access.tables, queue)
+        self._line = Line(access.tables, self.names)
+        self._timer: asyncio.TimerHandle | None = None
+        self._waiting = OrderedDict[_Waiter, RetryPolicy | None]()
+        self._fetching: dict[Fetch, list[_Waiter]] = {}
+        """The commands under way, with the workers for which they ask."""
+        self._has_vacancies = False
+        """Whether one of those workers may have given up."""
+        self._undoing = 0
+        """Number of fetches whose outcome is unknown. No other starts until they are undone, which keeps the order."""
+        self._delivering: dict[str, list[Offer]] = {}
+        """The items of `get` whose receipts the cluster still has, by ticket."""
+        self._receipt_timer: asyncio.TimerHandle | None = None
+        self._asked = 0
+        """Number of jobs that the commands under way ask for."""
+        self._unreadable = set[str]()
+        self._watching: ExitStack | None = None
+        self._is_scheduled = False
+
+    @property
+    def released(self) -> ReleasedJobs | None:
+        """The writes to use instead of the commands of level 3, or None if the cluster has that level."""
+        return None if self._tables.level() >= since.JOB_ATTEMPTS else ReleasedJobs(self._tables, self.names)
+
+    def wait(self, policy: RetryPolicy | None) -> _Waiter:
+        """Returns a future for a due job. The job gets a lease, or is removed if `policy` is None.
+
+        The caller must use the offer or give it back, and call `give_up` if its wait is cancelled. The future raises
+        RaftError if the command fails.
+        """
+        if not (self._is_scheduled and self._waiting):  # else an earlier worker of this turn has done it
+            self._loop = self.access.running().loop
+            self._schedule()
+        waiter: _Waiter = self._loop.create_future()
+        self._waiting[waiter] = policy
+        return waiter
+
+    def give_up(self, waiter: _Waiter) -> None:
+        """Ends a wait that was cancelled. Returns its job, if that has just arrived."""
+        self._waiting.pop(waiter, None)
+        self._has_vacancies = True
+        if waiter.done() and not waiter.cancelled() and waiter.exception() is None:
+            self.give_back([waiter.result()])
+        self._schedule()
+
+    def give_back(self, offers: list[Offer]) -> None:
+        """Returns jobs of one fetch that no worker has begun to the front of the queue."""
+        if offers:
+            offers[0].fetch.give_back(offers)
+
+    def skip(self, offer: Offer, error: Exception) -> None:
+        """Returns a job that this program can't read. It stays in the queue for a program that can."""
+        if len(self._unreadable) > 2 * sum(len(self._tables.table(name)) for name in self.names):
+            self._unreadable.clear()  # most of them are gone
+        is_first = not self._unreadable
+        self._unreadable.add(offer.key)
+        offer.fetch.give_back([offer], _UNREADABLE_PAUSE)
+        if is_first:
+            kind = type(error).__name__  # not its text, which may quote the item
+            text = f"this program can't read job {offer.key} of the queue {self.queue!r} ({kind}): the job is kept"
+            self._tables.errands.log(logging.WARNING, text)
+
+    # ------------------------------------------------------------------ when to fetch
+
+    def changed(self, key: str) -> None:
+        self._schedule()
+
+    def all_changed(self) -> None:
+        with suppress(RuntimeError):  # the loop is closed, so nothing waits
+            self._loop.call_soon_threadsafe(self._schedule)
+
+    def node_ended(self) -> None:
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._dispatch)  # once for all that happens in this turn
+
+    def _dispatch(self) -> None:
+        """Fetches as many jobs as are due and wanted. Watches the queue if workers remain."""
+        self._is_scheduled = False
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        try:
+            engine = self.access.running()
+        except RaftError as error:
+            _fail(list(self._waiting), error)
+            self._waiting.clear()
+        else:
+            if self._has_vacancies and self._waiting:
+                self._fill_vacancies()
+            self._fetch_wanted(engine.lease_clock())
+        if not self._waiting:
+            self._line.leave()
+        if self._waiting and self._watching is None:
+            self._watching = ExitStack()
+            for name in (self.names.queue, self.names.held, self.names.line):
+                self._watching.enter_context(self._tables.watching(name, watcher=self))
+        elif not self._waiting and self._watching is not None:
+            self._watching.close()
+            self._watching = None
+
+    def _fill_vacancies(self) -> None:
+        """Lets workers wait for the jobs of those that have given up. Else each short wait would add a command."""
+        for fetch, waiters in self._fetching.items():
+            for at, gone in enumerate(waiters):
+                if gone.done():
+                    if not self._waiting or next(iter(self._waiting.values())) != fetch.policy:
+                        break
+                    waiters[at] = self._waiting.popitem(last=False)[0]
+        self._has_vacancies = any(waiter.done() for waiters in self._fetching.values() for waiter in waiters)
+
+    def _fetch_wanted(self, now: float) -> None:
+        """Fetches a job for each waiting worker for which there is one. Sets a timer if a job may come by itself."""
+        tables = self._tables
+        if not self._waiting or self._undoing or tables.is_closing:
+            return
+        suspects = tables.suspects(self.names, next(iter(self._waiting.values()))) - self._unreadable
+        is_trial = bool(suspects) and not (tables.trial and tables.trial.is_trying(now))
+        held_back = len(suspects) - is_trial
+        due = self._count_due(held_back) - held_back - self._asked
+        until_turn = self._line.wait_for_turn(due, now)
+        count = 0 if until_turn else min(len(self._waiting), due)
+        while count > 0:
+            count -= self._fetch_batch(min(count, _MAX_BATCH), now, is_trial=is_trial)
+            is_trial = False
+        if self._waiting:
+            pauses = [until_turn, self._line.wait(now), _TRIAL_PAUSE if held_back else 0.0]
+            if any(pauses):
+                self._timer = self._loop.call_later(min(filter(None, pauses)) + 0.001, self._schedule)
+
+    def _count_due(self, held_back: int) -> int:
+        """Returns the number of due jobs that this program can read, or at least as many as workers can use."""
+        if self._unreadable:
+            return len(self._readable(self._asked + len(self._waiting) + held_back))
+        return self._tables.count_due(self.names)
+
+    def _readable(self, count: int) -> list[tuple[str, str]]:
+        """Returns the table and key of the first due jobs that are not known to be unreadable."""
+        return list(islice((job for job in self._tables.due(self.names) if job[1] not in self._unreadable), count))
+
+    def _fetch_batch(self, count: int, now: float, *, is_trial: bool) -> int:
+        """Fetches jobs for up to `count` of the first workers, if they ask alike. Returns their number."""
+        policy = next(iter(self._waiting.values()))
+        alike = takewhile(lambda each: each[1] == policy, islice(self._waiting.items(), count))
+        waiters = [waiter for waiter, _ in alike]
+        for waiter in waiters:
+            del self._waiting[waiter]
+        turn = self._line.take_turn(stays=policy is None or bool(self._waiting))
+        fetch = Fetch(self._tables, self.queue, policy, now, turn)
+        if is_trial:
+            self._tables.trial = fetch
+        self._fetching[fetch] = waiters
+        fetch.task = self._loop.create_task(self._serve(fetch, waiters, self._asked))
+        self._asked += len(waiters)
+        return len(waiters)
+
+    # ------------------------------------------------------------------ commands
+
+    async def _serve(self, fetch: Fetch, waiters: list[_Waiter], ahead: int) -> None:
+        """Gives each waiter a job, or puts it back at the front of the line. Other commands ask for `ahead` jobs."""
+        received = self._take_received() if fetch.policy is None and self._delivering else []
+        began = self._loop.time()
+        try:
+            if (released := self.released) is not None:
+                jobs = self._readable(ahead + len(waiters))[ahead:]
+                offers = [Offer(fetch, *job) for job in await released.claim(jobs, fetch.policy and fetch.policy.ttl)]
+            else:
+                offers = await fetch.run(len(waiters), received)
+        except Exception as error:
+            self._on_fetch_failed(fetch, received, error)
+            _fail(waiters, error)
+            self._schedule()
+            return
+        finally:
+            self._asked -= len(waiters)
+            del self._fetching[fetch]
+        self._line.on_fetched(self._loop.time() - began)
+        if offers and fetch.ticket and fetch.policy is None:
+            self._delivering[fetch.ticket] = offers
+            self._remove_receipts_later()
+        waiters = [waiter for waiter in waiters if not waiter.done()]
+        served = 0 if self._tables.is_closing else min(len(waiters), len(offers))
+        for waiter, offer in zip(waiters[:served], offers, strict=False):
+            waiter.set_result(offer)
+        for waiter in reversed(waiters[served:]):
+            self._waiting[waiter] = fetch.policy
+            self._waiting.move_to_end(waiter, last=False)
+        if served < len(offers):
+            self.give_back(offers[served:])
+        if self._waiting:
+            self._schedule()
+
+    def _on_fetch_failed(self, fetch: Fetch, received: list[str], error: Exception) -> None:
+        if received:
+            self._delivering.update({ticket: [] for ticket in received})
+            self._remove_receipts_later()
+        if fetch.ticket and getattr(error, "may_take_effect", True):
+            self._undoing += 1
+            undoing = self._tables.errands.start(f"give back jobs of the queue {self.queue!r}", fetch.undo)
+            undoing.add_done_callback(self._on_undone)
+
+    def _on_undone(self, _: object) -> None:
+        self._undoing -= 1
+        self._schedule()
+
+    # ------------------------------------------------------------------ receipts
+
+    def _received(self) -> list[str]:
+        """Returns the tickets whose items have all reached a caller or gone back."""
+        tickets = []
+        for ticket, offers in self._delivering.items():
+            while offers and not offers[-1].is_open:
+                del offers[-1]
+            if not offers:
+                tickets.append(ticket)
+        return tickets
+
+    def _take_received(self) -> list[str]:
+        tickets = self._received()
+        for ticket in tickets:
+            del self._delivering[ticket]
+        return tickets
+
+    def _remove_receipts_later(self) -> None:
+        if self._receipt_timer is None:
+            self._receipt_timer = self._loop.call_later(_RECEIPT_PAUSE, self._remove_receipts)
+
+    def _remove_receipts(self) -> None:
+        if self._receipt_timer is not None:
+            self._receipt_timer.cancel()
+            self._receipt_timer = None
+        with suppress(NodeClosed):
+            self.access.running()
+            if self._received():
+                self._tables.errands.start(f"remove receipts of the queue {self.queue!r}", self._send_received, self)
+            if self._delivering:
+                self._remove_receipts_later()
+
+    async def _send_received(self) -> None:
+        tickets = self._received()
+        await self._tables.write(self.names.receipts, {}, dict.fromkeys(tickets), 0.0)
+        for ticket in tickets:
+            self._delivering.pop(ticket, None)
+
+    @property
+    def _may_hold_items(self) -> bool:
+        """Whether the cluster may have given this process a job that has neither reached a worker nor gone back."""
+        return bool(self._fetching or self._undoing) or len(self._received()) < len(self._delivering)
+
+
+def _fail(waiters: list[_Waiter], error: Exception) -> None:
+    for waiter in waiters:
+        if not waiter.done():
+            waiter.set_exception(error)
+
+
+async def hand_back(tables: JobTables, facts: NodeFacts) -> None:
+    """Gives up the jobs of this process, and its places in the queues of locks, before its node closes.
+
+    Waits for the cluster for up to a node timeout. Locks that are held stay so: a thread may still rely on them.
+    """
+    tables.is_closing = True
+    for lease in tables.waiting_leases:
+        abandon(lease)
+    all_workers: list[Workers] = list(tables.workers.values())
+    for held in [*(job for workers in all_workers for job in workers.jobs), *facts.young_leases.sent]:
+        if isinstance(held, _Holder):
+            held._hand_back()
+    excuse_interrupted(tables)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(facts.config.node_timeout):
+            while any(workers._may_hold_items for workers in all_workers):
+                await asyncio.sleep(0.001)
+            for workers in all_workers:
+                workers._remove_receipts()
+            while tasks := tables.errands.tasks:
+                await asyncio.wait(tasks)
+    for workers in all_workers:
+        if workers._may_hold_items:
+            why = "items that `get` has asked for may be lost, and jobs may lose an attempt"
+            tables.errands.log(logging.WARNING, f"the node closes without an answer on queue {workers.queue!r}: {why}")

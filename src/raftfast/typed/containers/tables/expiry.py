@@ -1,0 +1,84 @@
+"""Expiry of keys with a time to live (TTL). Each member tracks it; the leader proposes the deletion.
+
+Each member counts from when it applied the value, so a key never expires early. A restart or a received snapshot starts
+the count again. A member makes up for that when it becomes the leader: see `ages`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Iterator, Sized
+from itertools import accumulate, islice
+from typing import TypeVar
+
+from raftfast.runtime.background import NODE_LOG, Log, repeat
+from raftfast.typed.state import dispatch
+
+__all__ = ["Lifetimes", "sweep"]
+
+_T = TypeVar("_T", bound=Sized)
+
+_PAUSE = 0.1
+"""Seconds between two checks while no key has expired."""
+
+_BATCH = 500
+"""Maximum number of keys that are handled at once. A million may expire together, and must not block the event loop."""
+
+_MAX_BATCH_LENGTH = 1 << 18
+"""Characters of the keys that one command removes. Even as escapes of 12 bytes each, they fit into a command."""
+
+
+class Lifetimes:
+    """Expiry times of table keys. No call looks at all keys, so each is fast however many there are."""
+
+    def __init__(self, now: float) -> None:
+        self.steps: dict[float, dict[tuple[str, str], None]] = {}
+        """Keys by the step in which they expire, which must not lie in the past. `TableSet` adds and removes them."""
+        self._first = now // dispatch.STEP
+        """The earliest step that can still contain keys."""
+
+    def __bool__(self) -> bool:
+        return bool(self.steps)
+
+    def batches(self) -> Iterator[list[tuple[str, str]]]:
+        """Yields the keys in batches. Keys may be added and dropped in between."""
+        batch: list[tuple[str, str]] = []
+        for step in list(self.steps):
+            for key in list(self.steps.get(step, ())):
+                batch.append(key)
+                if len(batch) == _BATCH:
+                    yield batch
+                    batch = []
+        yield batch
+
+    def over(self, now: float) -> list[tuple[str, str]]:
+        """Returns a batch of expired keys, the oldest first. They stay until they are dropped."""
+        while self._first < now // dispatch.STEP:
+            if self._first in self.steps:
+                return list(islice(self.steps[self._first], _BATCH))
+            self._first += 1
+        return []
+
+
+async def sweep(
+    over: Callable[[], list[_T]],
+    leads: Callable[[], bool],
+    end: Callable[[list[_T]], Awaitable[object]],
+    length: Callable[[_T], int] = len,
+    log: Log = NODE_LOG,
+) -> None:
+    """Removes expired items while this member leads. Runs until it is cancelled.
+
+    `over` returns a limited batch of expired items, because `end` removes them with one command, which every member
+    applies in one step. If the items are long, `end` gets only the first ones.
+    """
+
+    async def step() -> bool:
+        found = over()
+        if not (found and leads()):
+            return False
+        fitting = bisect_right(list(accumulate(map(length, found))), _MAX_BATCH_LENGTH)
+        await end(found[: max(1, fitting)])
+        return True
+
+    await repeat("remove expired keys", step, _PAUSE, log)

@@ -1,0 +1,314 @@
+"""The commands of queues, and what this process keeps beside their tables. `job_moves` describes the tables."""
+
+from __future__ import annotations
+
+import itertools
+import secrets
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from threading import get_ident
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
+
+from raftfast.runtime.background import Errands, run_until
+from raftfast.runtime.facts import NodeFacts
+from raftfast.typed.state.state import command
+
+from .ages import Ages
+from .hand_over import HandOver
+from .job_moves import LINE_TTL, RECEIPT, JobMoves, Turn, names_of
+from .retries import FIRST, RetryPolicy
+from .tables import Tables, Write
+
+__all__ = ["JobTables", "NewJob"]
+
+_T = TypeVar("_T")
+
+_READ_TRIES = 20
+
+_MAX_RECEIPTS = 10_000
+"""Receipts for each queue. A process that is killed leaves its last one behind, so the oldest must go at some point."""
+
+_FENCE = "fence"
+
+NewJob = tuple[str, int, str, float, str | None]
+"""The queue, the id, the text, the delay and the key of a job. With the id 0 it gets the revision of its command."""
+
+
+def _tickets() -> Iterator[str]:
+    process = secrets.token_hex(8)
+    return (f"{process}{number:x}" for number in itertools.count())
+
+
+class JobTables(JobMoves):
+    """Tables with what level 3 adds: their `ages`, and commands that each take the name of a queue."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.ages = Ages(self)
+        self.workers = WeakValueDictionary[str, Any]()
+        """The `Workers` of this process, by queue."""
+        self.waiting_leases: dict[Any, None] = {}
+        """The `Lease` of each task of this process that waits for a lock, or has yet to send its release."""
+        self.left_entries: dict[str, dict[str, None]] = {}
+        """The entries that tasks of this process have left in the queues of locks, by table. An errand removes them."""
+        self.errands = Errands()
+        self._begin_process()
+        self.is_closing = False
+        """Whether the node has begun to close, so that it takes no more jobs and locks."""
+
+    def _begin_process(self) -> None:
+        """Sets what a forked child must not share with its parent."""
+        self.hand_over = HandOver()
+        self.new_ticket = _tickets().__next__
+        self.process = self.new_ticket()
+        """The name of this process in the lines of queues."""
+        self.trial: Any = None
+        """The last `Fetch` of this process that was allowed to bring a suspect."""
+        self.interrupted = deque[Any]()
+        """Each `Interruption` of a job in the last seconds."""
+
+    def begin(self, facts: NodeFacts) -> None:
+        self._begin_process()  # the process may have been forked before the start
+        self.is_closing = False
+        super().begin(facts)
+        run_until(facts.closing, self.ages.keep(facts))
+        self.errands.cancel()  # those of an earlier run
+        self.errands.log = facts.log
+        facts.closing.add_done_callback(lambda _: self.errands.cancel())
+
+    def in_child(self) -> None:
+        """Forgets the tasks of the parent process that watch tables or wait for jobs."""
+        self._of_parent = [self._watchers, self.errands, *(vars(workers).copy() for workers in self.workers.values())]
+        """Kept alive, because their finalizers would run on this object."""
+        self._watchers = {}
+        self.waiting_leases = {}
+        self.left_entries = {}
+        self.errands = Errands()
+        self._begin_process()
+        for workers in self.workers.values():
+            workers.__init__(workers.access, workers.queue)
+
+    def between_commands(self, read: Callable[[], _T]) -> _T:
+        """Returns what `read` returns while no command moves a job. May be called from any thread.
+
+        `read` must not raise if it meets a half-applied command. After some tries, such a result is returned.
+        """
+        inner = self._inner
+        for _ in range(_READ_TRIES):
+            index = inner.index
+            if inner.applying in (0, get_ident()):
+                result = read()
+                if index == inner.index:
+                    return result
+            time.sleep(0.001)
+        return read()
+
+    @property
+    def fence(self) -> int:
+        """What a fetch must name to take effect."""
+        return self.rev(_FENCE, "")
+
+    # ------------------------------------------------------------------ commands
+
+    @command
+    def push_later(self, queue: str, text: str, delay: float) -> None:
+        """Adds a job that is due after `delay` seconds."""
+        self._put(names_of(queue).later, str(self._inner.index), text, delay)
+
+    @command
+    def put_job(self, queue: str, text: str, delay: float, key: str | None) -> int:
+        """Adds a job, unless one with this key waits or runs. Returns the id of either. Needs level 4."""
+        return self._add(names_of(queue), str(self._inner.index), text, delay, key)
+
+    @command
+    def new_job_id(self) -> int:
+        """Returns an id that no job has, for a transaction that adds several jobs to one queue. Needs level 4."""
+        return self._inner.index
+
+    @command
+    def write_with_jobs(
+        self, counts: dict[str, int], rev_sums: dict[str, int], writes: list[Write], jobs: list[NewJob]
+    ) -> tuple[str | None, int, list[int]]:
+        """Does `write_unchanged`. If that succeeds, adds jobs as `put_job` does, and returns ids. Needs level 4."""
+        conflict, rev = Tables.write_unchanged(self, counts, rev_sums, writes)
+        if conflict is not None:
+            return conflict, rev, []
+        index = self._inner.index
+        return (
+            None,
+            rev,
+            [self._add(names_of(queue), str(id or index), text, delay, key) for queue, id, text, delay, key in jobs],
+        )
+
+    @command
+    def take_jobs(
+        self, queue: str, count: int, ttl: float, max_attempts: int, pause: float, max_pause: float
+    ) -> tuple[int, list[str]]:
+        """Gives the next `count` due jobs a lease, or fewer if no more are due. Returns their token and their keys."""
+        policy = RetryPolicy(ttl, max_attempts, pause, max_pause)
+        return self._inner.index, self._lease(names_of(queue), "", count, policy)
+
+    @command
+    def lease_jobs(
+        self,
+        queue: str,
+        ticket: str,
+        fence: int,
+        count: int,
+        ttl: float,
+        max_attempts: int,
+        pause: float,
+        max_pause: float,
+        max_suspects: int = 1,
+        turn: Turn | None = None,
+    ) -> tuple[int, list[str]]:
+        """Does `take_jobs` under a ticket. Needs level 4."""
+        policy = RetryPolicy(ttl, max_attempts, pause, max_pause)
+        names = names_of(queue)
+        keys = self._lease(names, ticket, 0 if fence < self.fence else count, policy, max_suspects)
+        if keys:
+            self._take_turn(names, turn)
+        return self._inner.index, keys
+
+    @command
+    def pop_jobs(self, queue: str, count: int) -> list[tuple[str, str]]:
+        """Removes up to `count` due jobs for good. Returns their keys and texts."""
+        return [(key, text) for key, text, _ in self._pop(names_of(queue), count)]
+
+    @command
+    def hand_out_jobs(
+        self, queue: str, ticket: str, fence: int, count: int, received: list[str], turn: Turn | None = None
+    ) -> list[tuple[str, str, list[str]]]:
+        """Removes the receipts in `received`. Then does `pop_jobs`, and keeps and returns a receipt. Needs level 4."""
+        names = names_of(queue)
+        receipts = names.receipts
+        for each in received:
+            self._rows.discard(receipts, each)
+        jobs = [] if fence < self.fence else self._pop(names, count)
+        if jobs:
+            self._take_turn(names, turn)
+            self._put(receipts, ticket, RECEIPT.write(jobs))
+            if len(self._tables[receipts]) > _MAX_RECEIPTS:
+                self._drop(receipts, next(iter(self._tables[receipts])))
+        return jobs
+
+    @command
+    def undo_fetch(self, queue: str, ticket: str, keys: list[str] | None, pause: float) -> None:
+        """Gives jobs of a fetch back that no worker has begun: to the front, or else after a pause. Needs level 4.
+
+        Without `keys` it gives all back, and voids the fetch if that is still on its way. Repeating it does no harm.
+        """
+        names = names_of(queue)
+        where = repr(pause) if pause else FIRST
+        if keys is None:
+            self._put(_FENCE, "", "")
+        if ticket in self.table(names.receipts):
+            self._undo_receipt(queue, ticket, keys, where)
+            return
+        if keys is None:
+            keys = [*self.table(names.lapsed), *self.table(names.held)]
+        for key in keys if pause else reversed(keys):
+            lease = self.table(names.held).get(key)
+            if lease is not None and lease.text.partition(" ")[2] == ticket:
+                self._move(names, key, where)
+            else:
+                self._take_back_attempt(names, key, ticket)
+
+    @command
+    def confirm_job(self, queue: str, key: str, token: int) -> bool:
+        """Removes a job that is done, also if its lease has ended. Returns False if another worker has it."""
+        names = names_of(queue)
+        if self.rev(names.taken, key) == token:
+            self._rows.drop(names.taken, key)
+            self._rows.discard(names.held, key)
+        elif key in self.table(names.held):
+            return False
+        else:
+            for name in (names.taken, names.queue, names.later, names.failed):
+                self._rows.discard(name, key)
+        self._forget(names, key)
+        return True
+
+    @command
+    def confirm_jobs(self, queue: str, tokens: list[tuple[str, int]], joining: str) -> list[tuple[str, int]]:
+        """Does `confirm_job` for each key and token, and returns those that another worker has. Needs level 4.
+
+        The process `joining` gets a place at the end of the line, unless the name is empty.
+        """
+        names = names_of(queue)
+        if joining and joining not in self.table(names.line):
+            self._put(names.line, joining, "", LINE_TTL)
+        taken = self.table(names.taken)
+        noted = [table for name in (*names.notes, names.lapsed) if (table := self.table(name))]
+        usual: dict[str, str | None] = {key: None for key, token in tokens if key in taken and taken[key].rev == token}
+        rest = [(key, token) for key, token in tokens if key not in usual or taken[key].rev != token]
+        lost = [(key, token) for key, token in rest if not JobTables.confirm_job(self, queue, key, token)]
+        for name in (names.held, names.taken):
+            self._rows.write(name, usual, self._inner.index, 0.0, 0.0)
+        for key in [key for table in noted for key in usual if key in table]:
+            self._forget(names, key)
+        return lost
+
+    @command
+    def excuse_attempts(self, queue: str, tokens: list[tuple[str, int]]) -> None:
+        """Notes that a graceful stop ends these attempts, or has ended them. Needs level 4, and may be repeated."""
+        names = names_of(queue)
+        for key, token in tokens:
+            excused = self._words(names.excused, key)
+            has_begun = key in self.table(names.taken) or key in self.table(names.attempts)
+            if has_begun and str(token) not in excused:
+                self._set_words(names.excused, key, [*excused, str(token)])
+                self._grant_attempt(names, key)
+
+    @command
+    def cancel_job(self, queue: str, key: str) -> bool:
+        """Removes a job that is due, is delayed or pauses. Returns False if there is no such job. Needs level 4."""
+        names = names_of(queue)
+        if key in self.table(names.held):
+            return False
+        if not any(self._rows.discard(name, key) for name in (names.queue, names.later, names.taken)):
+            return False
+        self._forget(names, key)
+        return True
+
+    @command
+    def fail_job(self, queue: str, key: str, token: int, pause: str, error: str) -> None:
+        """Ends an attempt without success. `pause` is a number of seconds, FIRST or LAST."""
+        names = names_of(queue)
+        if self.rev(names.taken, key) == token:
+            self._fail(names, key, pause, error)
+
+    @command
+    def return_jobs(self, queue: str, keys: list[str], token: int, pause: float) -> None:
+        """Gives jobs back that no worker has begun: to the front, or else after a pause."""
+        names = names_of(queue)
+        for key in keys if pause else reversed(keys):
+            if self.rev(names.taken, key) == token:
+                self._move(names, key, repr(pause) if pause else FIRST)
+
+    @command
+    def retry_job(self, queue: str, key: str) -> bool:
+        """Appends a failed job to the queue, with all its attempts ahead.
+
+        Returns False if there is no such job, or if it has a `rival`.
+        """
+        names = names_of(queue)
+        item = self.table(names.failed).get(key)
+        if item is None or self.rival(names, key):
+            return False
+        self._drop(names.failed, key)
+        self._forget_attempts(names, key)
+        self._put(names.queue, key, item.text)
+        self._hold_key(names, key)
+        return True
+
+    @command
+    def delete_job(self, queue: str, key: str) -> bool:
+        """Deletes a failed job. Returns False if there is no such job."""
+        names = names_of(queue)
+        if not self._rows.discard(names.failed, key):
+            return False
+        self._forget(names, key)
+        return True

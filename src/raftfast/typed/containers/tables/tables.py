@@ -1,0 +1,386 @@
+"""The replicated data of the ready-made types: named tables that map keys to texts, all in one state.
+
+The containers decide what a text means. So a member can hold tables that its own program does not know.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeAlias
+
+from raftfast.runtime.background import run_until
+from raftfast.runtime.facts import NodeFacts
+from raftfast.statemachine import Replacement
+from raftfast.typed.state import dispatch
+from raftfast.typed.state.state import State, command
+from raftfast.typed.values import codec
+from raftfast.typed.values.encoding import Tree, Unreadable, form_of
+from raftfast.typed.values.freeing import clear_in_steps
+from raftfast.typed.values.pieces import PIECE_BYTES, PieceWriter
+
+from .expiry import Lifetimes, sweep
+from .fifo import Fifo, in_order
+from .watchers import Listener, Watcher, Watchers
+
+__all__ = ["Item", "Tables", "Write"]
+
+_ROWS = form_of(list[tuple[str, str, int, str, float]])
+"""The lines of a snapshot: table, key, revision, text and time to live."""
+
+_NUMBER = form_of(float)
+"""An int stays an int in this form."""
+
+_WRITTEN_BYTES = 3 * PIECE_BYTES
+"""Characters of a snapshot that are written in one call. After each, the thread may have to wait for the GIL."""
+
+Item: TypeAlias = dispatch.Item
+
+Write: TypeAlias = tuple[str, dict[str, int], dict[str, str | None], float]
+"""The arguments of `Tables.write`."""
+
+
+class Tables(State):
+    """Tables by name. A missing key has revision 0."""
+
+    def __init__(self) -> None:
+        self._watchers: dict[str, Watchers] = {}
+        self.kinds: dict[str, Tree] = {}
+        """The types of values with which this process uses the tables."""
+        self.clock: Callable[[], float] = lambda: 0.0
+        """Seconds for which nodes have been running with these tables."""
+        self.announce: Callable[[], None] = lambda: None
+        """Tells the node that another process waits for the command that is being applied. See `LeveledMachine`."""
+        self._rows = self._new_rows()
+        self._tables = self._rows.tables
+        self.level: Callable[[], int] = lambda: 1
+        """Returns the level that the cluster has agreed on. See `LeveledMachine`."""
+
+    def _new_rows(self) -> dispatch.TableSet:
+        return dispatch.TableSet(Lifetimes(self.clock()), self._watchers, Fifo, "queue:", "lock:", self._on_lock_passed)
+
+    def _on_lock_passed(self) -> None:
+        self.announce()
+
+    def table(self, name: str) -> dict[str, Item]:
+        """Returns a table for reading; an empty one if it does not exist."""
+        return self._tables.get(name) or {}
+
+    def names(self) -> list[str]:
+        """Returns the names of the tables that have a key."""
+        return list(self._tables)
+
+    def rev(self, name: str, key: str) -> int:
+        """Returns the revision of a key; 0 if it is missing."""
+        table = self._tables.get(name)
+        item = None if table is None else table.get(key)
+        return 0 if item is None else item.rev
+
+    def other_count(self, counts: dict[str, int]) -> tuple[str, int] | None:
+        """Returns a table that has more or fewer keys than `counts` says, with -1, or None if there is none."""
+        return next(((name, -1) for name, count in counts.items() if len(self.table(name)) != count), None)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether there is an item whose age matters: it has a time to live, or is in a queue."""
+        return bool(self._rows.lifetimes or self._rows.queues)
+
+    @property
+    def newest_waiting(self) -> int:
+        """No item whose age matters has a greater revision."""
+        return self._rows.newest_waiting
+
+    def over(self) -> list[tuple[str, str, int]]:
+        """Returns a batch of keys that have expired by this member's clock, in that order, as `end` takes them."""
+        items = [(self.table(name).get(key), name, key) for name, key in self._rows.lifetimes.over(self.clock())]
+        found = sorted((item.end, item.rev, name, key) for item, name, key in items if item is not None)
+        return [(name, key, rev) for _, rev, name, key in found]
+
+    def shorten_lifetimes(self, age: Callable[[int], float]) -> Iterator[bool]:
+        """Lets items expire earlier whose revision is older than this member has counted. Yields after each step."""
+        for keys in self._rows.lifetimes.batches():
+            for name, key in keys:
+                item = self.table(name).get(key)
+                if item is not None and item.ttl:
+                    left = max(0.0, item.ttl - age(item.rev))
+                    end = self.clock() + left
+                    if end < item.end:
+                        self._rows.place(name, key, Item(item.rev, item.text, item.ttl, end))
+            yield True
+
+    # ------------------------------------------------------------------ commands
+    # `typed/state/include/usual_commands.pxi` repeats the usual cases of `write`, `add`, `increase` and `push`.
+
+    @command
+    def write(
+        self, name: str, if_revs: dict[str, int], changes: dict[str, str | None], ttl: float
+    ) -> tuple[str | None, int]:
+        """Sets texts and deletes the keys whose text is None, if all keys in `if_revs` have the given revision.
+
+        Returns None and the new revision, or 0 if nothing changed. If a revision differs, changes nothing and returns
+        that key with its actual revision.
+        """
+        if if_revs and (conflict := self._other_rev(name, if_revs)):
+            return conflict
+        return None, self._rows.write(name, changes, self._inner.index, ttl, self.clock() + ttl if ttl else 0.0)
+
+    @command
+    def write_all(self, writes: list[Write]) -> tuple[str | None, int]:
+        """Does several `write` at once, all or none."""
+        for name, if_revs, _, _ in writes:
+            if conflict := self._other_rev(name, if_revs):
+                return conflict
+        revs = [Tables.write(self, name, {}, changes, ttl)[1] for name, _, changes, ttl in writes]
+        return None, max(revs, default=0)
+
+    def _other_rev(self, name: str, if_revs: dict[str, int]) -> tuple[str, int] | None:
+        """Returns a key that has another revision than `if_revs` says, with that revision. None if there is none."""
+        for key, rev in if_revs.items():
+            if self.rev(name, key) != rev:
+                return key, self.rev(name, key)
+        return None
+
+    @command
+    def write_counted(self, counts: dict[str, int], writes: list[Write]) -> tuple[str | None, int]:
+        """Does `write_all` if each table in `counts` has that many keys. Needs level 2: raftfast 0.1 lacks it.
+
+        Otherwise changes nothing and returns the name of the table and -1.
+        """
+        return self.other_count(counts) or Tables.write_all(self, writes)
+
+    @command
+    def write_unchanged(
+        self, counts: dict[str, int], rev_sums: dict[str, int], writes: list[Write]
+    ) -> tuple[str | None, int]:
+        """Does `write_counted` if the revisions of each table in `rev_sums` have that sum. Needs level 3.
+
+        Otherwise changes nothing and returns the name of the table and -2. A new revision is greater than all before
+        it, so a table with the same number of keys and the same sum has not changed.
+        """
+        changed = (name for name, total in rev_sums.items() if dispatch.rev_sum(self.table(name).values()) != total)
+        return (
+            self.other_count(counts) or next(((name, -2) for name in changed), None) or Tables.write_all(self, writes)
+        )
+
+    @command
+    def renew(self, name: str, key: str) -> bool:
+        """Restarts the key's time to live. Returns False if the key is missing. Watchers are not notified."""
+        item = self.table(name).get(key)
+        if item is None:
+            return False
+        self._rows.place(name, key, Item(self._inner.index, item.text, item.ttl, self.clock() + item.ttl))
+        return True
+
+    @command
+    def end(self, items: list[tuple[str, str, int]]) -> None:
+        """Deletes expired keys, given as table, key and revision. A key with a newer revision stays."""
+        for name, key, rev in items:
+            if rev and self.rev(name, key) == rev:
+                self._expire(name, key)
+
+    @command
+    def add(self, name: str, key: str, amount: int) -> int:
+        """Adds to a number, which starts at 0. Returns the sum."""
+        before = self.table(name).get(key)
+        total = amount + (int(before.text) if before is not None else 0)
+        self._put(name, key, str(total))
+        return total
+
+    @command
+    def increase(self, name: str, key: str, amount: float, ttl: float) -> float:
+        """Does `add`, but a key keeps the time at which it expires. A new one gets `ttl`. Needs level 4.
+
+        Each addition gives the key a new revision, and `end` spares such a key. So its time to live is kept in a
+        *timer*, an item of another table. The timer keeps its revision, and its text is the revision of the number.
+        """
+        rev = self._inner.index
+        before = self.table(name).get(key)
+        try:
+            total: float = amount if before is None else _NUMBER.decode(before.text) + amount
+        except (ValueError, OverflowError, Unreadable):
+            total = math.nan
+        if isinstance(total, float) and not math.isfinite(total):
+            raise ValueError("the stored value is no number, or the sum is too large")
+        text = _NUMBER.write(total)
+        if before is None:
+            timer = Item(rev, "", ttl, self.clock() + ttl) if ttl else None
+        else:
+            timer = before if before.ttl else self._timer(name, key)
+        if timer is not None:
+            self._rows.place(dispatch.TIMERS + name, key, Item(timer.rev, str(rev), timer.ttl, timer.end))
+        self._put(name, key, text)
+        return total
+
+    def _timer(self, name: str, key: str) -> Item | None:
+        """Returns the timer of a number, unless another command than `increase` has changed the number last."""
+        timer = self.table(dispatch.TIMERS + name).get(key)
+        return timer if timer is not None and timer.text == str(self.rev(name, key)) else None
+
+    @command
+    def push(self, name: str, text: str) -> int:
+        """Appends a text to the end of a table. Returns its revision."""
+        return self._put(name, str(self._inner.index), text)
+
+    @command
+    def take(self, name: str) -> tuple[str, str] | None:
+        """Removes the first text. Returns its key and the text, or None if the table is empty."""
+        table = self.table(name)
+        if not table:
+            return None
+        key = table.first() if isinstance(table, Fifo) else next(iter(table))
+        text = table[key].text
+        self._drop(name, key)
+        return key, text
+
+    @command
+    def give_back(self, name: str, key: str, text: str) -> None:
+        """Puts a text that was taken back at the front."""
+        self._put(name, key, text)
+        table = self._tables[name]
+        if isinstance(table, Fifo):
+            table.move_to_front(key)
+
+    def _expire(self, name: str, key: str) -> None:
+        """Handles a key whose time to live is over."""
+        numbers = name.removeprefix(dispatch.TIMERS)
+        if numbers != name and self._timer(numbers, key) is not None:
+            self._rows.discard(numbers, key)
+        self._drop(name, key)
+
+    def _put(self, name: str, key: str, text: str, ttl: float = 0.0) -> int:
+        """Sets a text and returns its revision, the index of the command that is being applied."""
+        rev = self._inner.index
+        self._rows.put(name, key, Item(rev, text, ttl, self.clock() + ttl if ttl else 0.0))
+        return rev
+
+    def _drop(self, name: str, key: str) -> None:
+        self._rows.drop(name, key)
+
+    # ------------------------------------------------------------------ watchers
+
+    @contextlib.contextmanager
+    def watching(self, name: str, prefix: str = "", watcher: Watcher | None = None) -> Iterator[Watcher]:
+        """Yields a watcher that is notified if a key with the prefix changes, and woken when the node ends."""
+        watcher = watcher or Watcher()
+        self._watch(name, prefix, watcher)
+        try:
+            yield watcher
+        finally:
+            self._unwatch(name, prefix, watcher)
+
+    def listen(self, name: str, call: Callable[[], None], ended: asyncio.Future[None] | None = None) -> None:
+        """Calls `call` at each change of a table, before the command that changes it returns, until `ended` is done."""
+        listener = Listener(call)
+        self._watch(name, "", listener)
+        if ended is not None:
+            ended.add_done_callback(lambda _: self._unwatch(name, "", listener))
+
+    def wake(self, name: str, key: str) -> None:
+        """Notifies the watchers of a key, although it has not changed."""
+        if name in self._watchers:
+            self._watchers[name].changed(key)
+
+    def _watch(self, name: str, prefix: str, watcher: Watcher) -> None:
+        watchers = self._watchers.get(name) or Watchers()
+        watchers.add(prefix, watcher)
+        self._watchers[name] = watchers
+
+    def _unwatch(self, name: str, prefix: str, watcher: Watcher) -> None:
+        self._watchers[name].remove(prefix, watcher)
+        if not self._watchers[name]:
+            del self._watchers[name]
+
+    def _all_watchers(self) -> list[Watcher]:
+        return [watcher for watchers in list(self._watchers.values()) for watcher in watchers]
+
+    def begin(self, facts: NodeFacts) -> None:
+        """Starts the clock and the deletion of expired keys, until the node closes."""
+        began = facts.loop.time() - self.clock()
+        self.clock = lambda: facts.loop.time() - began
+        sweeping = sweep(
+            self.over, lambda: facts.led_term > 0, self.end, lambda item: len(item[0]) + len(item[1]), facts.log
+        )
+        run_until(facts.closing, sweeping)
+
+        def on_closing(_: object) -> None:
+            for watcher in self._all_watchers():
+                watcher.node_ended()
+
+        facts.closing.add_done_callback(on_closing)
+
+    # ------------------------------------------------------------------ snapshots
+
+    def snapshot_bytes(self) -> int:
+        """Returns the approximate size of a snapshot: the length of all names, keys and texts."""
+        return self._rows.nbytes
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Returns one line per key. The result can be iterated several times.
+
+        **Cost**: copies each table first, without its texts.
+        """
+        return _Lines({name: in_order(table) for name, table in self._tables.items()})
+
+    def restore(self, pieces: Iterable[bytes]) -> None:
+        """Replaces the tables by those of a snapshot. Raises ValueError and keeps the old tables if it is not one."""
+        self.replacement(self.read(pieces)).complete()
+
+    def read(self, pieces: Iterable[bytes]) -> dispatch.TableSet:
+        """Returns the tables of a snapshot, for `replacement`. Raises ValueError or TypeError for a wrong format."""
+        rows = self._new_rows()
+        begun: list[bytes] = []
+        for piece in pieces:
+            for at in range(0, len(piece), PIECE_BYTES):
+                lines, newline, rest = piece[at : at + PIECE_BYTES].rpartition(b"\n")
+                if newline:
+                    rows.load(b"".join([*begun, lines]), _ROWS.decode, self.clock())
+                    begun = []
+                begun.append(rest)
+        if any(begun):
+            raise ValueError("the snapshot ends in the middle of a line")
+        return rows
+
+    def replacement(self, rows: dispatch.TableSet) -> Replacement:
+        """Returns what puts these tables in the place of the present ones."""
+        return _NewRows(self, rows)
+
+
+class _NewRows(Replacement):
+    """The tables of a snapshot. With `swap`, watchers learn of every key that differs."""
+
+    def __init__(self, tables: Tables, rows: dispatch.TableSet) -> None:
+        self._tables = tables
+        self._rows = rows
+
+    def swap(self) -> None:
+        tables = self._tables
+        old = tables._rows
+        tables._rows = self._rows
+        tables._tables = self._rows.tables
+        self._rows = old
+        for watcher in tables._all_watchers():
+            watcher.all_changed()
+
+    def free(self) -> None:
+        old = [held for table in self._rows.tables.values() for held in (list(table), list(table.values()))]
+        del self._rows
+        while old:
+            clear_in_steps(old.pop())
+
+
+class _Lines:
+    """The snapshot of copied tables. Each iteration writes it again, in pieces."""
+
+    def __init__(self, tables: dict[str, Iterable[tuple[str, Item]]]) -> None:
+        self._tables = tables
+
+    def __iter__(self) -> Iterator[bytes]:
+        return PieceWriter(codec, PIECE_BYTES).joined(self._texts())
+
+    def _texts(self) -> Iterator[bytes]:
+        for name in sorted(self._tables):
+            items = iter(self._tables[name])
+            while lines := dispatch.item_lines(name, items, _NUMBER.codec, _WRITTEN_BYTES):
+                yield lines

@@ -1,0 +1,143 @@
+"""The texts of the values in dicts, sets and queues.
+
+Members don't agree on the types of these values, so each text must say by itself what another program may skip. From
+level 3 on, a record marks its fields that are at their default, and a text with records begins with a space.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cached_property, lru_cache
+from itertools import takewhile
+from typing import Any
+
+from raftfast.typed.values.encoding import MAX_DEPTH, MAX_STORED_DEPTH, Dialect, Form, Unreadable, form_of, parsed
+from raftfast.typed.values.fitting import read_fitted
+from raftfast.typed.values.shapes import Refused
+from raftfast.version import since
+
+from .tables.tables import Item
+
+__all__ = ["SetIndex", "Values", "values_of"]
+
+_MARKED = " "
+
+_INDEX_STEP = 500
+"""Number of values that `SetIndex.read_new_values` reads in one step."""
+
+
+class Values:
+    """Converts the values of one type to text and back. It calls no default factory before the first value."""
+
+    def __init__(self, form: Form) -> None:
+        self.form = form
+        self._has_records = bool(form.builder.records)
+        self._prefix = _MARKED if self._has_records else ""
+        self.may_differ = self._has_records or form.builder.has_unions
+        """Whether another release of the program may have another text for the same value."""
+        self.first_level = max(form.first_level, since.EXACT_VALUES if self._has_records else 0)
+        """The level from which all texts are the newest ones."""
+
+    @cached_property
+    def _marked(self) -> Form:
+        return form_of(self.form.hint, None, Dialect(is_marked=True))
+
+    @cached_property
+    def _key(self) -> Form:
+        return form_of(self.form.hint, None, Dialect(level=1, is_key=True)) if self.form.uses_level else self.form
+
+    @cached_property
+    def _newest(self) -> Form:
+        """The form from `first_level` on. Its texts lack the mark in front."""
+        return self._marked if self._has_records else self.form
+
+    def write(self, value: Any, level: int) -> str:
+        """Returns the text of a value for a cluster at this level. Raises TypeError or ValueError for a wrong one."""
+        if level >= self.first_level and not self._newest.may_lose:
+            try:
+                text: str = self._newest.codec.write(value, MAX_DEPTH)
+                return self._prefix + text
+            except Refused:
+                pass  # the form makes the error
+        if self._has_records and level >= since.EXACT_VALUES:
+            return _MARKED + _checked(self._marked.at(level), value)
+        return _checked(self.form.at(level), value)
+
+    def read(self, text: str) -> Any:
+        """Returns a new value. Raises Unreadable if this program can't read the text."""
+        try:
+            if text[:1] == _MARKED:
+                return self._marked.codec.decode(text[1:], MAX_STORED_DEPTH)
+            return self.form.codec.decode(text, MAX_STORED_DEPTH)
+        except Unreadable:
+            pass  # another release may have written it, or a person
+        shape = (self._marked if text[:1] == _MARKED else self.form).shape
+        try:
+            return read_fitted(shape, parsed(text.removeprefix(_MARKED)), MAX_STORED_DEPTH, takes_enum_values=True)
+        except Unreadable as error:
+            raise Unreadable(f"the stored value {error}") from None
+
+    def key(self, value: Any) -> str:
+        """Returns the key under which a set stores a value. It is the same at all levels."""
+        try:
+            return self._key.write(value)
+        except ValueError:  # perhaps only a later level can store it
+            return self.form.write(value)
+
+
+def _checked(form: Form, value: Any) -> str:
+    text = form.write(value)
+    form.check(value)
+    return text
+
+
+def values_of(hint: Any) -> Values:
+    """Returns the conversion for a type hint. Raises TypeError if the type is not supported."""
+    return _values_of(form_of(hint))
+
+
+@lru_cache(maxsize=1024)
+def _values_of(form: Form) -> Values:
+    return Values(form)
+
+
+class SetIndex:
+    """Finds the values of a set that a program with other fields or unions has stored, and so under other keys."""
+
+    def __init__(self, values: Values) -> None:
+        self._values = values
+        self._others: dict[str, set[str]] = {}
+        """The stored keys by the key that their values have here, if the two differ."""
+        self._table_id = 0
+        self._rev = 0
+        """The revision up to which the table has been read. A set has its items in the order of their revisions."""
+
+    def read_new_values(self, table: dict[str, Item]) -> Iterator[None]:
+        """Reads the values that are new in the table, and yields now and then."""
+        if id(table) != self._table_id:  # it has been restored, or was empty
+            self._others = {}
+            self._table_id = id(table)
+            self._rev = 0
+        for at, (key, item) in enumerate(reversed(self._newest(table)), 1):
+            try:
+                own = self._values.key(self._values.read(item.text or key))
+            except (TypeError, ValueError):
+                own = key  # no value of this program equals it
+            if own != key:
+                self._others[own] = {key, *self._others.get(own, ())}
+            self._rev = max(self._rev, item.rev)
+            if at % _INDEX_STEP == 0:
+                yield
+
+    def _newest(self, table: dict[str, Item]) -> list[tuple[str, Item]]:
+        while True:
+            try:
+                return list(takewhile(lambda pair: pair[1].rev > self._rev, reversed(table.items())))
+            except RuntimeError:  # the node's thread has changed the table meanwhile
+                table = table.copy()
+
+    def others(self, key: str, table: dict[str, Item]) -> list[str]:
+        """Returns the other keys under which the table has the value with this key."""
+        for _ in self.read_new_values(table):
+            pass
+        return sorted(other for other in self._others.get(key, ()) if other in table)

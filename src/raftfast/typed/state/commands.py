@@ -1,0 +1,194 @@
+"""How the commands of a `State` are written and read, derived from the type hints of their methods."""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Callable
+from typing import Any, NamedTuple, get_type_hints
+
+from raftfast.errors import InvariantViolation
+from raftfast.typed.values import codec
+from raftfast.typed.values.encoding import (
+    MAX_DEPTH,
+    MAX_STORED_DEPTH,
+    Dialect,
+    Form,
+    Lacking,
+    Malformed,
+    Tree,
+    Unreadable,
+    Unwritten,
+    form_of,
+    packed,
+    parsed,
+)
+from raftfast.typed.values.shapes import TupleShape
+from raftfast.version import since
+
+from . import dispatch
+from .own_errors import Raised
+from .program import Program, by_position
+
+__all__ = ["OTHER_VERSION", "CommandSpec", "Method", "form_in"]
+
+OTHER_VERSION = "another version of the program wrote it to the log"
+
+
+class Method(NamedTuple):
+    """The function of a command, and its earlier ones by the version that replaced them."""
+
+    function: Callable[..., Any]
+    earlier: dict[int, Callable[..., Any]]
+
+    def of(self, version: int) -> Callable[..., Any]:
+        """Returns the function for a cluster that has agreed on this version of the class."""
+        later = [number for number in self.earlier if number > version]
+        return self.earlier[min(later)] if later else self.function
+
+
+class CommandSpec(dispatch.Spec):
+    """A command's method, with the forms of its arguments and its return value."""
+
+    def __init__(
+        self,
+        owner: str,
+        verb: str,
+        function: Callable[..., Any],
+        agreed: Program | None = None,
+        unwritten: Unwritten = Unwritten.UNKNOWN,
+    ) -> None:
+        """Raises TypeError for an argument or return value without a type hint, or with an unsupported one.
+
+        `agreed` is the program that the cluster has agreed on, or None if this is the only one.
+        """
+        self.verb = verb
+        self.called = f"{owner}.{verb}"
+        self.signature = inspect.signature(function)
+        hints = get_type_hints(function)
+        names = list(self.signature.parameters)[1:]
+        self._known = {} if agreed is None else by_position(verb, dict.fromkeys(names), agreed.commands.get(verb, {}))
+        self._checks_types = agreed is not None and agreed.is_first
+        """Whether the log may have commands of a program with other types, because nobody has compared them."""
+        self.forms: dict[str, Form] = {}
+        for name in names:
+            if self.signature.parameters[name].kind is not inspect.Parameter.POSITIONAL_OR_KEYWORD:
+                raise TypeError(f"{self.called}: {name} must be a plain argument")
+            known = self._known.get(name, [None])[0]
+            self.forms[name] = form_in(hints, name, f"{self.called}: {name}", known, unwritten)
+        self.result = form_in(hints, "return", f"{self.called}: its return value")
+        self.hints = [hints[name] for name in names]
+        super().__init__(
+            function,
+            packed(f"{verb} "),
+            len(names),
+            codec.Codec(TupleShape([form.shape for form in self.forms.values()])),
+            self.result.codec,
+            max(form.first_level for form in (*self.forms.values(), self.result)),
+            (MAX_DEPTH, MAX_STORED_DEPTH),
+        )
+        if any(form.may_lose for form in self.forms.values()):
+            self.encode = self._encode_checked  # type: ignore[method-assign]  # the others keep the compiled method
+
+    def _encode_checked(self, args: tuple[Any, ...], kwargs: dict[str, Any], level: int | None = None) -> bytes:
+        values = self.bound(args, kwargs) if kwargs or len(args) != self.count else args
+        command = super().encode(values, {}, level)
+        self._check(values)
+        return command
+
+    def _check(self, values: tuple[Any, ...]) -> None:
+        for (name, form), value in zip(self.forms.items(), values, strict=True):
+            if form.may_lose:
+                form.check(value, f"{self.verb}(): {name}")
+
+    def tree(self, level: int = since.LATEST_VALUES) -> dict[str, list[Any]]:
+        """Returns the types and defaults of the arguments, as in a `Program`."""
+        return {
+            name: [form.at(level).tree, *_default_of(self.signature.parameters[name], form.at(level))]
+            for name, form in self.forms.items()
+        }
+
+    def _encode_each(self, values: tuple[Any, ...], level: int) -> bytes:
+        return self._joined(self._texts(values, level))
+
+    def _texts(self, values: tuple[Any, ...], level: int) -> list[str]:
+        named = zip(self.forms.items(), values, strict=True)
+        return [form.at(level).write(value, f"{self.verb}(): {name}") for (name, form), value in named]
+
+    def _joined(self, texts: list[str]) -> bytes:
+        return self._prefix + packed(f"[{','.join(texts)}]")
+
+    def bound(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
+        """Returns the values of all arguments. Raises TypeError if one is missing or unknown."""
+        bound = self.signature.bind(None, *args, **kwargs)
+        bound.apply_defaults()  # now: the version that applies it may have other defaults
+        return tuple(bound.arguments.values())[1:]
+
+    def encode_for_others(self, args: tuple[Any, ...], kwargs: dict[str, Any], level: int) -> bytes:
+        """Returns the command without the arguments that the agreed program lacks.
+
+        Raises Lacking if one of them is not at its default.
+        """
+        values = self.bound(args, kwargs)
+        texts = self._texts(values, level)
+        self._check(values)
+        for name in list(self.forms)[len(self._known) :][::-1]:
+            if [json.loads(texts.pop())] != _default_of(self.signature.parameters[name], self.forms[name].at(level)):
+                raise Lacking(f"the argument {name} of {self.verb}")
+        return self._joined(texts)
+
+    def _encode_result(self, result: Any, level: int) -> bytes:
+        if isinstance(result, Raised):
+            return result.answer(level)
+        return packed(self.result.at(level).write(result, f"the result of {self.verb}()"))
+
+    def _read_each(self, text: bytes, level: int) -> list[Any]:
+        stored = parsed(text)
+        try:
+            if len(stored) != self.count:
+                stored = self._completed(stored)
+            return [form.at(level).read(each) for form, each in zip(self.forms.values(), stored, strict=True)]
+        except Unreadable as error:
+            if isinstance(error, Malformed) and not self._checks_types:
+                raise  # no program has written this, so it fails alike on all members
+            raise InvariantViolation(f"{self.verb}: {error}: {OTHER_VERSION}") from None
+
+    def _completed(self, stored: list[Any]) -> list[Any]:
+        """Returns all arguments of this version as parsed JSON, for a command that another version wrote.
+
+        One that was left out gets the agreed default. One that this version lacks must be at that default.
+        """
+        names = list(self._known)
+        for at in range(self.count, len(stored)):
+            name = names[at] if at < len(names) else f"argument {at + 1}"
+            if self._known.get(name, [])[1:] != [stored[at]]:
+                raise Unreadable(f"has {self.verb}.{name}, which this version of the program lacks")
+        values = stored[: self.count]
+        for name in list(self.forms)[len(stored) :]:
+            default = self._known.get(name, [])[1:] or _default_of(self.signature.parameters[name], self.forms[name])
+            if not default:
+                raise Unreadable(f"lacks {self.verb}.{name}")
+            values += default
+        return values
+
+
+def _default_of(parameter: inspect.Parameter, form: Form) -> list[Any]:
+    """Returns a list with the default of an argument as parsed JSON. The list is empty if there is none."""
+    if parameter.default is parameter.empty:
+        return []
+    try:
+        return [json.loads(form.write(parameter.default))]
+    except (Lacking, TypeError, ValueError):
+        return []  # a call that leaves it out is refused, so it is never written
+
+
+def form_in(
+    hints: dict[str, Any], name: str, what: str, known: Tree = None, unwritten: Unwritten = Unwritten.UNKNOWN
+) -> Form:
+    """Returns the form of an annotated name. Raises TypeError, which begins with `what`, if there is none."""
+    if name not in hints:
+        raise TypeError(f"{what} needs a type hint")
+    try:
+        return form_of(hints[name], known, Dialect(unwritten))
+    except TypeError as error:
+        raise TypeError(f"{what}: {error}") from None

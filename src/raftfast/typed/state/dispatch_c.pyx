@@ -1,0 +1,437 @@
+# cython: language_level=3, binding=True, boundscheck=False, wraparound=False, cdivision=True, auto_pickle=False
+# cython: embedsignature=True, embedsignature.format=clinic, annotation_typing=False
+"""Dispatches typed commands to their methods, and changes tables. The compiled twin of `dispatch_py`.
+
+`Dispatcher`, `Executor` and `Spec` handle the usual command. They are base classes of others in `typed/`, whose methods
+handle what is rare, and make all errors.
+"""
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.pythread cimport PyThread_get_thread_ident
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.string cimport memchr, memcmp, strlen
+from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
+
+from raftfast.typed.values.shapes import Refused, Unreadable
+from .dispatch_py import OWN, STEP, TABLES, TIMERS
+
+__all__ = [
+    "OWN",
+    "STEP",
+    "TABLES",
+    "TIMERS",
+    "Dispatcher",
+    "Executor",
+    "Item",
+    "Spec",
+    "TableSet",
+    "item_lines",
+    "rev_sum",
+    "set_command",
+]
+
+cdef bytes _OWN = OWN
+cdef bytes _TABLES = TABLES
+cdef str _TIMERS = TIMERS
+cdef object _STEP = STEP
+
+include "../values/include/json_read.pxi"
+
+
+cdef inline double monotonic() noexcept:
+    cdef timespec now
+    clock_gettime(CLOCK_MONOTONIC, &now)
+    return now.tv_sec + now.tv_nsec * 1e-9
+
+
+cdef inline bint starts_with(bytes data, bytes prefix) noexcept:
+    cdef Py_ssize_t size = PyBytes_GET_SIZE(prefix)
+    return PyBytes_GET_SIZE(data) >= size and memcmp(PyBytes_AS_STRING(data), PyBytes_AS_STRING(prefix), size) == 0
+
+
+cdef class Spec:
+    """Writes the commands of one method, and applies them."""
+
+    cdef readonly object function
+    cdef readonly Py_ssize_t count
+    cdef readonly long first_level
+    cdef readonly bytes _prefix
+    cdef object _encode_arguments
+    cdef object _decode_arguments
+    cdef object _encode_answer
+    cdef object _arguments_depth
+    cdef object _write_depth
+    cdef object _read_depth
+
+    def __init__(self, function, bytes prefix not None, Py_ssize_t count, arguments, result, long first_level, depths):
+        """`arguments` is the `Codec` of a tuple of `count` arguments, and `result` that of the return value.
+
+        They serve from `first_level` on. `depths` has their limits for writing and for reading.
+        """
+        self.function = function
+        self.count = count
+        self.first_level = first_level
+        self._prefix = prefix
+        self._encode_arguments = arguments.encode
+        self._decode_arguments = arguments.decode
+        self._encode_answer = result.encode
+        self._write_depth, self._read_depth = depths
+        self._arguments_depth = self._write_depth + 1
+
+    def encode(self, args, kwargs, level=None):
+        """Returns the command with these arguments, by default for the newest level.
+
+        Raises TypeError or ValueError for a wrong argument.
+        """
+        if kwargs or len(args) != self.count:
+            args = self.bound(args, kwargs)
+        if level is None or <long>level >= self.first_level:
+            try:
+                return self._prefix + self._encode_arguments(args, self._arguments_depth)
+            except Refused:
+                pass  # the error needs the name of the argument
+        return self._encode_each(args, self.first_level if level is None else level)
+
+    def run(self, state, bytes text not None, long level):
+        """Applies the command with these arguments. Returns its result as JSON, or None if the result is None."""
+        return run_spec(self, state, text, level)
+
+    def bound(self, args, kwargs):
+        """Returns the values of all arguments. Raises TypeError if one is missing or unknown."""
+        raise NotImplementedError
+
+
+cdef object run_spec(Spec spec, object state, bytes text, long level):
+    cdef tuple values = None
+    cdef bytes answer = None
+    if level >= spec.first_level:
+        try:
+            values = spec._decode_arguments(text, spec._read_depth)
+        except Unreadable:
+            pass  # another version may have written more or fewer arguments
+    if values is None:
+        values = tuple(spec._read_each(text, level))
+    if len(values) == 1:
+        result = spec.function(state, values[0])
+    elif len(values) == 2:
+        result = spec.function(state, values[0], values[1])
+    else:
+        result = spec.function(*((state,) + values))
+    if level >= spec.first_level:
+        try:
+            answer = spec._encode_answer(result, spec._write_depth)
+        except Refused:
+            pass  # the error needs the name of the command
+    if answer is None:
+        answer = spec._encode_result(result, level)
+    return None if answer == b"null" else answer
+
+
+cdef class Executor:
+    """Applies the commands of one state."""
+
+    cdef readonly object state
+    cdef readonly object forms
+    cdef public object level
+    cdef public object index
+    cdef public unsigned long applying
+    cdef long _last_level
+
+    def __init__(self, state, forms, level, long last_level):
+        """`forms.commands` has the present `Spec` of each command, by its name.
+
+        Each command raises `forms.level` to the cluster's level, up to `last_level`.
+        """
+        self.state = state
+        self.forms = forms
+        self._last_level = last_level
+        self.level = level
+        self.index = 0
+
+    def apply(self, index, bytes command not None):
+        """Applies a command and returns its result as JSON. Raises what the command raises."""
+        return execute(self, index, command, 0, False)
+
+
+cdef object execute(Executor executor, object index, bytes command, Py_ssize_t start, bint is_of_tables):
+    """Applies the command that begins at `start`, which is at most its length."""
+    cdef long level = executor.forms.level
+    if level < executor._last_level:
+        level = min(<long>executor.level(), executor._last_level)
+        executor.forms.level = level
+    executor.index = index
+    executor.applying = <unsigned long>PyThread_get_thread_ident()
+    try:
+        answer = run_usual(executor.state, index, command) if is_of_tables else None
+        return run_method(executor, command, start, level) if answer is None else answer
+    finally:
+        executor.applying = 0
+
+
+cdef object run_method(Executor executor, bytes command, Py_ssize_t start, long level):
+    cdef const char* begin = PyBytes_AS_STRING(command) + start
+    cdef const char* end = PyBytes_AS_STRING(command) + PyBytes_GET_SIZE(command)
+    cdef const char* blank = <const char*>memchr(begin, 32, end - begin)
+    cdef bytes verb = PyBytes_FromStringAndSize(begin, (end if blank == NULL else blank) - begin)
+    cdef bytes text = b"" if blank == NULL else PyBytes_FromStringAndSize(blank + 1, end - blank - 1)
+    cdef Spec spec = (<dict?>executor.forms.commands).get(verb)
+    if spec is None:
+        raise executor._unknown(verb)
+    return run_spec(spec, executor.state, text, level)
+
+
+cdef class Dispatcher:
+    """Passes each command to the `Executor` that its prefix names."""
+
+    cdef public Executor _own_executor
+    cdef Executor _tables_executor
+    cdef readonly object _skipped
+    cdef double _longest
+
+    def __init__(self, Executor own, Executor tables not None, skipped, double longest):
+        """`_apply_other` gets the commands without an executor, and those whose index is in `skipped`.
+
+        `_on_slow` gets those that take more than `longest` seconds.
+        """
+        self._own_executor = own
+        self._tables_executor = tables
+        self._skipped = skipped
+        self._longest = longest
+
+    def apply(self, index, bytes command not None):
+        """Applies a command to the state it belongs to."""
+        cdef double began = monotonic()
+        cdef double seconds
+        try:
+            if index not in self._skipped:  # raises if `__init__` has not run
+                if starts_with(command, _OWN) and self._own_executor is not None:
+                    return execute(self._own_executor, index, command, PyBytes_GET_SIZE(_OWN), False)
+                if starts_with(command, _TABLES):
+                    return execute(self._tables_executor, index, command, PyBytes_GET_SIZE(_TABLES), True)
+            return self._apply_other(index, command)
+        except (MemoryError, RecursionError, OSError, ImportError):
+            self._on_fatal(index)
+            raise
+        finally:
+            seconds = monotonic() - began
+            if seconds > self._longest:
+                self._on_slow(command, seconds)
+
+
+@cython.final
+@cython.no_gc  # it refers only to a string and a number
+cdef class Item:
+    """A value as text, with its revision: the number of the command that wrote it. It never changes.
+
+    A `ttl` of 0 means no expiry. `end` is when the item expires by this member's clock, and is no part of snapshots.
+    The garbage collector does not visit compiled items.
+    """
+
+    cdef readonly int64_t rev
+    cdef readonly str text
+    cdef readonly object ttl
+    cdef readonly double end
+
+    def __init__(self, int64_t rev, str text not None, ttl=0.0, double end=0.0):
+        self.rev = rev
+        self.text = text
+        self.ttl = ttl
+        self.end = end
+
+
+cdef object NO_TTL = 0.0
+
+
+cdef inline Item new_item(int64_t rev, str text, object ttl, double end):
+    cdef Item item = Item.__new__(Item)
+    item.rev = rev
+    item.text = text
+    item.ttl = ttl if ttl or type(ttl) is not float else NO_TTL  # saves a float for each item
+    item.end = end
+    return item
+
+
+@cython.final
+cdef class TableSet:
+    """Tables by name, each with items by key. A table exists while it has a key: there may be one for each user."""
+
+    cdef readonly dict tables
+    cdef readonly object lifetimes
+    cdef readonly Py_ssize_t nbytes
+    cdef readonly Py_ssize_t queues
+    cdef readonly int64_t newest_waiting
+    cdef dict _watchers
+    cdef object _queue_type
+    cdef str _queue_prefix
+    cdef str _lock_prefix
+    cdef object _on_lock_passed
+    cdef dict _steps
+
+    def __init__(
+        self, lifetimes, dict watchers not None, queue_type, str queue_prefix not None, str lock_prefix not None,
+        on_lock_passed=bool,
+    ):
+        """`lifetimes.steps` gets the keys that expire. The `watchers` of a table learn which of its keys change.
+
+        A table whose name begins with `queue_prefix` is a queue, and has the class `queue_type`. One whose name begins
+        with `lock_prefix` is a lock. `on_lock_passed` is called if a key leaves a lock whose holder is then in another
+        process. The keys of one process begin with the same 16 characters.
+        """
+        self.tables = {}
+        self.lifetimes = lifetimes
+        self._steps = lifetimes.steps
+        self._watchers = watchers
+        self._queue_type = queue_type
+        self._queue_prefix = queue_prefix
+        self._lock_prefix = lock_prefix
+        self._on_lock_passed = on_lock_passed
+
+    def place(self, str name not None, str key not None, Item item not None):
+        """Sets an item and starts its time to live. Watchers are not notified."""
+        self._place(name, key, item)
+
+    cdef int _place(self, str name, str key, Item item) except -1:
+        cdef Item before
+        table = self.tables.get(name)
+        if table is None:
+            table = self._queue_type() if name.startswith(self._queue_prefix) else {}
+            self.tables[name] = table
+            self.queues += type(table) is not dict
+        before = (<dict>table).get(key) if type(table) is dict else table.get(key)
+        table[key] = item
+        self.nbytes += len(item.text) + (len(name) + len(key) if before is None else -len(before.text))
+        if before is None or not (before.ttl and item.ttl and before.end == item.end):
+            if before is not None and before.ttl:
+                self._end_lifetime(name, key, before.end)
+            if item.ttl:
+                self._begin_lifetime(name, key, item.end)
+        if (item.ttl or type(table) is not dict) and item.rev > self.newest_waiting:
+            self.newest_waiting = item.rev
+        return 0
+
+    def put(self, str name not None, str key not None, Item item not None):
+        """Does `place`, and notifies the watchers."""
+        self._put(name, key, item)
+
+    cdef int _put(self, str name, str key, Item item) except -1:
+        self._place(name, key, item)
+        return self._notify(name, key)
+
+    cdef Item _get(self, str name, str key):
+        table = self.tables.get(name)
+        return None if table is None else (<dict>table).get(key) if type(table) is dict else table.get(key)
+
+    def drop(self, str name not None, str key not None):
+        """Deletes a key, and notifies the watchers. Raises KeyError if it is missing."""
+        self._drop(name, key)
+
+    cdef int _drop(self, str name, str key) except -1:
+        table = self.tables[name]
+        cdef Item item = (<dict>table).pop(key) if type(table) is dict else table.remove(key)
+        if item is None:
+            raise TypeError("a table must hold items")
+        self.nbytes -= len(name) + len(key) + len(item.text)
+        if item.ttl:
+            self._end_lifetime(name, key, item.end)
+        if not table:
+            del self.tables[name]
+            self.queues -= type(table) is not dict
+        elif name.startswith(self._lock_prefix):
+            holder = next(iter(table))
+            self._notify(name, holder)
+            if holder[:16] != key[:16]:
+                self._on_lock_passed()
+        return self._notify(name, key)
+
+    def discard(self, str name not None, str key not None):
+        """Deletes a key if it exists, and notifies the watchers. Returns whether it existed."""
+        return self._discard(name, key)
+
+    cdef bint _discard(self, str name, str key) except -1:
+        if self._get(name, key) is None:
+            return False
+        self._drop(name, key)
+        return True
+
+    def move(self, str source not None, str target not None, keys, int64_t rev):
+        """Moves keys to the end of another table, with the revision `rev` and no time to live."""
+        cdef str key
+        for key in keys:
+            text = (<Item?>self.tables[source][key]).text
+            self._drop(source, key)
+            self._put(target, key, new_item(rev, text, NO_TTL, 0.0))
+
+    def write(self, str name not None, dict changes not None, rev, ttl, double end):
+        """Sets texts, and deletes the keys whose text is None. Returns `rev`, or 0 if nothing has changed."""
+        cdef str key, text
+        result = 0
+        for key, text in changes.items():
+            if text is not None:
+                self._put(name, key, new_item(rev, text, ttl, end))
+                result = rev
+            elif self._discard(name, key):
+                result = rev
+        return result
+
+    def load(self, bytes lines not None, decode, double now):
+        """Places the rows of lines of a snapshot, without the last LF. Their times to live start at `now`.
+
+        `decode` reads a JSON array of rows, and raises the errors.
+        """
+        cdef str name, key, text
+        if not load_usual(self, lines, now):  # placing its rows again changes nothing
+            for name, key, rev, text, ttl in decode(b"[" + lines.replace(b"\n", b",") + b"]"):
+                self._place(name, key, new_item(rev, text, ttl, now + ttl if ttl else 0.0))
+
+    cdef int _begin_lifetime(self, str name, str key, end) except -1:
+        step = end // _STEP
+        cdef dict keys = self._steps.get(step)
+        if keys is None:
+            keys = self._steps[step] = {}
+        keys[name, key] = None
+        return 0
+
+    cdef int _end_lifetime(self, str name, str key, end) except -1:
+        step = end // _STEP
+        cdef dict keys = self._steps[step]
+        del keys[name, key]
+        if not keys:
+            del self._steps[step]
+        return 0
+
+    cdef int _notify(self, str name, str key) except -1:
+        watchers = self._watchers.get(name)
+        if watchers is not None:
+            watchers.changed(key)
+        return 0
+
+
+include "include/json_lines.pxi"
+include "include/usual_commands.pxi"
+
+
+def rev_sum(items):
+    """Returns the sum of the revisions of items, modulo 2 to the power of 64."""
+    cdef uint64_t total = 0
+    for item in items:
+        total += <uint64_t>(<Item?>item).rev
+    return total
+
+
+def set_command(str name not None, str key not None, str text not None):
+    """Returns the command `write` that sets one text, without a condition and a time to live."""
+    cdef char short_text[4096]
+    cdef size_t most = 32 + MAX_CHAR_BYTES * (len(name) + len(key) + len(text))
+    cdef char* begin = &short_text[0] if most <= sizeof(short_text) else <char*>PyMem_Malloc(most)
+    if begin == NULL:
+        raise MemoryError
+    cdef char* out = put_chars(put(begin, 'write ["', 8), chars_of(name))
+    out = put_chars(put(out, '",{},{"', 7), chars_of(key))
+    out = put_chars(put(out, '":"', 3), chars_of(text))
+    out = put(out, '"},0.0]', 7)
+    try:
+        return PyBytes_FromStringAndSize(begin, out - begin)
+    finally:
+        if begin != short_text:
+            PyMem_Free(begin)

@@ -1,0 +1,353 @@
+"""Dispatches typed commands to their methods, and changes tables. The pure twin of `dispatch_c`.
+
+`Dispatcher`, `Executor` and `Spec` handle the usual command. They are base classes of others in `typed/`, whose methods
+handle what is rare, and make all errors.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable
+from json.encoder import encode_basestring as _quoted
+from threading import get_ident
+from time import perf_counter
+from typing import Any, final
+
+from raftfast.typed.values.shapes import Refused, Unreadable
+
+__all__ = [
+    "OWN",
+    "STEP",
+    "TABLES",
+    "TIMERS",
+    "Dispatcher",
+    "Executor",
+    "Item",
+    "Spec",
+    "TableSet",
+    "item_lines",
+    "rev_sum",
+    "set_command",
+]
+
+OWN = b"state "
+TABLES = b"tables "
+"""The prefixes of commands: those of the user's own state, and those of the ready-made types."""
+
+TIMERS = "timers:"
+"""The prefix of the table that has the times to live of the numbers in another table. See `Tables.increase`."""
+
+STEP = 0.1
+"""Seconds per step: keys that expire within one step are kept together."""
+
+_ROW_BYTES = 32
+"""What a line of a snapshot is assumed to take besides its strings."""
+
+
+class Spec:
+    """Writes the commands of one method, and applies them."""
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        prefix: bytes,
+        count: int,
+        arguments: Any,
+        result: Any,
+        first_level: int,
+        depths: tuple[int, int],
+    ) -> None:
+        """`arguments` is the `Codec` of a tuple of `count` arguments, and `result` that of the return value.
+
+        They serve from `first_level` on. `depths` has their limits for writing and for reading.
+        """
+        self.function = function
+        self.count = count
+        self.first_level = first_level
+        self._prefix = prefix
+        self._arguments = arguments
+        self._result = result
+        self._write_depth, self._read_depth = depths
+
+    def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any], level: int | None = None) -> bytes:
+        """Returns the command with these arguments, by default for the newest level.
+
+        Raises TypeError or ValueError for a wrong argument.
+        """
+        if kwargs or len(args) != self.count:
+            args = self.bound(args, kwargs)
+        if level is None or level >= self.first_level:
+            try:
+                text: bytes = self._arguments.encode(args, self._write_depth + 1)
+                return self._prefix + text
+            except Refused:
+                pass  # the error needs the name of the argument
+        return self._encode_each(args, self.first_level if level is None else level)
+
+    def run(self, state: object, text: bytes, level: int) -> bytes | None:
+        """Applies the command with these arguments. Returns its result as JSON, or None if the result is None."""
+        values = None
+        if level >= self.first_level:
+            try:  # noqa: SIM105  # `suppress` takes as long as the decoding
+                values = self._arguments.decode(text, self._read_depth)
+            except Unreadable:
+                pass  # another version may have written more or fewer arguments
+        if values is None:
+            values = self._read_each(text, level)
+        result = self.function(state, *values)
+        answer = None
+        if level >= self.first_level:
+            try:  # noqa: SIM105
+                answer = self._result.encode(result, self._write_depth)
+            except Refused:
+                pass  # the error needs the name of the command
+        if answer is None:
+            answer = self._encode_result(result, level)
+        return None if answer == b"null" else answer
+
+    def bound(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
+        """Returns the values of all arguments. Raises TypeError if one is missing or unknown."""
+        raise NotImplementedError
+
+    def _encode_each(self, values: tuple[Any, ...], level: int) -> bytes:
+        raise NotImplementedError
+
+    def _read_each(self, text: bytes, level: int) -> list[Any]:
+        raise NotImplementedError
+
+    def _encode_result(self, result: Any, level: int) -> bytes:
+        raise NotImplementedError
+
+
+class Executor:
+    """Applies the commands of one state."""
+
+    def __init__(self, state: Any, forms: Any, level: Callable[[], int], last_level: int) -> None:
+        """`forms.commands` has the present `Spec` of each command, by its name.
+
+        Each command raises `forms.level` to the cluster's level, up to `last_level`.
+        """
+        self.state = state
+        self.forms = forms
+        self._last_level = last_level
+        self.level = level
+        """Returns the level that the cluster has agreed on."""
+        self.index = 0
+        """Number of the last command."""
+        self.applying = 0
+        """Id of the thread that is applying a command; 0 if none is."""
+
+    def apply(self, index: int, command: bytes) -> bytes | None:
+        """Applies a command and returns its result as JSON. Raises what the command raises."""
+        if self.forms.level < self._last_level:
+            self.forms.level = min(self.level(), self._last_level)
+        self.index = index
+        self.applying = get_ident()
+        try:
+            verb, _, text = command.partition(b" ")
+            spec: Spec | None = self.forms.commands.get(verb)
+            if spec is None:
+                raise self._unknown(verb)
+            return spec.run(self.state, text, self.forms.level)
+        finally:
+            self.applying = 0
+
+    def _unknown(self, verb: bytes) -> Exception:
+        raise NotImplementedError
+
+
+class Dispatcher:
+    """Passes each command to the `Executor` that its prefix names."""
+
+    def __init__(self, own: Executor | None, tables: Executor, skipped: Container[int], longest: float) -> None:
+        """`_apply_other` gets the commands without an executor, and those whose index is in `skipped`.
+
+        `_on_slow` gets those that take more than `longest` seconds.
+        """
+        self._own_executor = own
+        self._tables_executor = tables
+        self._skipped = skipped
+        self._longest = longest
+
+    def apply(self, index: int, command: bytes) -> bytes | None:
+        """Applies a command to the state it belongs to."""
+        began = perf_counter()
+        try:
+            if index not in self._skipped:
+                if command.startswith(OWN) and self._own_executor is not None:
+                    return self._own_executor.apply(index, command[len(OWN) :])
+                if command.startswith(TABLES):
+                    return self._tables_executor.apply(index, command[len(TABLES) :])
+            return self._apply_other(index, command)
+        except (MemoryError, RecursionError, OSError, ImportError):
+            self._on_fatal(index)
+            raise
+        finally:
+            seconds = perf_counter() - began
+            if seconds > self._longest:
+                self._on_slow(command, seconds)
+
+    def _apply_other(self, index: int, command: bytes) -> bytes | None:
+        raise NotImplementedError
+
+    def _on_fatal(self, index: int) -> None:
+        raise NotImplementedError
+
+    def _on_slow(self, command: bytes, seconds: float) -> None:
+        raise NotImplementedError
+
+
+@final
+class Item:
+    """A value as text, with its revision: the number of the command that wrote it. It never changes.
+
+    A `ttl` of 0 means no expiry. `end` is when the item expires by this member's clock, and is no part of snapshots.
+    The garbage collector does not visit compiled items.
+    """
+
+    __slots__ = ("end", "rev", "text", "ttl")
+
+    def __init__(self, rev: int, text: str, ttl: float = 0.0, end: float = 0.0) -> None:
+        self.rev = rev
+        self.text = text
+        self.ttl = ttl
+        self.end = end
+
+
+@final
+class TableSet:
+    """Tables by name, each with items by key. A table exists while it has a key: there may be one for each user."""
+
+    def __init__(
+        self,
+        lifetimes: Any,
+        watchers: dict[str, Any],
+        queue_type: type,
+        queue_prefix: str,
+        lock_prefix: str,
+        on_lock_passed: Callable[[], object] = bool,
+    ) -> None:
+        """`lifetimes.steps` gets the keys that expire. The `watchers` of a table learn which of its keys change.
+
+        A table whose name begins with `queue_prefix` is a queue, and has the class `queue_type`. One whose name begins
+        with `lock_prefix` is a lock. `on_lock_passed` is called if a key leaves a lock whose holder is then in another
+        process. The keys of one process begin with the same 16 characters.
+        """
+        self.tables: dict[str, dict[str, Item]] = {}
+        self.lifetimes = lifetimes
+        self.nbytes = 0
+        """The length of all names, keys and texts."""
+        self.queues = 0
+        """Number of tables that are queues."""
+        self.newest_waiting = 0
+        """No item that has a time to live or is in a queue has a greater revision."""
+        self._steps: dict[float, dict[tuple[str, str], None]] = lifetimes.steps
+        self._watchers = watchers
+        self._queue_type = queue_type
+        self._queue_prefix = queue_prefix
+        self._lock_prefix = lock_prefix
+        self._on_lock_passed = on_lock_passed
+
+    def place(self, name: str, key: str, item: Item) -> None:
+        """Sets an item and starts its time to live. Watchers are not notified."""
+        table = self.tables.get(name)
+        if table is None:
+            table = self.tables[name] = self._queue_type() if name.startswith(self._queue_prefix) else {}
+            self.queues += type(table) is not dict
+        before = table.get(key)
+        table[key] = item
+        self.nbytes += len(item.text) + (len(name) + len(key) if before is None else -len(before.text))
+        if before is None or not (before.ttl and item.ttl and before.end == item.end):
+            if before is not None and before.ttl:
+                self._end_lifetime(name, key, before.end)
+            if item.ttl:
+                self._steps.setdefault(item.end // STEP, {})[name, key] = None
+        if (item.ttl or type(table) is not dict) and item.rev > self.newest_waiting:
+            self.newest_waiting = item.rev
+
+    def put(self, name: str, key: str, item: Item) -> None:
+        """Does `place`, and notifies the watchers."""
+        self.place(name, key, item)
+        self._notify(name, key)
+
+    def drop(self, name: str, key: str) -> None:
+        """Deletes a key, and notifies the watchers. Raises KeyError if it is missing."""
+        table: Any = self.tables[name]
+        item = table.pop(key) if type(table) is dict else table.remove(key)
+        self.nbytes -= len(name) + len(key) + len(item.text)
+        if item.ttl:
+            self._end_lifetime(name, key, item.end)
+        if not table:
+            del self.tables[name]
+            self.queues -= type(table) is not dict
+        elif name.startswith(self._lock_prefix):
+            holder = next(iter(table))
+            self._notify(name, holder)
+            if holder[:16] != key[:16]:
+                self._on_lock_passed()
+        self._notify(name, key)
+
+    def discard(self, name: str, key: str) -> bool:
+        """Deletes a key if it exists, and notifies the watchers. Returns whether it existed."""
+        if key not in self.tables.get(name, ()):
+            return False
+        self.drop(name, key)
+        return True
+
+    def move(self, source: str, target: str, keys: Iterable[str], rev: int) -> None:
+        """Moves keys to the end of another table, with the revision `rev` and no time to live."""
+        for key in keys:
+            text = self.tables[source][key].text
+            self.drop(source, key)
+            self.put(target, key, Item(rev, text))
+
+    def write(self, name: str, changes: dict[str, str | None], rev: int, ttl: float, end: float) -> int:
+        """Sets texts, and deletes the keys whose text is None. Returns `rev`, or 0 if nothing has changed."""
+        result = 0
+        for key, text in changes.items():
+            if text is not None:
+                self.put(name, key, Item(rev, text, ttl, end))
+                result = rev
+            elif self.discard(name, key):
+                result = rev
+        return result
+
+    def load(self, lines: bytes, decode: Callable[[bytes], Any], now: float) -> None:
+        """Places the rows of lines of a snapshot, without the last LF. Their times to live start at `now`.
+
+        `decode` reads a JSON array of rows, and raises the errors.
+        """
+        for name, key, rev, text, ttl in decode(b"[%b]" % lines.replace(b"\n", b",")):
+            self.place(name, key, Item(rev, text, ttl, now + ttl if ttl else 0.0))
+
+    def _end_lifetime(self, name: str, key: str, end: float) -> None:
+        keys = self._steps[end // STEP]
+        del keys[name, key]
+        if not keys:
+            del self._steps[end // STEP]
+
+    def _notify(self, name: str, key: str) -> None:
+        if name in self._watchers:
+            self._watchers[name].changed(key)
+
+
+def item_lines(name: str, items: Iterable[tuple[str, Item]], seconds: Any, size: int) -> bytes:
+    """Returns lines of a table in a snapshot: about `size` characters. The `Codec` `seconds` writes times to live."""
+    head = _quoted(name)
+    lines = []
+    for key, item in items:
+        ttl = seconds.write(item.ttl, 1)
+        lines.append(f"[{head},{_quoted(key)},{item.rev},{_quoted(item.text)},{ttl}]\n")
+        size -= len(name) + len(key) + len(item.text) + _ROW_BYTES
+        if size <= 0:
+            break
+    return "".join(lines).encode("utf-8", "surrogatepass")
+
+
+def rev_sum(items: Iterable[Item]) -> int:
+    """Returns the sum of the revisions of items, modulo 2 to the power of 64."""
+    return sum([item.rev for item in items]) % (1 << 64)
+
+
+def set_command(name: str, key: str, text: str) -> bytes:
+    """Returns the command `write` that sets one text, without a condition and a time to live."""
+    return f"write [{_quoted(name)},{{}},{{{_quoted(key)}:{_quoted(text)}}},0.0]".encode("utf-8", "surrogatepass")

@@ -1,0 +1,340 @@
+"""The commands and fields of a `State`: as its class has them, and as its cluster reads and writes them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from threading import Lock
+from typing import Any
+
+from raftfast.errors import InvariantViolation, SnapshotError
+from raftfast.typed.values import codec
+from raftfast.typed.values.encoding import (
+    MAX_STORED_DEPTH,
+    Dialect,
+    Form,
+    Tree,
+    Unreadable,
+    Unwritten,
+    form_of,
+    packed,
+)
+from raftfast.typed.values.freeing import free
+from raftfast.typed.values.pieces import PIECE_BYTES, PieceReader, PieceWriter
+from raftfast.typed.values.shapes import Refused, TooLarge
+from raftfast.typed.values.trees import common_tree
+from raftfast.version import since
+
+from .commands import CommandSpec, Method, form_in
+from .program import Changed, Program, check_changes, check_methods
+
+__all__ = ["ClusterSchema", "Conversion", "Plan"]
+
+_LEVEL = ""
+"""The key under which a snapshot has `ClusterSchema.level`, from `since.EXACT_VALUES` on. No field has this name."""
+
+_SMALL_BYTES = 50_000
+"""Size of a state that the pure codec writes in about two milliseconds."""
+
+
+class Plan:
+    """The commands, fields and initial values of a `State` subclass."""
+
+    def __init__(
+        self,
+        name: str,
+        version: int,
+        methods: dict[str, Method],
+        hints: dict[str, Any],
+        initial: Callable[[str], Any],
+    ) -> None:
+        """`hints` and `initial` give the type and the initial value of each field.
+
+        Raises TypeError for a field or command that can't be replicated.
+        """
+        self.name = name
+        self.version = version
+        self.methods = methods
+        self.hints = hints
+        self.commands = self.specs()
+        self.fields: dict[str, Form] = {}
+        self.values: dict[str, Any] = {}
+        for field in hints:
+            self.fields[field] = form_in(hints, field, f"{name}.{field}")
+            self.values[field] = self.fields[field].copy(initial(field), f"{name}.{field}")
+
+    def specs(
+        self, agreed: Program | None = None, unwritten: Unwritten = Unwritten.UNKNOWN
+    ) -> dict[bytes, CommandSpec]:
+        """Returns the commands by name. With `agreed`, as a cluster reads and writes them that has this program."""
+        version = self.version if agreed is None else agreed.version
+        return {
+            verb.encode(): CommandSpec(self.name, verb, method.of(version), agreed, unwritten)
+            for verb, method in self.methods.items()
+        }
+
+    def program(self, initial: dict[str, Any], level: int = since.LATEST_VALUES) -> Program:
+        """Describes the class for the members of a cluster at this level. `initial` has the fields of a new state."""
+        fields = {
+            name: [form.at(level).tree, _stored(form.at(level), initial[name], f"{self.name}.{name}")]
+            for name, form in self.fields.items()
+        }
+        commands = {verb.decode(): spec.tree(level) for verb, spec in self.commands.items()}
+        earlier = {verb: sorted(method.earlier) for verb, method in self.methods.items() if method.earlier}
+        return Program(self.version, fields, commands, earlier)
+
+
+def _stored(form: Form, value: Any, name: str) -> Any:
+    """Returns a value as parsed JSON."""
+    return json.loads(form.write(value, name))
+
+
+class Conversion:
+    """Gives the values of fields the types of a new program, by writing them for the old one and reading them again."""
+
+    def __init__(self, values: dict[str, Any], forms: dict[str, tuple[Form, Form]], level: int) -> None:
+        """`forms` has the old and the new form of each field to convert."""
+        self._values = values
+        self._forms = forms
+        self._level = level
+        self._lock = Lock()
+
+    def finish(self) -> None:
+        """Converts the fields in short steps, or waits while another thread does. Idempotent."""
+        with self._lock:
+            for name, (old, new) in list(self._forms.items()):
+                held = [self._values[name]]
+                with suppress(TypeError, ValueError):  # a wrong value stays until a command replaces it
+                    self._values[name] = _decoded(new, self._level, partial(old.at(self._level).pieces, held[0]))
+                del self._forms[name]
+                free(old.shape, held)
+
+
+def _for_conversion(old: Form, before: Tree, after: Tree) -> Form:
+    """Returns the form that writes what the tree `before` has, with the unions of the tree `after`."""
+    with suppress(Changed):  # the type has changed in two steps, so the conversion will leave the value as it is
+        renamed = common_tree(before, after, "", as_other=True)
+        if renamed != common_tree(before, after, ""):
+            return form_of(old.hint, renamed)
+    return old
+
+
+def _decoded(form: Form, level: int, pieces: Callable[[], Iterable[bytes]]) -> Any:
+    try:
+        return form.at(level).decode_pieces(pieces())
+    except (MemoryError, RecursionError):
+        raise
+    except Exception:  # below `since.EXACT_VALUES` constructors run, but they can't refuse what is stored
+        return form.decode_pieces(pieces())
+
+
+class ClusterSchema:
+    """How a cluster reads and writes the commands and fields of a state.
+
+    Its members may have other versions of the class. So the cluster agrees on one program, and each member leaves out
+    what that program lacks. A state without a cluster has only its own class.
+    """
+
+    program: Program
+    """Describes this member's class. Set by `join`."""
+
+    def __init__(self, plan: Plan) -> None:
+        self.agreed: Program | None = None
+        """The program that the cluster has agreed on. None if it has not agreed on one yet."""
+        self.commands = plan.commands
+        self.stored: frozenset[str] = frozenset()
+        """The fields of the last snapshot that was read."""
+        self.level = since.LATEST_VALUES
+        """The cluster's level when the fields last changed, up to `since.LATEST_VALUES`. Snapshots are written for it.
+
+        So a snapshot depends on the state alone, and not on when it is taken.
+        """
+        self.has_arguments = False
+        """Whether the state got initial values as arguments, as in `Counter(value=5)`."""
+        self._is_joined = False
+        self._last_checked: Program | None = None
+        """The last program that has passed `check_additions`, which is asked again and again during an update."""
+        self._plan = plan
+        self._fields = plan.fields
+        self._left_out: dict[str, Any] = {}
+        """The fields that a snapshot leaves out if they have these values."""
+
+    def join(self, values: dict[str, Any]) -> None:
+        """Prepares a new state with these fields for a cluster."""
+        self.program = self._plan.program(values)
+        self._is_joined = True
+        self.level = 1
+        self.use(None)
+
+    def drop_arguments(self, values: dict[str, Any]) -> None:
+        """Gives the fields in `values`, and the program, the initial values of the class. Does nothing once agreed.
+
+        It is for a cluster that began with raftfast 0.1, which ignores the arguments and records no initial values.
+        """
+        if self.has_arguments and self._is_joined and self.agreed is None:
+            values.update({name: self._plan.fields[name].copy(value) for name, value in self._plan.values.items()})
+            self.program = self._plan.program(values)
+            self.use(None)
+
+    def program_at(self, level: int) -> Program:
+        """Returns `program` with its defaults as a cluster at this level can read them."""
+        if level >= since.LATEST_VALUES:
+            return self.program
+        fields = self._plan.fields
+        return self._plan.program({name: fields[name].read(self.program.fields[name][1]) for name in fields}, level)
+
+    def check_additions(self, agreed: Program) -> None:
+        """Raises InvariantViolation if this class adds a field to stored records, and has no one value for them.
+
+        Ask it only about the program that is agreed now. An earlier one in the log may lack fields that exist since.
+        """
+        if agreed is self._last_checked or agreed == self.program:
+            return
+        forms = [
+            form_of(hint, agreed.fields[name][0]) for name, hint in self._plan.hints.items() if name in agreed.fields
+        ]
+        forms += (form for spec in self._plan.specs(agreed).values() for form in spec.forms.values())
+        for form in forms:
+            for field in form.builder.varying_additions():
+                raise InvariantViolation(
+                    f"{self._plan.name}: the new field {field} needs one default for all stored records, but its "
+                    "default_factory gives varying values; see docs/updating.md"
+                )
+        self._last_checked = agreed
+
+    def use(self, agreed: Program | None) -> None:
+        """Reads and writes for a cluster that has agreed on this program.
+
+        Raises InvariantViolation if this member's class can't.
+        """
+        if agreed is not None:
+            self._check(check_changes, agreed)
+        if self._is_joined and not self._plan.fields:
+            self.level = 1  # a state's own snapshot does not say its level, so the next command asks for it
+        self.agreed = agreed
+        self._left_out = {}
+        if agreed == self.program:
+            self.commands = self._plan.commands
+            self._fields = self._plan.fields
+            return
+        known = agreed or Program(1, {}, {}, {}, is_first=True)
+        self.commands = self._plan.specs(known)
+        self._fields = {}
+        for name, hint in self._plan.hints.items():
+            tree, default = known.fields.get(name) or (None, self.program.fields[name][1])
+            if known.is_first:
+                form = self._fields[name] = form_of(hint, tree, Dialect(Unwritten.ALL_DEFAULTS))
+                self._left_out[name] = form.read(default)
+            else:
+                self._fields[name] = form_of(hint, tree)
+
+    def agree(self, agreed: Program, values: dict[str, Any], level: int, *, is_new: bool) -> Conversion | None:
+        """Makes a program the agreed one. Every member calls this at the same command.
+
+        Changes `values`, the fields of the state: what is new in the program gets its default, also in dataclasses,
+        because members may hold different values there. `is_new` tells that no command has changed the state yet.
+
+        If the type of a field has changed, returns the conversion. It must finish before the next command or snapshot.
+        """
+        before = Program(1, {}, {}, {}) if self.agreed is None else self.agreed
+        if not is_new:
+            self._check(check_methods, before.version, agreed)
+        self.level = min(level, since.LATEST_VALUES)
+        fields = agreed.fields if self.agreed is not None or is_new else {}
+        old_forms = self._fields
+        self.use(agreed)
+        changed = {}
+        for name, form in self._fields.items():
+            if name not in fields:
+                continue
+            tree, default = fields[name]
+            if name not in before.fields:
+                text = packed(json.dumps(default, ensure_ascii=False, separators=(",", ":")))
+                values[name] = _decoded(form, level, partial(list, [text]))
+            elif before.fields[name][0] != tree:
+                changed[name] = (_for_conversion(old_forms[name], before.fields[name][0], tree), form)
+        return Conversion(values, changed, level) if changed else None
+
+    def _check(self, check: Callable[..., None], *args: object) -> None:
+        try:
+            check(self.program, *args)
+        except Changed as error:
+            raise InvariantViolation(f"{self._plan.name}: {error}; see docs/updating.md") from None
+
+    def is_small(self, values: dict[str, Any]) -> bool:
+        """Returns whether the fields can be written at once on the event loop. Takes no longer than that."""
+        bytes_left = _SMALL_BYTES
+        for name, form in self._fields.items():
+            try:
+                bytes_left -= len(form.codec.encode(values[name], MAX_STORED_DEPTH, bytes_left))
+            except (TooLarge, Refused):
+                return False
+            if bytes_left <= 0:
+                return False
+        return True
+
+    def write(self, values: dict[str, Any]) -> Iterator[bytes]:
+        """Yields the fields as JSON, and does the work for one piece in each step. They must not change meanwhile.
+
+        Raises SnapshotError if one has a value of the wrong type.
+        """
+        names = sorted(name for name in self._fields if self.agreed is None or name in self.agreed.fields)
+        return PieceWriter(codec, PIECE_BYTES).joined(self._texts(names, values))
+
+    def _texts(self, names: list[str], values: dict[str, Any]) -> Iterator[bytes]:
+        yield b"{"
+        comma = ""
+        if self._is_joined and self.level >= since.EXACT_VALUES:
+            yield packed(f'"{_LEVEL}":{self.level}')
+            comma = ","
+        for name in names:
+            form = self._fields[name]
+            try:
+                if name in self._left_out and _is_same(form, values[name], self._left_out[name]):
+                    continue
+                yield packed(f'{comma}"{name}":')
+                yield from form.at(self.level).pieces(values[name], f"{self._plan.name}.{name}")
+            except (TypeError, ValueError) as error:
+                raise SnapshotError(f"a field can't be written: {error}") from None
+            comma = ","
+        yield b"}"
+
+    def read(self, pieces: Iterable[bytes]) -> dict[str, Any]:
+        """Returns the fields that `write` has written, and those that it has left out. No pieces give no fields.
+
+        It reads in short steps, and does not hold the whole text.
+        """
+        reader = PieceReader(codec, PIECE_BYTES, pieces)
+        defaults = {} if self.agreed is None else {name: default for name, (_, default) in self.agreed.fields.items()}
+        values = {}
+        stored = set()
+        level = 1 if self._is_joined else since.LATEST_VALUES
+        try:
+            for name in () if reader.is_at_end else reader.keys():
+                if name == _LEVEL:
+                    level = reader.value(form_of(int).shape, 0)
+                    continue
+                stored.add(name)
+                if name in self._fields:
+                    values[name] = reader.value(self._fields[name].shape, MAX_STORED_DEPTH)
+                elif name not in defaults or reader.stored(MAX_STORED_DEPTH) != defaults[name]:
+                    raise Unreadable("is a field that this version of the program lacks")
+            reader.end()
+            for name in defaults.keys() & self._fields.keys() - stored:
+                values[name] = self._fields[name].read(defaults[name])
+        except Unreadable as error:
+            raise SnapshotError(f"{self._plan.name}.{name} {error}: start the program that wrote it") from None
+        self.stored = frozenset(stored)
+        self.level = level
+        return values
+
+
+def _is_same(form: Form, value: Any, default: Any) -> bool:
+    """Returns whether a value has the text of a default. Takes no longer if the value is large."""
+    try:
+        text: bytes = form.codec.encode(default, MAX_STORED_DEPTH)
+        return text == form.codec.encode(value, MAX_STORED_DEPTH, len(text) + PIECE_BYTES)  # type: ignore[no-any-return]
+    except (TooLarge, Refused):
+        return False

@@ -1,0 +1,132 @@
+"""Compares the programs of members, to find what all of them can read.
+
+A `Program` describes the commands and fields of a `State`, with the trees of their types (see `trees.Tree`).
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from raftfast.typed.values.trees import Changed, Tree, common_tree, with_defaults_of
+
+__all__ = [
+    "Changed",
+    "Program",
+    "by_position",
+    "check_changes",
+    "check_methods",
+    "common",
+    "is_same",
+    "with_recorded_defaults",
+]
+
+
+class Program(NamedTuple):
+    """A version of a state's class."""
+
+    version: int
+    """The number that the class was given."""
+    fields: dict[str, list[Any]]
+    """The fields of the state, like those of a dataclass in a tree."""
+    commands: dict[str, dict[str, list[Any]]]
+    """The arguments of each command, like the fields of a dataclass."""
+    earlier: dict[str, list[int]]
+    """The versions that replaced an earlier method of a command, which the program still has."""
+    is_first: bool = False
+    """Whether members may run raftfast 0.1, which can't read fields that its program lacks, even at their default."""
+
+    def text(self) -> str:
+        """Returns the program as a JSON object without spaces."""
+        return json.dumps(self._asdict(), separators=(",", ":")).replace(" ", r"\u0020")
+
+    @classmethod
+    def parsed(cls, text: str) -> Program:
+        """Reads what `text` returned, perhaps in a later version of raftfast that has more to say."""
+        return cls(**{name: value for name, value in json.loads(text).items() if name in cls._fields})
+
+
+def common(own: Program, other: Program, *, as_other: bool = False) -> Program:
+    """Returns the part of `own` that `other` has too, with the same types. `common_tree` describes `as_other`."""
+    fields = {}
+    for name, (tree, default) in own.fields.items():
+        with suppress(Changed, KeyError):
+            fields[name] = [common_tree(tree, other.fields[name][0], name, as_other=as_other), default]
+    commands = {}
+    for verb, arguments in own.commands.items():
+        with suppress(Changed, KeyError):
+            commands[verb] = _common_arguments(verb, arguments, other.commands[verb], as_other=as_other)
+    return own._replace(version=min(own.version, other.version), fields=fields, commands=commands)
+
+
+def is_same(own: Program, other: Program) -> bool:
+    """Returns whether two programs differ at most in their defaults."""
+    has_same_methods = own.version == other.version and own.earlier == other.earlier
+    pairs = ((own, other), (other, own))
+    return has_same_methods and all(common(one, another, as_other=True) == one for one, another in pairs)
+
+
+def check_changes(own: Program, agreed: Program) -> None:
+    """Raises Changed if `own` can't read what is stored in a cluster that has agreed on another program."""
+    if agreed.version > own.version:
+        raise Changed(f"version {own.version} of the program can't run here: the cluster uses version {agreed.version}")
+    for name in own.fields.keys() & agreed.fields.keys():
+        common_tree(own.fields[name][0], agreed.fields[name][0], name)
+    for verb in own.commands.keys() & agreed.commands.keys():
+        _common_arguments(verb, own.commands[verb], agreed.commands[verb])
+    gone = sorted(agreed.fields.keys() - own.fields.keys())
+    if gone and own.version <= agreed.version and not agreed.is_first:  # other members' commands may write to it
+        raise Changed(f"the cluster uses the field {gone[0]}: start a release that has it, or raise the version")
+
+
+def check_methods(own: Program, before: int, agreed: Program) -> None:
+    """Raises Changed if the log has commands for methods that `own` has no more.
+
+    `before` is the version that the cluster used until it agreed on `agreed`.
+    """
+    for verb in agreed.earlier.keys() & own.commands.keys():
+        for version in set(agreed.earlier[verb]).difference(own.earlier.get(verb, ())):
+            if before < version <= min(agreed.version, own.version):
+                raise Changed(f"the log still needs {verb}.before({version}): start the release that has it")
+
+
+def _common_arguments(verb: str, own: Tree, other: Tree, *, as_other: bool = False) -> Tree:
+    other = by_position(verb, own, other)
+    for one, another in ((own, other), (other, own)):
+        for name in one.keys() - another.keys():
+            if len(one[name]) == 1:
+                raise Changed(f"{verb}().{name} needs a default of its type, because stored data lacks it")
+    return {
+        name: [common_tree(tree, other[name][0], f"{verb}().{name}", as_other=as_other), *default]
+        for name, (tree, *default) in own.items()
+        if name in other
+    }
+
+
+def by_position(verb: str, own: Tree, other: Tree) -> Tree:
+    """Returns the arguments of another program under the names that they have here, since only their order counts."""
+    names = list(own)
+    for at, name in enumerate(other):
+        if name in own and names.index(name) != at:
+            raise Changed(f"{verb}().{name} has another position here: add new arguments at the end")
+    return dict(zip([*names, *list(other)[len(names) :]], other.values(), strict=False))
+
+
+def with_recorded_defaults(own: Program, recorded: Program) -> Program:
+    """Returns `own` with the defaults of `recorded`, where that has any. A recorded default stays for ever."""
+    commands = {
+        verb: _recorded(arguments, by_position(verb, arguments, recorded.commands.get(verb, {})))
+        for verb, arguments in own.commands.items()
+    }
+    return own._replace(fields=_recorded(own.fields, recorded.fields), commands=commands)
+
+
+def _recorded(own: Tree, recorded: Tree) -> Tree:
+    """Does so for the fields of a state, or for the arguments of a command."""
+    return {
+        name: [with_defaults_of(recorded[name][0], tree), *(recorded[name][1:] or default)]
+        if name in recorded
+        else [tree, *default]
+        for name, (tree, *default) in own.items()
+    }

@@ -1,0 +1,83 @@
+"""Reads a snapshot of typed state beside the state in use, so that the event loop can replace it in one step."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from raftfast.statemachine import Replacement
+from raftfast.typed.values.freeing import free
+
+from . import stale
+from .plan import ClusterSchema
+
+__all__ = ["NewAttributes", "NewFields"]
+
+_set = object.__setattr__
+
+
+class NewFields(Replacement):
+    """The fields of a `State`, read from a snapshot. Fields that the snapshot lacks get their initial values."""
+
+    def __init__(self, state: Any, pieces: Iterable[bytes], forms: ClusterSchema) -> None:
+        """`forms` reads the snapshot, and becomes the state's with `swap`. Raises SnapshotError."""
+        args, kwargs = state._inner.made_with
+        self._state = state
+        self._forms = forms
+        initial = vars(type(state)(*args, **kwargs))
+        stored = forms.read(pieces)
+        if stored:
+            forms.drop_arguments(initial)
+        self._values = initial | stored
+
+    def swap(self) -> None:
+        inner = self._state._inner
+        fields = vars(self._state)
+        old = {name: fields[name] for name in self._values if name in fields}
+        fields.update(self._values)
+        self._values = old
+        vars(inner.forms).update(vars(self._forms))
+        inner.index = 0
+
+    def free(self) -> None:
+        for name, form in self._state._inner.plan.fields.items():
+            free(form.shape, [self._values.pop(name)] if name in self._values else [])
+
+
+class NewAttributes(Replacement):
+    """The attributes of a `State` that has a `restore` of its own. That method runs on a shallow copy of the state."""
+
+    def __init__(self, state: Any, pieces: Iterable[bytes], forms: ClusterSchema) -> None:
+        """Raises what `restore` raises."""
+        self._state = state
+        self._forms = forms
+        self._before = _attributes(state)
+        if state._inner.stand_in is None:
+            state._inner.stand_in = object.__new__(type(state))
+            stale.unguard(state._inner.stand_in)
+        self._copy = state._inner.stand_in
+        _set(self._copy, "__dict__", {})
+        for name, value in self._before.items():
+            _set(self._copy, name, value)
+        self._copy.restore(pieces)
+
+    def swap(self) -> None:
+        state = self._state
+        after = _attributes(self._copy)
+        for name in self._before.keys() - after.keys():
+            object.__delattr__(state, name)
+        for name, value in after.items():
+            if name not in self._before or value is not self._before[name]:
+                _set(state, name, value)
+        _set(self._copy, "__dict__", vars(state))  # `restore` may have made objects that refer to the copy
+        vars(state._inner.forms).update(vars(self._forms))
+
+    def free(self) -> None:
+        self._before.clear()
+
+
+def _attributes(state: object) -> dict[str, Any]:
+    """Returns the attributes of a state, including those in slots."""
+    pair: Any = object.__getstate__(state)  # a pair, because `State` has a slot
+    in_dict, in_slots = pair
+    return {**(in_dict or {}), **in_slots}

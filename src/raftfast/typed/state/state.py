@@ -1,0 +1,483 @@
+"""Typed state: a class whose fields are replicated and whose commands are plain methods, called with `await`.
+
+A `State` is a `StateMachine` that derives the format of its commands, answers and snapshots from type hints. The node
+sets the `link` through which a state proposes its commands.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+from collections import deque
+from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable
+from dataclasses import MISSING, Field, dataclass
+from threading import get_ident
+from typing import (
+    Any,
+    ClassVar,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeAlias,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+    overload,
+)
+
+from raftfast.errors import CommandFailed, ConfigError, Dropped, InvariantViolation, NodeClosed, RaftError
+from raftfast.hot import batch
+from raftfast.statemachine import StateMachine
+from raftfast.typed.values.encoding import MAX_STORED_DEPTH
+from raftfast.typed.values.resolving import stand_ins
+from raftfast.typed.values.shapes import Refused
+from raftfast.version import since
+
+from . import dispatch
+from .commands import OTHER_VERSION, CommandSpec, Method
+from .own_errors import MARK, Declared, OwnErrors
+from .plan import ClusterSchema, Plan
+from .replacement import NewFields
+from .unhinted import Unhinted
+
+__all__ = ["BlockingState", "Call", "Command", "State", "command"]
+
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
+_S = TypeVar("_S")
+_R_co = TypeVar("_R_co", covariant=True)
+_Method: TypeAlias = Callable[Concatenate[_S, _P], _R]
+
+Link: TypeAlias = Callable[[bytes], Awaitable[bytes | None]]
+LinkMany: TypeAlias = Callable[[list[bytes]], Awaitable[list[bytes | CommandFailed | None]]]
+
+_MAX_PART_CALLS = 4096
+_MAX_PART_BYTES = 1 << 20
+"""The size of the parts in which `call_many` encodes and proposes its commands. Other tasks run in between."""
+
+_set = object.__setattr__
+
+
+@dataclass(slots=True)
+class Call(Generic[_R_co]):
+    """A command with its arguments, for `Node.call_many`. Made by `Command.call`."""
+
+    command: Command[Any, ..., Any]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+
+class Command(Generic[_S, _P, _R]):
+    """A method of a `State` that changes it. Made by the decorator `command`.
+
+    `await node.state.add(5)` proposes the command and returns its result once it is committed and applied. Called
+    through the class, as in `Counter.add(counter, 5)`, it is the plain method. Use that form in tests, and to call one
+    command from another.
+    """
+
+    def __init__(self, function: Callable[Concatenate[_S, _P], _R], raises: Declared = ()) -> None:
+        self.function = function
+        self.errors = OwnErrors(raises)
+        self.verb = function.__name__.encode()
+        self.earlier: dict[int, Callable[..., Any]] = {}
+        """Earlier bodies of the method, by the version that replaced them."""
+        functools.update_wrapper(self, function)
+
+    def __set_name__(self, owner: type[State], name: str) -> None:
+        self.owner = owner
+        self.verb = name.encode()
+
+    def before(self, version: int) -> Callable[[_Method[_S, _P, _R]], _Method[_S, _P, _R]]:
+        """Makes another method the body of this command until the cluster has agreed on `version` of the class::
+
+            class Shop(raftfast.State, version=2):
+                @raftfast.command
+                def sell(self, n: int) -> int: ...
+
+                @sell.before(2)
+                def _sell_1(self, n: int) -> int: ...
+
+        Members then change from one body to the other at the same command. See docs/updating.md.
+        """
+
+        def register(function: _Method[_S, _P, _R]) -> _Method[_S, _P, _R]:
+            self.earlier[version] = function
+            return function
+
+        return register
+
+    def call(self, /, *args: _P.args, **kwargs: _P.kwargs) -> Call[_R]:
+        """Returns the command with these arguments, to pass to `Node.call_many`: `Counter.add.call(5)`."""
+        return Call(self, args, kwargs)
+
+    def encode(self, *args: _P.args, **kwargs: _P.kwargs) -> bytes:
+        """Returns the command as it is written to the log, for tests of a state: `Counter.add.encode(5)`."""
+        return _plan_of(self.owner).commands[self.verb].encode(args, kwargs)
+
+    def __call__(self, state: _S, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+        return self.function(state, *args, **kwargs)
+
+    @overload
+    def __get__(self, state: None, owner: type) -> Self: ...
+    @overload
+    def __get__(self, state: BlockingState, owner: type | None = None) -> Callable[_P, _R]: ...
+    @overload
+    def __get__(self, state: State, owner: type | None = None) -> Callable[_P, Coroutine[Any, Any, _R]]: ...
+    def __get__(self, state: State | None, owner: type | None = None) -> Any:
+        return self if state is None else state._inner.calls[self.verb]
+
+
+class _Decorator(Protocol):
+    def __call__(self, function: Callable[Concatenate[_S, _P], _R], /) -> Command[_S, _P, _R]: ...
+
+
+@overload
+def command(function: Callable[Concatenate[_S, _P], _R], /) -> Command[_S, _P, _R]: ...
+@overload
+def command(*, raises: Declared = ()) -> _Decorator: ...
+def command(function: Callable[..., Any] | None = None, /, *, raises: Declared = ()) -> Any:
+    """Makes a method of a `State` a command, which is replicated when it is called.
+
+    All arguments and the return value need type hints of supported types; docs/values.md lists them. During a
+    rolling update, a call raises Rejected if it uses something that a member does not have yet; see docs/updating.md.
+
+    If the command raises, its caller gets CommandFailed. With `@command(raises=OutOfStock)`, the caller gets that
+    exception itself. `raises` is a class or a tuple of classes, as after `except`.
+    """
+    return functools.partial(Command, raises=raises) if function is None else Command(function, raises)
+
+
+class StateInternals(dispatch.Executor):
+    """The internals of a state, kept apart from its fields."""
+
+    __slots__ = ("adapt", "calls", "link", "link_many", "made_with", "mistakes", "plan", "stand_in", "writable")
+
+    forms: ClusterSchema
+
+    def __init__(self, state: State, plan: Plan, made_with: tuple[tuple[Any, ...], dict[str, Any]]) -> None:
+        super().__init__(state, ClusterSchema(plan), lambda: since.LATEST_VALUES, since.LATEST_VALUES)
+        self.plan = plan
+        self.made_with = made_with
+        self.mistakes = _mistakes_of(type(state))
+        self.stand_in: State | None = None
+        """The copy on which a `restore` of the user runs. It is kept, because the class may have a finalizer."""
+        self.link: Link | None = None
+        """Proposes a command. None until the state belongs to a node."""
+        self.link_many: LinkMany | None = None
+        """Proposes several commands in order."""
+        self.adapt: Callable[[CommandSpec, tuple[Any, ...], dict[str, Any]], Awaitable[bytes]] | None = None
+        """Encodes a command while other members may have another program. None if all have the same."""
+        self.writable: Container[str] = plan.fields
+        """The fields that may be set between commands."""
+        self.calls = {verb: functools.partial(self._propose, spec) for verb, spec in plan.commands.items()}
+        """The functions that a caller gets as attributes of the state, by command name."""
+
+    def _unknown(self, verb: bytes) -> Exception:
+        name = verb[:80].decode(errors="replace")
+        return InvariantViolation(f"{type(self.state).__name__} has no command {name}: {OTHER_VERSION}")
+
+    @property
+    def is_new(self) -> bool:
+        """Whether no command has changed the state yet."""
+        return not (self.index or self.forms.stored)
+
+    def _without_node(self) -> NodeClosed:
+        return NodeClosed(f"this {type(self.state).__name__} belongs to no node: give it to one as state=")
+
+    def _refuse_mistake(self, spec: CommandSpec) -> None:
+        if spec.verb in self.mistakes:
+            raise TypeError(self.mistakes[spec.verb])
+
+    def _propose(self, spec: CommandSpec, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        if self.applying and self.applying == get_ident():
+            plain = f"{type(self.state).__name__}.{spec.verb}(self, ...)"
+            raise TypeError(f"a command can't await another command: call {plain}")
+        if self.mistakes:
+            self._refuse_mistake(spec)
+        if self.adapt is None:
+            answer = self._answer(spec, spec.encode(args, kwargs, self.level() if spec.first_level else 0))
+        else:
+            spec.encode(args, kwargs)  # a wrong argument raises at the call
+            answer = self._adapted_answer(spec, args, kwargs)
+        answer.__qualname__ = spec.called  # type: ignore[attr-defined]  # used in Python's "was never awaited" warning
+        return answer
+
+    async def _answer(self, spec: CommandSpec, command: bytes) -> Any:
+        if self.link is None:
+            raise self._without_node()
+        try:
+            answer = await self.link(command)
+        except CommandFailed as failed:
+            error = self._error_for(spec, failed)
+            if error is failed:
+                raise
+        else:
+            if self.mistakes:
+                self._refuse_mistake(spec)
+            if answer is None:
+                return None
+            if answer[:1] != MARK:
+                return spec.result.codec.decode(answer, MAX_STORED_DEPTH)
+            error = self._error_for(spec, answer)
+        raise error
+
+    def _error_for(self, spec: CommandSpec, answer: bytes | CommandFailed) -> Exception:
+        """Returns what the caller of a command that has raised gets."""
+        errors: OwnErrors = getattr(type(self.state), spec.verb).errors
+        return errors.error_in(answer) if isinstance(answer, bytes) else errors.for_caller(answer)
+
+    def submit(self, verb: bytes, args: tuple[Any, ...]) -> Awaitable[Any]:
+        """Proposes a command that all members have, without a coroutine. The caller decodes the answer."""
+        if self.link is None:
+            raise self._without_node()
+        spec = self.plan.commands[verb]
+        return self.link(spec.encode(args, {}, self.level() if spec.first_level else 0))
+
+    async def _adapted_answer(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        return await self._answer(spec, await self._encoded(spec, args, kwargs))
+
+    async def _encoded(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+        return spec.encode(args, kwargs, self.level()) if self.adapt is None else await self.adapt(spec, args, kwargs)
+
+    async def call_many(self, calls: Iterable[Call[Any]], *, return_exceptions: bool = False) -> list[Any]:
+        """Proposes commands in order, and returns their results. See `Node.call_many`."""
+        if self.link_many is None:
+            raise self._without_node()
+        parts = await self._encoded_parts(calls)
+        results: list[Any] = []
+        failure = None
+        while parts:
+            specs, commands = parts.popleft()
+            try:
+                answers = await self.link_many(commands)
+            except RaftError as error:
+                if return_exceptions:
+                    unsent = Dropped(f"the command was not sent, because an earlier one was not decided: {error}")
+                    return results + [error] * len(specs) + [unsent] * sum(len(later) for later, _ in parts)
+                if results:
+                    error.may_take_effect = True  # earlier parts have
+                raise
+            for spec, answer in zip(specs, answers, strict=True):
+                if self.mistakes:
+                    self._refuse_mistake(spec)
+                if answer is None:
+                    results.append(None)
+                elif isinstance(answer, bytes) and answer[:1] != MARK:
+                    results.append(spec.result.decode(answer))
+                else:
+                    results.append(self._error_for(spec, answer))
+                    failure = results[-1] if failure is None else failure
+        if failure is not None and not return_exceptions:
+            raise failure
+        return results
+
+    async def _encoded_parts(self, calls: Iterable[Call[Any]]) -> deque[tuple[list[CommandSpec], list[bytes]]]:
+        """Returns the commands of calls in parts. Raises TypeError, ValueError or EntryError if one is invalid."""
+        parts = deque[tuple[list[CommandSpec], list[bytes]]]()
+        size = 0
+        for call in calls:
+            if not isinstance(call, Call) or not isinstance(self.state, call.command.owner):
+                given = call.command.owner if isinstance(call, Call) else type(call)
+                kind = type(self.state).__name__
+                raise TypeError(f"a call must be made by {kind}.<command>.call(), not by {given.__name__}")
+            if not parts or len(parts[-1][1]) == _MAX_PART_CALLS or size >= _MAX_PART_BYTES:
+                if parts:
+                    await asyncio.sleep(0)
+                parts.append(([], []))
+                size = 0
+            spec = self.plan.commands[call.command.verb]
+            if self.mistakes:
+                self._refuse_mistake(spec)
+            command = await self._encoded(spec, call.args, call.kwargs)
+            size += batch.measure(dispatch.TABLES + command)  # with the longer one of the prefixes
+            parts[-1][0].append(spec)
+            parts[-1][1].append(command)
+        return parts
+
+
+class State(StateMachine):
+    """Base class for replicated state. Subclass it with typed fields, and with commands that change them::
+
+        class Counter(raftfast.State):
+            value: int = 0
+
+            @raftfast.command
+            def add(self, n: int) -> int:
+                self.value += n
+                return self.value
+
+    Pass an instance to a node: `Node("data", state=Counter())`. Then `await node.state.add(5)` runs the command on
+    every member and returns the result. `node.state.value` reads the local copy, which may lag slightly behind; call
+    `await node.barrier()` first to see every command committed so far.
+
+    **Fields** are the attributes with a type hint. A field without a value starts empty: `0`, `""`, `{}`, or None for
+    `X | None`. `Counter(value=5)` sets initial values. Only commands may assign to fields, and the assigned value is
+    copied. An attribute without a hint is not stored: a call raises TypeError if its command changes one.
+
+    **Commands** must do the same on every member. They must not use the clock, random numbers, the network, or the
+    order of a set: pass such values as arguments. If a command raises, the caller gets `CommandFailed`, or the
+    exception itself if the command declares it. Changes made before the exception stay.
+
+    A node stores a large state in another thread, and applies no commands meanwhile. docs/limits.md says how long that
+    takes. To store the state in your own way, override both `snapshot` and `restore`.
+    """
+
+    __slots__ = ("_inner",)
+
+    _inner: StateInternals
+
+    __raftfast_version__: ClassVar[int] = 1
+
+    def __init_subclass__(cls, *, version: int | None = None) -> None:
+        """Takes the class keyword `version`: `class Shop(raftfast.State, version=2)`. See docs/updating.md."""
+        super().__init_subclass__()
+        if version is not None:
+            cls.__raftfast_version__ = version
+        if cls.snapshot is not State.snapshot:
+            cls.__setattr__ = _set  # type: ignore[assignment, method-assign]  # its attributes are unrestricted
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
+        """Raises TypeError if the class has a field or command that can't be replicated, or for a wrong argument."""
+        plan = _plan_of(cls)
+        self = super().__new__(cls)
+        _set(self, "_inner", StateInternals(self, plan, (args, kwargs)))
+        vars(self).update({name: plan.fields[name].copy(value) for name, value in plan.values.items()})
+        if cls.__init__ is object.__init__:
+            vars(self).update(_given_fields(plan, args, kwargs))
+            self._inner.forms.has_arguments = bool(kwargs)
+        return self
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        inner = self._inner
+        form = inner.plan.fields.get(name)
+        if form is None or not (inner.applying or name in inner.writable):
+            why = "needs a type hint in the class" if form is None else "can only be changed by a command"
+            raise AttributeError(f"{type(self).__name__}.{name} {why}")
+        if value is not self.__dict__.get(name):
+            if form.uses_level:
+                form = form.at(inner.forms.level)
+            try:
+                value = form.codec.copy(value, MAX_STORED_DEPTH)
+            except Refused as refused:
+                raise form.error(refused, f"{inner.plan.name}.{name}") from None
+        _set(self, name, value)
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Returns what `copy` and `pickle` take. A copy has the fields, and belongs to no node."""
+        return vars(self)
+
+    def belong(self, link: Link, link_many: LinkMany | None = None) -> None:
+        """Makes `link` propose the commands of this state, and `link_many` several at once.
+
+        Raises ConfigError if the state already belongs to a node.
+        """
+        if self._inner.link is not None:
+            raise ConfigError(f"this {type(self).__name__} already belongs to a node: make a new one")
+        self._inner.link = link
+        self._inner.link_many = link_many
+        self._inner.writable = ()
+
+    def called_by(self, run: Callable[[Coroutine[Any, Any, Any]], Any]) -> None:
+        """Makes commands blocking: `run` waits for the coroutine, and the caller gets the result."""
+
+        def call(propose: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+            return run(propose(*args, **kwargs))
+
+        calls = self._inner.calls
+        calls.update((verb, functools.partial(call, propose)) for verb, propose in list(calls.items()))
+
+    def apply(self, index: int, command: bytes) -> bytes | None:
+        """Applies a committed command and returns its result as JSON. Raises what the command raises."""
+        return self._inner.apply(index, command)
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Returns the current fields as JSON. **Cost**: writes all fields at once. A node calls it for small states.
+
+        Raises SnapshotError if a command left a value of the wrong type in a field.
+        """
+        return list(self._inner.forms.write(vars(self)))
+
+    def restore(self, pieces: Iterable[bytes]) -> None:
+        """Replaces the fields by those of a snapshot. Fields that the snapshot lacks get their initial values."""
+        NewFields(self, pieces, self._inner.forms).complete()
+
+
+class BlockingState(State):
+    """A `State` for threads: its commands are called without `await` and return once they are applied."""
+
+
+def _given_fields(plan: Plan, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+    """Returns the initial values in the arguments of a class without `__init__`. Raises TypeError or ValueError."""
+    if args:
+        raise TypeError(f"{plan.name}() takes initial values only by the names of their fields")
+    for name in kwargs:
+        if name not in plan.fields:
+            raise TypeError(f"{plan.name} has no field {name}")
+    return {name: plan.fields[name].copy(value, f"{plan.name}.{name}") for name, value in kwargs.items()}
+
+
+@functools.cache
+def _mistakes_of(kind: type[State]) -> dict[str, str]:
+    """Returns why commands of a class must not be called, by their names. Its callers add to the result.
+
+    The class itself is not refused, so that a node can still open its data.
+    """
+    return {}
+
+
+@functools.cache
+def _plan_of(kind: type[State]) -> Plan:
+    """Returns the plan of a class. Raises TypeError if it has a field or command that can't be replicated.
+
+    Built on first use, because hints may name types that are defined below the class.
+    """
+    attributes = {name: inspect.getattr_static(kind, name) for name in dir(kind)}
+    has_fields = kind.snapshot is State.snapshot  # otherwise, its attributes may have any type
+    all_hints = get_type_hints(kind) if has_fields else {}
+    mistakes = _mistakes_of(kind)
+    without_hint = {name: each for name, each in attributes.items() if has_fields and name not in all_hints}
+    unhinted = Unhinted(kind.__name__, without_hint, mistakes)
+    methods = {}
+    for name, found in attributes.items():
+        if isinstance(found, Command):
+            caught_in = found.errors.caught_in
+            earlier = {version: caught_in(unhinted.watched(name, body)) for version, body in found.earlier.items()}
+            methods[name] = Method(caught_in(unhinted.watched(name, found.function)), earlier)
+            if inspect.iscoroutinefunction(found.function) or inspect.isasyncgenfunction(found.function):
+                mistakes[name] = f"{kind.__name__}.{name} is `async def`, but a command can't wait: make it a `def`"
+            if max(found.earlier, default=1) > kind.__raftfast_version__:
+                raise TypeError(f"{kind.__name__}.{name}.before({max(found.earlier)}): the class has no such version")
+    hints = {
+        name: hint
+        for name, hint in all_hints.items()
+        if name not in State.__annotations__ and get_origin(hint) is not ClassVar
+    }
+
+    def initial(name: str) -> Any:
+        value = getattr(kind, name, MISSING)
+        if isinstance(value, Field):
+            value = value.default if value.default_factory is MISSING else value.default_factory()
+        return _empty(kind, name, hints[name]) if value is MISSING else value
+
+    plan = Plan(kind.__name__, kind.__raftfast_version__, methods, hints, initial)
+    taken = [name for name in (*hints, *methods) if hasattr(State, name)]
+    if taken:
+        raise TypeError(f"{kind.__name__}.{taken[0]}: State itself uses this name, choose another")
+    if (kind.snapshot is State.snapshot) != (kind.restore is State.restore):
+        raise TypeError(f"{kind.__name__} must define both snapshot() and restore(), or neither")
+    return plan
+
+
+def _empty(kind: type[State], name: str, hint: Any) -> Any:
+    """Returns the initial value of a field that has none in the class: `{}`, `[]`, `0`, or None for `X | None`."""
+    if hint in (Any, object) or type(None) in get_args(hint):
+        return None
+    hint = (stand_ins(hint) or [hint])[0]  # a `Sequence` begins as a list
+    try:
+        return (get_origin(hint) or hint)()
+    except (TypeError, ValueError):
+        raise TypeError(f"{kind.__name__}.{name} needs an initial value") from None

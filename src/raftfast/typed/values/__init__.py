@@ -1,0 +1,16 @@
+"""Converts values to JSON and back, by their type hints. `encoding` has the calls, and the laws that they keep.
+
+`codec` runs for each value. It is written twice, and `COMPILED` chooses the twin.
+"""
+
+from typing import TYPE_CHECKING
+
+from raftfast.extensions import COMPILED, importing_compiled
+
+__all__ = ["codec"]
+
+if TYPE_CHECKING or not COMPILED:
+    import raftfast.typed.values.codec_py as codec
+else:
+    with importing_compiled():
+        import raftfast.typed.values.codec_c as codec

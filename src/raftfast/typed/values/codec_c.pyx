@@ -1,0 +1,299 @@
+# cython: language_level=3, binding=True, boundscheck=False, wraparound=False, cdivision=True, auto_pickle=False
+# cython: embedsignature=True, embedsignature.format=clinic, annotation_typing=False
+"""`Codec`, which converts the values of one shape to JSON and back, and `cut`. The compiled twin of `codec_py`.
+
+It handles the usual values and texts. A part that is unusual, such as a subclass or a huge number, goes to the method
+of its shape. If anything is wrong, the shape gets the whole value, so both twins raise the same errors.
+"""
+
+# Foreign code. Attributes, hashes and the methods of shapes may run any code, which may change the container that is
+# being written. Loops over containers therefore hold references and look at the size in each round. Buffers belong to
+# one call, so calls may nest and threads may share a codec.
+#
+# Recursion. Each array and object lowers `depth`, and between two of them a path has only a few nodes.
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.conversion cimport PyOS_double_to_string
+from cpython.float cimport PyFloat_AS_DOUBLE
+from cpython.long cimport PyLong_AsLongLongAndOverflow
+from cpython.mem cimport PyMem_Free, PyMem_Malloc, PyMem_Realloc
+from cpython.object cimport PyObject_GenericSetAttr
+from cpython.unicode cimport PyUnicode_DecodeUTF8
+from libc.math cimport fabs, isfinite, llround
+from libc.string cimport memcmp, memcpy, strlen
+
+from . import records as _records
+from . import shapes as _shapes
+
+__all__ = ["Codec", "cut"]
+
+cdef extern from "Python.h":
+    bint PyUnicode_IS_ASCII(object text)
+    void* PyUnicode_DATA(object text)
+    Py_ssize_t PyUnicode_GET_LENGTH(object text)
+    int Py_DTSF_ADD_DOT_0
+
+cdef enum:
+    MAX_DEPTH = 1000  # keeps the C stack small, whatever a caller passes
+
+cdef enum Kind:
+    OTHER, NONE, BOOL, INT, FLOAT, STR, TEXT, CHOICE, OPTIONAL, LIST, TUPLE, SET, FIXED, OBJECT, PAIRS, RECORD, JSON
+
+cdef int OMIT = _records.FieldRule.OMIT
+cdef int REQUIRE_DEFAULT = _records.FieldRule.REQUIRE_DEFAULT
+cdef int MARK_DEFAULT = _records.FieldRule.MARK_DEFAULT
+cdef object ABSENT = _shapes.ABSENT
+cdef object new_object = object.__new__
+cdef dict SCALARS = {type(None): NONE, bool: BOOL, int: INT, float: FLOAT, str: STR}
+
+
+class _Unusual(Exception):
+    """Raised if the shape must handle the whole value."""
+
+
+cdef tuple RETRIED = (_Unusual, _shapes.Refused, _shapes.Lacking, TypeError, ValueError)
+
+
+cdef inline bytes packed(str text):
+    return text.encode("utf-8", "surrogatepass")
+
+
+@cython.final
+cdef class _Field:
+    cdef _Node node
+    cdef str name
+    cdef bytes key
+    cdef bytes marked_key
+    cdef bytes default
+    cdef int rule
+    cdef object missing
+
+
+@cython.final
+cdef class _Node:
+    """A shape, prepared for compiled code."""
+
+    cdef Kind kind
+    cdef object shape
+    cdef object cls
+    """The class of the values."""
+    cdef _Node item
+    cdef _Node key
+    cdef tuple parts
+    """The `_Field`s of a record, the nodes of a fixed tuple, or those for the list and the dict of JSON."""
+    cdef object down
+    """Gives the string of a text, or the fields of a record that are no attributes."""
+    cdef object up
+    cdef dict texts
+    """The JSON of each choice, by the `id` of its value. The shape keeps the values alive."""
+    cdef dict choices
+    cdef bint is_plain
+
+
+cdef _Node node_of(object shape, dict made):
+    if shape in made:
+        return <_Node>made[shape]
+    cdef _Node node = _Node.__new__(_Node)
+    made[shape] = node
+    node.shape = shape
+    node.kind = OTHER
+    if isinstance(shape, _shapes.ScalarShape):
+        node.kind = SCALARS[shape.kind]
+    elif isinstance(shape, _shapes.TextShape):
+        node.kind = TEXT
+        node.cls = shape.kind
+        node.down = shape.to_text
+        node.up = shape.from_text
+    elif isinstance(shape, _shapes.ChoiceShape) and shape.known is None:
+        node.kind = CHOICE
+        node.texts = {id(value): packed(shape.write(value, 0, _shapes.SizeBudget())) for value, _ in shape.choices}
+        node.choices = {stored: value for value, stored in shape.choices if type(stored) is str}
+    elif isinstance(shape, _shapes.OptionalShape):
+        node.kind = OPTIONAL
+        node.item = node_of(shape.inner, made)
+        node.is_plain = shape.is_allowed_here and shape.is_known
+    elif isinstance(shape, _shapes.CollectionShape):
+        node.kind = SET if shape.is_set else LIST if shape.kind is list else TUPLE
+        node.cls = shape.kind
+        node.item = node_of(shape.item, made)
+    elif isinstance(shape, _shapes.TupleShape):
+        node.kind = FIXED
+        node.parts = tuple([node_of(item, made) for item in shape.items])
+    elif isinstance(shape, _shapes.DictShape):
+        node.kind = OBJECT if shape.is_object else PAIRS
+        node.key = node_of(shape.key, made)
+        node.item = node_of(shape.item, made)
+    elif isinstance(shape, _shapes.JsonShape):
+        node.kind = JSON
+        node.parts = (node_of(shape.by_kind[list], made), node_of(shape.by_kind[dict], made))
+    elif isinstance(shape, _records.RecordShape) and not shape.adapter.is_dict:
+        node.kind = RECORD
+        node.cls = shape.kind
+        node.down = None if shape.adapter.has_attributes else shape.adapter.values
+        node.is_plain = shape.adapter.is_plain and not shape.constructs
+        node.parts = tuple([field_of(field, made) for field in shape.fields.values()])
+    return node
+
+
+cdef _Field field_of(object source, dict made):
+    cdef _Field field = _Field.__new__(_Field)
+    field.node = node_of(source.shape, made)
+    field.name = source.name
+    field.key = packed(source.key)
+    field.marked_key = packed(source.marked_key)
+    field.default = packed(source.default)
+    field.rule = source.rule
+    field.missing = source.missing
+    return field
+
+
+cdef object make_record(_Node node, list values, int depth):
+    """Returns a record with a value for each field. One that is ABSENT gets its default."""
+    cdef _Field field
+    cdef Py_ssize_t at
+    if not node.is_plain:
+        named = {}
+        for at in range(len(node.parts)):
+            if values[at] is not ABSENT:
+                named[(<_Field>node.parts[at]).name] = values[at]
+        return node.shape.make(named, depth)
+    record = new_object(node.cls)
+    for at in range(len(node.parts)):
+        field = <_Field>node.parts[at]
+        value = values[at]
+        PyObject_GenericSetAttr(record, field.name, field.missing() if value is ABSENT else value)
+    return record
+
+
+cdef inline object field_value(_Field field, object record, dict values):
+    return getattr(record, field.name, ABSENT) if values is None else values.get(field.name, ABSENT)
+
+
+include "include/codec_write.pxi"
+include "include/json_read.pxi"
+include "include/codec_read.pxi"
+
+
+cdef object copy_value(_Node node, object value, int depth):
+    cdef Kind kind = node.kind
+    cdef Py_ssize_t at
+    cdef int overflow = 0
+    cdef _Field field
+    cdef dict values
+    cdef list items
+    cls = type(value)
+    if cls is str:
+        if kind == STR or kind == JSON:
+            return value
+    elif cls is int:
+        PyLong_AsLongLongAndOverflow(value, &overflow)
+        if not overflow and (kind == INT or kind == FLOAT or kind == JSON):
+            return value
+    elif cls is float:
+        if (kind == FLOAT or kind == JSON) and isfinite(PyFloat_AS_DOUBLE(value)):
+            return value
+    elif cls is bool:
+        if kind == BOOL or kind == JSON:
+            return value
+    if kind == OPTIONAL:
+        if value is not None:
+            return copy_value(node.item, value, depth)
+        if node.is_plain:
+            return None
+    elif kind == CHOICE:
+        if <size_t><void*>value in node.texts:
+            return value
+    elif kind == JSON:
+        if cls is list or cls is dict:
+            return copy_value(<_Node>node.parts[cls is dict], value, depth)
+    elif depth <= 0:
+        pass
+    elif (kind == LIST or kind == TUPLE) and cls is node.cls:
+        items = []
+        for item in value:
+            items.append(copy_value(node.item, item, depth - 1))
+        return items if kind == LIST else tuple(items)
+    elif kind == FIXED and cls is tuple and len(<tuple>value) == len(node.parts):
+        items = []
+        for at in range(len(node.parts)):
+            items.append(copy_value(<_Node>node.parts[at], (<tuple>value)[at], depth - 1))
+        return tuple(items)
+    elif (kind == OBJECT or kind == PAIRS) and cls is dict:
+        values = {}
+        for key, item in (<dict>value).items():
+            key = copy_value(node.key, key, depth - 1)
+            values[key] = copy_value(node.item, item, depth - 1)
+        return values
+    elif kind == RECORD and cls is node.cls and not has_rules(node):
+        values = None if node.down is None else node.down(value)
+        items = []
+        for at in range(len(node.parts)):
+            field = <_Field>node.parts[at]
+            items.append(copy_value(field.node, field_value(field, value, values), depth - 1))
+        return make_record(node, items, depth)
+    return read_all(node, written(node, value, depth, 0, False), depth)
+
+
+cdef bint has_rules(_Node node) noexcept:
+    cdef Py_ssize_t at
+    for at in range(len(node.parts)):
+        if (<_Field>node.parts[at]).rule:
+            return True
+    return False
+
+
+@cython.final
+cdef class Codec:
+    """Converts the values of a shape. Any thread may use it."""
+
+    cdef _Node root
+
+    def __cinit__(self, shape):
+        self.root = node_of(shape, {})
+
+    def write(self, value, int depth):
+        """Returns a value as JSON text. Raises Refused or Lacking."""
+        try:
+            return written(self.root, value, min(depth, MAX_DEPTH), 0, True)
+        except RETRIED:
+            pass
+        return self.root.shape.write(value, depth, _shapes.SizeBudget())
+
+    def encode(self, value, int depth, Py_ssize_t limit=0):
+        """Returns a value as JSON in UTF-8. Raises Refused or Lacking.
+
+        With a `limit`, it may raise TooLarge for a text of more bytes, and does so before the work is much more than
+        that. Only a single string or number is never divided.
+        """
+        try:
+            return written(self.root, value, min(depth, MAX_DEPTH), limit, False)
+        except RETRIED:
+            pass
+        return packed(self.root.shape.write(value, depth, _shapes.SizeBudget(limit) if limit else _shapes.SizeBudget()))
+
+    def decode(self, data, int depth):
+        """Returns the value of a JSON text. Raises ValueError if it is no JSON, and Unreadable if it does not fit."""
+        try:
+            return read_all(self.root, data, min(depth, MAX_DEPTH))
+        except RETRIED:
+            pass
+        return self.root.shape.read(_shapes.parsed(data), depth)
+
+    def copy(self, value, int depth):
+        """Returns the value that writing and reading would give. Raises what they raise."""
+        try:
+            return copy_value(self.root, value, min(depth, MAX_DEPTH))
+        except RETRIED:
+            pass
+        return self.decode(self.write(value, depth), depth)
+
+
+def cut(bytes data not None, Py_ssize_t start, Py_ssize_t stop, Py_ssize_t step):
+    """Finds where JSON text can be divided. `start` is the position of an item in an array or object.
+
+    Returns the position of the last comma before `stop` that follows a multiple of `step` items, or that of the closing
+    bracket if it comes before `stop`. If `step` is 0, returns that of the first comma, colon or closing bracket.
+    Returns -1 if there is none. It does not check the text.
+    """
+    return find_cut(PyBytes_AS_STRING(data), max(start, 0), min(stop, PyBytes_GET_SIZE(data)), step)

@@ -1,0 +1,76 @@
+"""`Codec`, which converts the values of one shape to JSON and back, and `cut`. The pure twin of `codec_c`.
+
+`shapes` and `records` define the format, and the meaning of `depth`.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, final
+
+from . import shapes as _shapes
+
+__all__ = ["Codec", "cut"]
+
+_STRING = rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
+_TOKENS = re.compile(rb'%b|[\[{](?:[^][{}"]++|%b)*+[]}]|[][{},:"]' % (_STRING, _STRING), re.DOTALL)
+"""Matches a string, a whole array or object that has no others inside, or a single sign."""
+
+
+@final
+class Codec:
+    """Converts the values of a shape. Any thread may use it."""
+
+    def __init__(self, shape: _shapes.Shape) -> None:
+        self._shape = shape
+
+    def write(self, value: Any, depth: int) -> str:
+        """Returns a value as JSON text. Raises Refused or Lacking."""
+        return self._shape.write(value, depth, _shapes.SizeBudget())
+
+    def encode(self, value: Any, depth: int, limit: int = 0) -> bytes:
+        """Returns a value as JSON in UTF-8. Raises Refused or Lacking.
+
+        With a `limit`, it may raise TooLarge for a text of more bytes, and does so before the work is much more than
+        that. Only a single string or number is never divided.
+        """
+        return _shapes.packed(
+            self._shape.write(value, depth, _shapes.SizeBudget(limit) if limit else _shapes.SizeBudget())
+        )
+
+    def decode(self, data: bytes | str, depth: int) -> Any:
+        """Returns the value of a JSON text. Raises ValueError if it is no JSON, and Unreadable if it does not fit."""
+        return self._shape.read(_shapes.parsed(data), depth)
+
+    def copy(self, value: Any, depth: int) -> Any:
+        """Returns the value that writing and reading would give. Raises what they raise."""
+        return self.decode(self.write(value, depth), depth)
+
+
+def cut(data: bytes, start: int, stop: int, step: int) -> int:
+    """Finds where JSON text can be divided. `start` is the position of an item in an array or object.
+
+    Returns the position of the last comma before `stop` that follows a multiple of `step` items, or that of the closing
+    bracket if it comes before `stop`. If `step` is 0, returns that of the first comma, colon or closing bracket.
+    Returns -1 if there is none. It does not check the text.
+    """
+    found = -1
+    depth = count = 0
+    for match in _TOKENS.finditer(data, max(start, 0), max(stop, 0)):
+        token = match[0]
+        if token == b'"':  # the string ends after `stop`
+            break
+        if token in (b"[", b"{"):
+            depth += 1
+        elif token in (b"]", b"}"):
+            if not depth:
+                return match.start()
+            depth -= 1
+        elif not depth and token in (b",", b":"):
+            if step <= 0:
+                return match.start()
+            if token == b",":
+                count += 1
+                if count % step == 0:
+                    found = match.start()
+    return found

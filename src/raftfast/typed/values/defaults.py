@@ -1,0 +1,99 @@
+"""Finds out what a `default_factory` gives, and whether it gives that in every process and on every day."""
+
+from __future__ import annotations
+
+import gc
+import sys
+import time
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
+from datetime import date
+from functools import lru_cache
+from types import FrameType, FunctionType
+from typing import Any, NamedTuple
+
+from .shapes import ABSENT
+
+__all__ = ["CONSTANT_FACTORIES", "Sample", "sample_of"]
+
+CONSTANT_FACTORIES = (list, dict, set, frozenset, tuple, deque, str, bytes, int, float, bool)
+
+_CLOCK_STEP = 1e-5
+"""Seconds between the two calls of a factory. Without a pause, `datetime.now` may give the same value twice."""
+
+_CLOCKS = "time time_ns monotonic monotonic_ns perf_counter perf_counter_ns clock_gettime clock_gettime_ns"
+_SOURCES = {
+    "time": {*_CLOCKS.split(), "localtime", "gmtime", "strftime", "ctime", "asctime"},
+    "posix": {"getpid", "getppid", "urandom", "uname"},
+    "_socket": {"gethostname"},
+    "date": {"now", "utcnow", "today"},
+    "Random": {"random", "getrandbits"},
+}
+"""The built-in functions whose result depends on the time, on chance or on the process, by their module or class."""
+
+_BYSTANDERS = ("logging", "_strptime", "importlib")
+"""The modules that call those functions for their own purposes."""
+
+
+class Sample(NamedTuple):
+    """Two results of a factory. They are ABSENT if it raises."""
+
+    first: Any
+    second: Any
+    is_local: bool = False
+    """Whether another process may get another result, even if these are equal: `int(time.time())`."""
+
+
+def sample_of(factory: Callable[[], Any]) -> Sample:
+    """Calls a factory twice, outside the caller's context, unless this process has done so before."""
+    return (_sample if type(factory).__hash__ is not None else _sample.__wrapped__)(factory)
+
+
+@lru_cache(maxsize=4096)
+def _sample(factory: Callable[[], Any]) -> Sample:
+    if factory in CONSTANT_FACTORIES:
+        return Sample(factory(), factory())
+    try:
+        first, was_local = _watched(factory)
+        time.sleep(_CLOCK_STEP)
+        second, is_local = _watched(factory)
+    except Exception:  # the field then has no default that raftfast can use
+        return Sample(ABSENT, ABSENT)
+    is_local &= was_local  # a signal handler may have run during one call
+    # Calls from built-in code can't be watched, as in `partial(date.today)`.
+    return Sample(first, second, is_local or (type(first) is date and not isinstance(factory, FunctionType)))
+
+
+def _watched(factory: Callable[[], Any]) -> tuple[Any, bool]:
+    """Returns a result of a factory, and whether it has called one of `_SOURCES`."""
+    if sys.getprofile() is None:
+        return _profiled(factory)
+    with ThreadPoolExecutor(1) as thread:  # a profiler can't always be put back, but each thread has its own
+        return thread.submit(_profiled, factory).result()
+
+
+def _profiled(factory: Callable[[], Any]) -> tuple[Any, bool]:
+    is_local = False
+
+    def on_event(frame: FrameType, event: str, function: Any) -> None:
+        nonlocal is_local
+        if event == "c_call" and not str(frame.f_globals.get("__name__")).startswith(_BYSTANDERS):
+            owner = getattr(function, "__self__", None)
+            classes = (owner if isinstance(owner, type) else type(owner)).__mro__
+            owners = (function.__module__, *(each.__name__ for each in classes))
+            is_local |= any(function.__name__ in _SOURCES.get(each, ()) for each in owners)
+
+    def call() -> Any:
+        collects = gc.isenabled()
+        gc.disable()  # the calls of a finalizer would count as those of the factory
+        sys.setprofile(on_event)
+        try:
+            return factory()
+        finally:
+            sys.setprofile(None)
+            if collects:
+                gc.enable()
+
+    return Context().run(call), is_local

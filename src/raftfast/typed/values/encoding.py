@@ -1,0 +1,232 @@
+"""Conversion between values and text by type hint: for arguments, results, fields, and the values in shared types.
+
+The text is JSON. It is safe to read from any source, readable in a log, and the same for equal values on every member.
+Each type hint gives a `Form`, which keeps these laws:
+
+1. What is read equals what was written, in value and type. A value that can't be stored so is refused, with its path.
+2. What was stored can always be read. A constructor, validator or converter can neither change nor refuse a field.
+3. Values that are read share no mutable object with each other, or with a default.
+4. A member that restored a snapshot can't be told from one that applied the log. Nothing depends on a caller's
+   context, the day or the process.
+5. Values in dicts, sets and queues can grow. The old program can read a value whose new field is at its default.
+
+docs/values.md has the exceptions. `hints` and `adapters` build the shape of a type, `codec` converts its values,
+and `pieces` does so in steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property, lru_cache, partial
+from types import ModuleType
+from typing import Any, TypeVar
+
+from raftfast.version import since
+
+from . import codec
+from .builtin_types import HOOKS, SHAPES, Hook
+from .fitting import read_fitted
+from .hints import MAX_DEPTH, MAX_STORED_DEPTH, Builder, Dialect, Unwritten
+from .losses import LossCheck
+from .pieces import PIECE_BYTES, PieceReader, PieceWriter
+from .records import RecordShape
+from .shapes import (
+    Lacking,
+    Malformed,
+    OptionalShape,
+    PathKey,
+    Refused,
+    TooDeep,
+    Unreadable,
+    packed,
+    parsed,
+)
+from .trees import Tree
+
+__all__ = [
+    "MAX_DEPTH",
+    "MAX_STORED_DEPTH",
+    "Dialect",
+    "Form",
+    "Lacking",
+    "Malformed",
+    "Tree",
+    "Unreadable",
+    "Unwritten",
+    "form_of",
+    "packed",
+    "parsed",
+    "store_as",
+]
+
+_T = TypeVar("_T")
+_S = TypeVar("_S")
+
+_NEWEST = Dialect()
+
+
+class Form:
+    """Converts the values of one type to JSON and back. Any thread may use it.
+
+    Writing raises TypeError or ValueError for a value that can't be stored; the text begins with `name` and the path.
+    Reading raises ValueError if the text is no JSON, and Unreadable if it is no value of the type.
+    """
+
+    def __init__(self, hint: Any, known: Tree = None, dialect: Dialect = _NEWEST, twin: ModuleType = codec) -> None:
+        """Raises TypeError if the type is not supported. `form_of` describes the arguments."""
+        self.hint = hint
+        self._known = known
+        self._dialect = dialect
+        self._twin = twin
+        self.builder = Builder(hint, known, dialect)
+        self.shape = self.builder.shape
+        self.first_level = self.builder.first_level
+        """The level below which `at` returns another form."""
+        self.uses_level = self.first_level > 0
+        losses = {record: each.loss for record, each in self.builder.records.items() if each.loss is not None}
+        self.may_lose = bool(losses)
+        """Whether `check` has anything to do."""
+        self._check_losses = partial(LossCheck(losses, MAX_STORED_DEPTH).check, self.shape)
+        self._earlier: dict[int, Form] = {}
+        self.codec = twin.Codec(self.shape)
+
+    @cached_property
+    def tree(self) -> Tree:
+        """Describes the type. The first use calls the default factories of its records."""
+        return self.builder.tree(has_defaults=True)
+
+    @cached_property
+    def layout(self) -> Tree:
+        """The tree without defaults."""
+        return self.builder.tree(has_defaults=False)
+
+    def at(self, level: int) -> Form:
+        """Returns the form for a cluster at this level.
+
+        Below `since.EXACT_VALUES`, it reads dataclasses with their constructors, as commands did in earlier releases.
+        Read everything else with the newest form, which can read the texts of all levels.
+        """
+        if level >= self.first_level:
+            return self
+        level = since.EXACT_VALUES if level >= since.EXACT_VALUES else 1
+        if level not in self._earlier:
+            earlier = Form(self.hint, self._known, self._dialect._replace(level=level), self._twin)
+            earlier._check_losses = self._check_losses  # a call that works before and after an update works during it
+            self._earlier[level] = earlier
+        return self._earlier[level]
+
+    def check(self, value: Any, name: str = "") -> None:
+        """Raises ValueError if a caller's value holds data that reading would not give back. Write the value first."""
+        try:
+            self._check_losses(value)
+        except Refused as refused:
+            raise self.error(refused, name) from None
+
+    def write(self, value: Any, name: str = "") -> str:
+        """Returns a value as JSON text."""
+        try:
+            text: str = self.codec.write(value, MAX_DEPTH)
+        except Refused as refused:
+            raise self.error(refused, name) from None
+        return text
+
+    def decode(self, text: bytes | str) -> Any:
+        """Returns a new value for a JSON text."""
+        return self.codec.decode(text, MAX_STORED_DEPTH)
+
+    def read(self, stored: Any) -> Any:
+        """Returns a new value for parsed JSON, also if a program with other unions wrote it. `decode` is faster."""
+        return read_fitted(self.shape, stored, MAX_STORED_DEPTH)
+
+    def copy(self, value: Any, name: str = "") -> Any:
+        """Returns the value as a snapshot would restore it. The compiled twin makes no text for that."""
+        try:
+            return self.codec.copy(value, MAX_STORED_DEPTH)
+        except Refused as refused:
+            raise self.error(refused, name) from None
+
+    def pieces(self, value: Any, name: str = "", size: int = PIECE_BYTES) -> Iterator[bytes]:
+        """Yields the text of a value in pieces of about `size` bytes, and does the work for one piece in each step.
+
+        The value must not change meanwhile. An error does not show the keys of dicts, because it may be logged.
+        """
+        writer = PieceWriter(self._twin, size)
+        try:
+            yield from writer.joined(writer.texts(self.shape, value, MAX_STORED_DEPTH))
+        except Refused as refused:
+            raise self.error(refused, name, shows_keys=False) from None
+
+    def decode_pieces(self, pieces: Iterable[bytes], size: int = PIECE_BYTES) -> Any:
+        """Returns the value of a text in pieces, which may be cut anywhere. Each step reads about `size` bytes."""
+        reader = PieceReader(self._twin, size, pieces)
+        value = reader.value(self.shape, MAX_STORED_DEPTH)
+        reader.end()
+        return value
+
+    def error(self, refused: Refused, name: str, *, shows_keys: bool = True) -> Exception:
+        """Returns the error for a refused value: `Order.lines[1].count must be int, not str`."""
+        reason = str(refused)
+        steps = refused.path[::-1]
+        if isinstance(refused, TooDeep):
+            reason = f"{reason}, or contains itself: the limit is {MAX_DEPTH} levels"
+            steps = steps[:3]
+        path = "".join(_step(step, shows_keys) for step in steps)
+        root = self.shape.inner if isinstance(self.shape, OptionalShape) else self.shape
+        if path and isinstance(root, RecordShape):
+            name = f"{name}: {root.name}" if name else root.name
+        elif path and not name:
+            name = "value"
+        return refused.kind(f"{name}{path} {reason}".lstrip())
+
+
+def _step(step: str | int | PathKey, shows_keys: bool) -> str:
+    if isinstance(step, PathKey):
+        return f"[{step.key!r:.80}]" if shows_keys else "[...]"
+    return f".{step}" if isinstance(step, str) else f"[{step}]"
+
+
+def form_of(hint: Any, known: Tree = None, dialect: Dialect = _NEWEST) -> Form:
+    """Returns the form for a type hint. Raises TypeError if the type is not supported.
+
+    `known` is the tree of this type in the program that the cluster has agreed on, or None if it is the same as here.
+    Fields that a text lacks then get the defaults of that tree. Without it, the form comes from a cache.
+    """
+    try:
+        hash(hint)
+    except TypeError:  # `Annotated` may hold anything
+        return Form(hint, known, dialect)
+    if known is not None:
+        return Form(hint, known, dialect)
+    return _cached(hint, isinstance(hint, type) or repr(hint), dialect)
+
+
+@lru_cache(maxsize=1024)
+def _cached(hint: Any, _spelling: object, dialect: Dialect) -> Form:
+    """Unions in another order are equal, but may read an old value differently. So the spelling is part of the key."""
+    return Form(hint, None, dialect)
+
+
+def store_as(
+    kind: type[_T],
+    stored: type[_S],
+    encode: Callable[[_T], _S],
+    decode: Callable[[_S], _T],
+    *,
+    examples: Iterable[_T] = (),
+) -> None:
+    """Makes `kind` a supported type, whose values are stored as values of the supported type `stored`::
+
+        raftfast.store_as(Fraction, str, str, Fraction)
+
+    Call it before the type is used, in the same way on all members. `encode` and `decode` must depend only on their
+    argument. A value is refused unless `decode(encode(value))` equals it. The simulator draws from `examples`.
+
+    Raises TypeError if `stored` is not supported, or if `kind` is a type that raftfast stores by itself.
+    """
+    if not isinstance(kind, type):
+        raise TypeError(f"store_as() needs a class, not {kind!r}")
+    if kind in SHAPES or kind in (list, tuple, set, frozenset, dict):
+        raise TypeError(f"store_as() can't change how {kind.__name__} is stored")
+    Form(stored)
+    HOOKS[kind] = Hook(kind, stored, encode, decode, tuple(examples))
+    _cached.cache_clear()

@@ -1,0 +1,392 @@
+"""Writes and reads a large value in pieces. Their concatenation is the same text that one call would give.
+
+Each step converts about `PIECE_BYTES`, however the value is nested: the items of a container go in groups, and an item
+that is too large by itself is opened in turn. Only a single string is never divided.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from types import ModuleType
+from typing import Any
+
+from .records import RecordShape
+from .shapes import (
+    CollectionShape,
+    ConvertedShape,
+    DictShape,
+    JsonShape,
+    Malformed,
+    OptionalShape,
+    PathKey,
+    Refused,
+    Shape,
+    SizeBudget,
+    TooLarge,
+    TupleShape,
+    packed,
+    parsed,
+)
+from .unions import UnionShape
+
+__all__ = ["PIECE_BYTES", "PieceReader", "PieceWriter"]
+
+PIECE_BYTES = 1 << 18
+
+_JSON = JsonShape()
+
+
+class _Pass:
+    """One pass over a value."""
+
+    def __init__(self, codec: ModuleType, size: int) -> None:
+        """`codec` is one of the twins. `size` is that of a piece in bytes."""
+        self._module = codec
+        self._size = size
+
+    def _codec(self, shape: Shape) -> Any:
+        if self._module not in shape.codecs:
+            shape.codecs[self._module] = self._module.Codec(shape)
+        return shape.codecs[self._module]
+
+
+class PieceWriter(_Pass):
+    """Writes values in pieces. A value must not change until its last piece has been taken."""
+
+    def joined(self, texts: Iterable[bytes]) -> Iterator[bytes]:
+        """Joins short texts to pieces."""
+        piece: list[bytes] = []
+        size = 0
+        for text in texts:
+            piece.append(text)
+            size += len(text)
+            if size >= self._size // 2:
+                yield b"".join(piece)
+                piece = []
+                size = 0
+        if piece:
+            yield b"".join(piece)
+
+    def whole(self, shape: Shape, value: Any, depth: int, more: int = 0) -> bytes | None:
+        """Returns the text of a value, or None if it is longer than a piece and `more` bytes."""
+        try:
+            text: bytes = self._codec(shape).encode(value, depth, self._size + more)
+        except TooLarge:
+            return None
+        return text
+
+    def texts(self, shape: Shape, value: Any, depth: int) -> Iterator[bytes]:
+        """Yields the text of a value in parts. Raises Refused or Lacking."""
+        text = self.whole(shape, value, depth)
+        if text is None:
+            yield from self._opened(shape, value, depth)
+        else:
+            yield text
+
+    def _opened(self, shape: Shape, value: Any, depth: int) -> Iterator[bytes]:
+        """Yields the parts of a value that is too large. The attempt has checked its class and its depth."""
+        match shape:
+            case OptionalShape():
+                yield from self._opened(shape.inner, value, depth)
+            case JsonShape():
+                yield from self._opened(shape.shape_of(value), value, depth)
+            case ConvertedShape():
+                yield from self.texts(shape.inner, shape.converted(value), depth)
+            case UnionShape():
+                chosen = self._chosen(shape, value, depth - 1)
+                yield packed(shape.opening(chosen))
+                yield from self.texts(shape.alternatives[chosen], value, depth - 1)
+                yield b"]"
+            case RecordShape():
+                yield from _enclosed(b"{}", self._fields(shape, value, depth - 1))
+            case TupleShape():
+                pairs = enumerate(zip(shape.items, value, strict=True))
+                yield from _enclosed(b"[]", (self._at(at, item, each, depth - 1) for at, (item, each) in pairs))
+            case CollectionShape() if shape.is_set:
+                yield from _enclosed(b"[]", self._sorted(shape.item, value, depth - 1))
+            case CollectionShape():
+                yield from _enclosed(b"[]", self._items(shape, value, depth))
+            case DictShape():
+                yield from _enclosed(b"{}" if shape.is_object else b"[]", self._pairs(shape, value, depth))
+            case _:
+                yield self._codec(shape).encode(value, depth)
+
+    def _at(self, step: str | int | PathKey, shape: Shape, value: Any, depth: int, key: bytes = b"") -> Iterator[bytes]:
+        """Yields a key and the parts of an item."""
+        yield key
+        try:
+            yield from self.texts(shape, value, depth)
+        except Refused as refused:
+            refused.path.append(step)
+            raise
+
+    def _chosen(self, shape: UnionShape, value: Any, depth: int) -> str:
+        if shape.prefers_exact:
+            return shape.name_of(value, depth)
+        *others, last = shape.candidates(value)
+        for each in others:
+            try:
+                for _ in self.texts(shape.alternatives[each], value, depth):
+                    pass
+            except Refused:
+                continue
+            return each
+        return last
+
+    def _fields(self, shape: RecordShape, record: Any, depth: int) -> Iterator[Iterable[bytes]]:
+        for field, value in shape.entries(record):
+            key = field.key
+            if field.rule:
+                try:
+                    text = self.whole(field.shape, value, depth, len(packed(field.default)))
+                except Refused as refused:
+                    refused.path.append(field.name)
+                    raise
+                key = shape.key_of(field, None if text is None else text.decode("utf-8", "surrogatepass"))
+            if key:
+                yield self._at(field.name, field.shape, value, depth, packed(key))
+
+    def _items(self, shape: CollectionShape, items: Any, depth: int) -> Iterator[Iterable[bytes]]:
+        return self._groups(
+            shape, [items], shape.kind, depth, lambda at, item: self._at(at, shape.item, item, depth - 1)
+        )
+
+    def _pairs(self, shape: DictShape, items: dict[Any, Any], depth: int) -> Iterator[Iterable[bytes]]:
+        def alone(_: int, key: Any, item: Any) -> Iterator[bytes]:
+            text = shape.write_key(key, depth - 1, SizeBudget()) + (":" if shape.is_object else ",")
+            return self._at(PathKey(key), shape.item, item, depth - 1, packed(text))
+
+        # A tuple for each pair would make the garbage collector visit the whole state, again and again.
+        return self._groups(shape, [items, items.values()], lambda *both: dict(zip(*both, strict=True)), depth, alone)
+
+    def _groups(
+        self,
+        shape: Shape,
+        columns: list[Iterable[Any]],
+        kind: Callable[..., Any],
+        depth: int,
+        alone: Callable[..., Iterable[bytes]],
+    ) -> Iterator[Iterable[bytes]]:
+        """Yields the texts of groups of items. An item that is too large, or is refused, goes to `alone`.
+
+        `columns` has the items of a list, or the keys and the values of a dict. `kind` makes a group of them.
+        """
+        rests = [iter(column) for column in columns]
+        taken: list[list[Any]] = [[] for _ in columns]
+        count = 1
+        at = 0
+        while True:
+            for column, rest in zip(taken, rests, strict=True):
+                column += islice(rest, max(count - len(column), 0))
+            count = min(count, len(taken[0]))
+            if not count:
+                return
+            try:
+                text = self.whole(shape, kind(*[column[:count] for column in taken]), depth)
+            except Refused:
+                text = None
+            if text is None and count > 1:
+                count //= 2
+                continue
+            yield alone(at, *[column[0] for column in taken]) if text is None else [text[1:-1]]
+            for column in taken:
+                del column[:count]
+            at += count
+            if text is not None:
+                count = max(1, min(8 * count, 3 * count * self._size // (4 * len(text))))
+
+    def _sorted(self, shape: Shape, items: Iterable[Any], depth: int) -> Iterator[Iterable[bytes]]:
+        """Yields the items of a set. It sorts them in runs, because one sort would hold the GIL for too long."""
+        count = max(self._size // 64, 1)
+        texts = (self._member(at, shape, item, depth) for at, item in enumerate(items))
+        runs = []
+        while run := sorted(islice(texts, count)):
+            runs.append(run)
+        return ([text] for text in heapq.merge(*runs))
+
+    def _member(self, at: int, shape: Shape, item: Any, depth: int) -> bytes:
+        try:
+            text = self.whole(shape, item, depth)
+        except Refused:
+            text = None
+        return text or b"".join(self._at(at, shape, item, depth))
+
+
+def _enclosed(brackets: bytes, items: Iterable[Iterable[bytes]]) -> Iterator[bytes]:
+    yield brackets[:1]
+    for at, item in enumerate(items):
+        if at:
+            yield b","
+        yield from item
+    yield brackets[1:]
+
+
+class PieceReader(_Pass):
+    """Reads values from pieces, which may be cut anywhere. It holds no more than a few of them at a time.
+
+    Its methods raise ValueError if the text is no JSON as a `PieceWriter` gives it, and Unreadable if it does not fit.
+    """
+
+    def __init__(self, codec: ModuleType, size: int, pieces: Iterable[bytes]) -> None:
+        super().__init__(codec, size)
+        self._pieces = (piece[at : at + size] for piece in pieces for at in range(0, len(piece), size))
+        self._data = b""
+        self._at = 0
+
+    @property
+    def is_at_end(self) -> bool:
+        """Whether all of the text has been read."""
+        return not self._peek()
+
+    def end(self) -> None:
+        """Raises ValueError unless all of the text has been read."""
+        if not self.is_at_end:
+            raise self._invalid()
+
+    def keys(self) -> Iterator[str]:
+        """Yields the keys of an object. The caller reads the value of each."""
+        for _ in self._each(b"{}"):
+            key = parsed(self._token())
+            if type(key) is not str:
+                raise self._invalid()
+            self._expect(b":")
+            yield key
+
+    def stored(self, depth: int) -> Any:
+        """Reads a value as parsed JSON."""
+        return self.value(_JSON, depth)
+
+    def value(self, shape: Shape, depth: int) -> Any:
+        """Reads a value."""
+        if depth > 0 and self._peek() in (b"[", b"{") and self._cut(self._size, 0) < 0:
+            return self._opened(shape, depth)
+        return self._codec(shape).decode(self._token(), depth)
+
+    def _opened(self, shape: Shape, depth: int) -> Any:
+        """Reads an array or object that is longer than a piece."""
+        is_object = self._peek() == b"{"
+        match shape:
+            case OptionalShape():
+                return self._opened(shape.inner, depth)
+            case JsonShape():
+                return self._opened(shape.by_kind[dict if is_object else list], depth)
+            case ConvertedShape():
+                return shape.up(self._opened(shape.inner, depth))
+            case UnionShape() if not is_object:
+                self._expect(b"[")
+                chosen = shape.named(parsed(self._token()))
+                self._expect(b",")
+                value = self.value(chosen, depth - 1)
+                self._expect(b"]")
+                return value
+            case RecordShape() if is_object:
+                return self._record(shape, depth)
+            case TupleShape() if not is_object:
+                items = iter(shape.items)
+                values = [self.value(next(items, _JSON), depth - 1) for _ in self._each(b"[]")]
+                if len(values) != len(shape.items):
+                    raise Malformed(f"must have {len(shape.items)} items, not {len(values)}")
+                return tuple(values)
+            case CollectionShape() if not is_object:
+                return self._many(shape, depth)
+            case DictShape() if is_object == shape.is_object:
+                return self._mapping(shape, depth)
+        return shape.read(self._opened(_JSON, depth), depth)
+
+    def _record(self, shape: RecordShape, depth: int) -> Any:
+        values = {}
+        for key in self.keys():
+            field = shape.field_of(key)
+            if field is None:
+                shape.skip(key, self.stored(depth - 1))
+            else:
+                values[field.name] = self.value(field.shape, depth - 1)
+        return shape.make(values, depth)
+
+    def _many(self, shape: CollectionShape, depth: int) -> Any:
+        items: Any = set() if shape.is_set else []
+        for _ in self._each(b"[]"):
+            group = self._group(shape, b"[]", 1, depth) or [self.value(shape.item, depth - 1)]
+            _add(items.update if shape.is_set else items.extend, group)
+        return items if type(items) is shape.kind else shape.kind(items)
+
+    def _mapping(self, shape: DictShape, depth: int) -> dict[Any, Any]:
+        items: dict[Any, Any] = {}
+        brackets = b"{}" if shape.is_object else b"[]"
+        for _ in self._each(brackets):
+            group = self._group(shape, brackets, 1 if shape.is_object else 2, depth)
+            if not group:
+                key = self.value(shape.key, depth - 1)
+                self._expect(b":" if shape.is_object else b",")
+                group = [(key, self.value(shape.item, depth - 1))]
+            _add(items.update, group)
+        return items
+
+    def _group(self, shape: Shape, brackets: bytes, step: int, depth: int) -> Any:
+        """Reads the items that fit into a piece, as a container of their own. Returns None if none fits."""
+        end = self._cut(self._size, step)
+        if end <= self._at:
+            return None
+        text = b"".join((brackets[:1], self._data[self._at : end], brackets[1:]))
+        group = self._codec(shape).decode(text, depth)
+        self._at = end
+        return group
+
+    def _each(self, brackets: bytes) -> Iterator[None]:
+        """Yields in front of each item of an array or object. The caller reads one or more."""
+        self._expect(brackets[:1])
+        if self._peek() != brackets[1:]:
+            yield
+            while self._peek() == b",":
+                self._at += 1
+                yield
+        self._expect(brackets[1:])
+
+    def _token(self) -> bytes:
+        """Returns the text of the next value, however long it is."""
+        size = self._size
+        while (end := self._cut(size, 0)) < 0:
+            if len(self._data) - self._at < size:
+                end = len(self._data)
+                break
+            size *= 2
+        text = self._data[self._at : end]
+        self._at = end
+        return text
+
+    def _cut(self, size: int, step: int) -> int:
+        self._fill(size)
+        end: int = self._module.cut(self._data, self._at, self._at + size, step)
+        return end
+
+    def _peek(self) -> bytes:
+        self._fill(1)
+        return self._data[self._at : self._at + 1]
+
+    def _expect(self, byte: bytes) -> None:
+        if self._peek() != byte:
+            raise self._invalid()
+        self._at += 1
+
+    def _fill(self, size: int) -> None:
+        """Takes pieces until there are `size` unread bytes, or no more pieces."""
+        have = len(self._data) - self._at
+        pieces = []
+        while have < size and (piece := next(self._pieces, None)) is not None:
+            pieces.append(piece)
+            have += len(piece)
+        if pieces:
+            self._data = b"".join((self._data[self._at :], *pieces))
+            self._at = 0
+
+    def _invalid(self) -> ValueError:
+        return ValueError("the text is not a single JSON value")
+
+
+def _add(add: Callable[[Any], None], group: Any) -> None:
+    try:
+        add(group)
+    except TypeError as error:  # a key that has no hash
+        raise Malformed(str(error)) from None

@@ -1,0 +1,174 @@
+"""Describes the models of pydantic and SQLModel as records. Neither library is imported here."""
+
+from __future__ import annotations
+
+import dis
+import inspect
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+from .annotations import UndefinedHint, hints_of
+from .descriptions import Declared, Description, attempt
+from .losses import compared, takes_more
+from .records import EXTRA, FIELDS_SET, Adapter
+from .shapes import ABSENT
+
+__all__ = ["describe_model", "field_of", "keyword_of"]
+
+_set = object.__setattr__
+
+_INFO = SimpleNamespace(context=None, config=None, mode="python", data=None, field_name=None)
+"""Stands for pydantic's `ValidationInfo`."""
+
+
+def field_of(name: str, info: Any) -> Declared:
+    """Returns the field that a `FieldInfo` describes."""
+    if info.is_required() or getattr(info, "default_factory_takes_validated_data", False):
+        return Declared(name, info.annotation)
+    if info.default_factory is not None:
+        return Declared(name, info.annotation, factory=info.default_factory)
+    return Declared(name, info.annotation, info.default)
+
+
+def keyword_of(name: str, info: Any) -> str:
+    """Returns the name under which the constructor takes a field."""
+    return next((each for each in (info.validation_alias, info.alias) if isinstance(each, str)), name)
+
+
+def _keywords(kind: Any, values: dict[str, Any]) -> dict[str, Any]:
+    return {keyword_of(name, info): values[name] for name, info in kind.model_fields.items()}
+
+
+class _Model(Adapter):
+    has_attributes = False
+    is_plain = False
+
+    def __init__(self, kind: Any) -> None:
+        super().__init__(kind, list(kind.model_fields))
+        self.has_extra = kind.model_config.get("extra") == "allow"
+        if kind.__pydantic_post_init__:  # also gives private attributes their defaults
+            self.derive = lambda record, _: record.model_post_init(None)
+
+    def values(self, record: Any) -> dict[str, Any]:
+        attributes = record.__dict__
+        values = {name: attributes.get(name, ABSENT) for name in self.names}
+        if self.has_extra:
+            values[EXTRA] = record.__pydantic_extra__ or {}
+        values[FIELDS_SET] = sorted(record.__pydantic_fields_set__)
+        return values
+
+    def new(self) -> Any:
+        record = super().new()
+        if not self.kind.__pydantic_root_model__:
+            _set(record, "__pydantic_extra__", None)
+            _set(record, "__pydantic_private__", None)
+        return record
+
+    def fill(self, record: Any, values: dict[str, Any]) -> Any:
+        record.__dict__.update({name: values[name] for name in self.names})
+        if self.has_extra:
+            _set(record, "__pydantic_extra__", values[EXTRA])
+        fields_set = values[FIELDS_SET]
+        _set(record, "__pydantic_fields_set__", set(self.names if fields_set is None else fields_set))
+        return record
+
+
+class _Row(_Model):
+    """The adapter of a SQLModel class with `table=True`. A row that is read belongs to no session."""
+
+    def values(self, record: Any) -> dict[str, Any]:
+        for name in self.names:
+            if name not in record.__dict__:
+                getattr(record, name)  # a commit has expired it, so its session loads it again
+        return super().values(record)
+
+    def new(self) -> Any:
+        self.kind.__mapper__.registry.configure(cascade=True)  # as the constructor does
+        return self.kind._sa_class_manager.new_instance()
+
+
+def _sets_private(kind: Any, function: Any) -> bool:
+    """Returns whether a method may set a private attribute."""
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    steps = dis.get_instructions(code) if code else ()
+    return bool(kind.__private_attributes__) or any(s.opname == "STORE_ATTR" and s.argval[0] == "_" for s in steps)
+
+
+def _validators(kind: Any) -> list[Callable[[Any, dict[str, Any]], object]]:
+    """Returns a call of each validator of the whole model that may set a private attribute."""
+
+    def call(function: Any, *, wraps: bool) -> Callable[[Any, dict[str, Any]], object]:
+        needed = [each for each in inspect.signature(function).parameters.values() if each.default is each.empty]
+        info = [_INFO] * (len(needed) > 1 + wraps)
+        if wraps:
+            return lambda record, values: function(_keywords(kind, values), lambda *_: record, *info)
+        return lambda record, _: function(record, *info)
+
+    return [
+        call(each.func, wraps=each.info.mode == "wrap")
+        for each in kind.__pydantic_decorators__.model_validators.values()
+        if each.info.mode != "before" and _sets_private(kind, each.func)
+    ]
+
+
+def _derive_private(adapter: _Model) -> bool:
+    """Lets an adapter run the code that sets private attributes. Returns whether its class has any such code."""
+    kind = adapter.kind
+    validators = _validators(kind)
+    is_own = not kind.__init__.__module__.startswith(("pydantic", "sqlmodel"))
+    has_init = is_own and _sets_private(kind, kind.__init__)
+    steps = [adapter.derive, *validators] if adapter.derive else validators
+
+    def derive(record: Any, values: dict[str, Any]) -> None:
+        if has_init:
+            is_made = attempt(kind.__init__, record, **_keywords(kind, values), **values.get(EXTRA, {}))
+            if is_made and all(record.__dict__[name] == values[name] for name in adapter.names):
+                return
+            adapter.fill(record, values)  # a validator has converted a field once more
+        for step in steps:
+            attempt(step, record, values)
+
+    if has_init or validators:
+        adapter.derive = derive
+    return bool(has_init or validators)
+
+
+def _rebuild(kind: Any, others: tuple[type, ...]) -> None:
+    try:
+        kind.model_rebuild()
+    except NameError as error:
+        hints_of(kind, kind.model_fields, others)  # names the field, unless the cause is in a class inside
+        raise UndefinedHint(kind.__name__, error) from None
+
+
+def describe_model(kind: Any, others: tuple[type, ...]) -> Description:
+    """Returns the description of a model. Raises UndefinedHint."""
+    _rebuild(kind, others)
+    is_row = hasattr(kind, "_sa_class_manager")
+    adapter = _Row(kind) if is_row else _Model(kind)
+    derives = _derive_private(adapter)
+    fields = [field_of(name, info) for name, info in kind.model_fields.items()]
+    if adapter.has_extra:
+        fields.append(Declared(EXTRA, dict[str, Any], factory=dict))
+    fields.append(Declared(FIELDS_SET, list[str] | None, None))
+    names = {*adapter.names, *_keywords(kind, dict.fromkeys(adapter.names))}
+    relationships = list(getattr(kind, "__sqlmodel_relationships__", ()))
+    private = compared(names, is_strict=takes_more(kind, names)) if derives else None
+
+    def loss(record: Any, read_again: Callable[[], Any]) -> str:
+        if not adapter.has_extra and record.__pydantic_extra__:
+            return f'its extra field {next(iter(record.__pydantic_extra__)):.80}; give the class extra="allow"'
+        for name in relationships:
+            if record.__dict__.get(name):
+                return f"its relationship {name}; store a model that has it as a field"
+        return private(record, read_again) if private else ""
+
+    return Description(
+        fields,
+        adapter,
+        lambda values: kind(**_keywords(kind, values)),
+        has_enum_values=bool(kind.model_config.get("use_enum_values")),
+        earlier=_Model(kind) if is_row or derives else None,
+        loss=loss if derives or relationships or not adapter.has_extra else None,
+    )

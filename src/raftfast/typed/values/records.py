@@ -1,0 +1,220 @@
+"""The shape of a record: a JSON object with a member for each field. It serves both twins of `codec`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import IntEnum
+from typing import Any
+
+from .shapes import (
+    ABSENT,
+    Lacking,
+    Malformed,
+    Refused,
+    Restore,
+    Shape,
+    SizeBudget,
+    Unreadable,
+    check_opened,
+    must_be,
+    quoted,
+)
+
+__all__ = ["EXTRA", "FIELDS_SET", "MARK", "Adapter", "FieldRule", "RecordField", "RecordShape"]
+
+MARK = "?"
+"""Ends the stored name of a field that is at its default. A program that lacks the field may skip it."""
+
+FIELDS_SET = "__fields_set__" + MARK
+"""Stores which fields of a pydantic model a caller has set, for `exclude_unset`. None means all of them.
+
+Any reader may skip it, so that a model can take the place of a dataclass in an update.
+"""
+
+EXTRA = "__extra__"
+"""Stores the extra fields of a pydantic model."""
+
+_set = object.__setattr__
+
+
+class FieldRule(IntEnum):
+    """How a field is written."""
+
+    WRITE = 0
+    OMIT = 1
+    """It is left out."""
+    OMIT_DEFAULT = 2
+    """It is left out if it is at its default."""
+    REQUIRE_DEFAULT = 3
+    """It is left out if it is at its default. Any other value raises Lacking."""
+    MARK_DEFAULT = 4
+    """Its name gets `MARK` if it is at its default."""
+
+
+class Adapter:
+    """Gets and sets the fields of one class, past its constructor and its checks.
+
+    This class serves those whose fields are ordinary attributes. `adapters` has the others.
+    """
+
+    has_attributes = True
+    """Whether `values` is as it is here."""
+    is_plain = True
+    """Whether `fill` is as it is here, and there is nothing to derive."""
+    is_dict = False
+    """Whether the records are dicts, whose keys have their own order and may be absent."""
+    derive: Callable[[Any, dict[str, Any]], object] | None = None
+    """Runs the user's code that gives a filled record its attributes that are no fields. It gets the fields too."""
+
+    def __init__(self, kind: Any, names: list[str]) -> None:
+        self.kind = kind
+        self.names = names
+
+    def values(self, record: Any) -> dict[str, Any]:
+        """Returns the fields of a record by name. One that is not set is ABSENT."""
+        return {name: getattr(record, name, ABSENT) for name in self.names}
+
+    def new(self) -> Any:
+        """Returns a record without fields."""
+        return object.__new__(self.kind)
+
+    def fill(self, record: Any, values: dict[str, Any]) -> Any:
+        """Sets the fields of a record. Returns it, or another one if records are immutable."""
+        for name, value in values.items():
+            _set(record, name, value)
+        return record
+
+
+class RecordField:
+    """A field of a record."""
+
+    __slots__ = ("default", "is_optional", "key", "marked_key", "missing", "name", "rule", "shape")
+
+    def __init__(self, name: str, shape: Shape, missing: Callable[[], Any], *, is_optional: bool = False) -> None:
+        self.name = name
+        self.shape = shape
+        self.missing = missing
+        """Returns a new value for a stored record that lacks the field. Raises Unreadable if there is none."""
+        self.is_optional = is_optional
+        """Whether the field may be ABSENT."""
+        self.rule = FieldRule.WRITE
+        self.default = ""
+        """The text of the default that the rule refers to. No value has the empty text."""
+        self.key = f"{quoted(name)}:"
+        self.marked_key = f"{quoted(name + MARK)}:"
+
+
+class RecordShape(Shape):
+    """A dataclass or the like. `fields` is filled later, because a record may contain itself."""
+
+    def __init__(self, name: str, adapter: Adapter, known: dict[str, list[Any]], *, constructs: bool = False) -> None:
+        """`known` has the type and the default of each field in the program that the cluster has agreed on.
+
+        If `constructs`, reading calls the class with the stored fields.
+        """
+        self.name = name
+        self.adapter = adapter
+        self.kind = dict if adapter.is_dict else adapter.kind
+        self.kinds = (self.kind,)
+        self.constructs = constructs
+        self.fields: dict[str, RecordField] = {}
+        self._known = known
+
+    def entries(self, record: Any) -> list[tuple[RecordField, Any]]:
+        """Returns the fields of a record with their values. That of a missing field is ABSENT."""
+        if type(record) is not self.kind:
+            raise Refused(must_be(self.kind.__name__, record))
+        fields = self.fields
+        if self.adapter.has_attributes:
+            return [(field, getattr(record, name, ABSENT)) for name, field in fields.items()]
+        values = self.adapter.values(record)
+        for name in values:
+            if name not in fields:
+                raise Refused(f"has the key {name!r:.80}, which {self.name} lacks")
+        missing = [(field, ABSENT) for name, field in fields.items() if name not in values and not field.is_optional]
+        return [(fields[name], value) for name, value in values.items()] + missing
+
+    def key_of(self, field: RecordField, text: str | None) -> str:
+        """Returns the text in front of a field's value, or nothing if the field is left out.
+
+        `text` is that of the value. It may be None if it is longer than that of the default.
+        """
+        rule = field.rule
+        if rule is FieldRule.OMIT:
+            return ""
+        if text == field.default:
+            return field.marked_key if rule is FieldRule.MARK_DEFAULT else ""
+        if rule is FieldRule.REQUIRE_DEFAULT:
+            raise Lacking(f"{self.name}.{field.name}")
+        return field.key
+
+    def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
+        entries = self.entries(value)
+        budget.open(len(entries), depth)
+        texts = []
+        for field, item in entries:
+            try:
+                text = field.shape.write(item, depth - 1, budget)
+            except Refused as refused:
+                refused.path.append(field.name)
+                raise
+            key = self.key_of(field, text) if field.rule else field.key
+            if key:
+                texts.append(key + text)
+        return f"{{{','.join(texts)}}}"
+
+    def field_of(self, key: str) -> RecordField | None:
+        """Returns the field with a stored name, or None if this program lacks it."""
+        return self.fields.get(key) or self.fields.get(key.removesuffix(MARK))
+
+    def skip(self, key: str, stored: Any) -> None:
+        """Raises Unreadable unless a field that this program lacks is at its default."""
+        is_marked = key.endswith(MARK) and (not self.adapter.is_dict or key in (FIELDS_SET, EXTRA + MARK))
+        if not is_marked and self._known.get(key, [])[1:] != [stored]:
+            raise Unreadable(f"has {self.name}.{key:.80}, which this version of the program lacks")
+
+    def read(self, stored: Any, depth: int) -> Any:
+        check_opened(stored, dict, self.name, depth)
+        values = {}
+        for key, item in stored.items():
+            field = self.fields.get(key) or self.field_of(key)
+            if field is None:
+                self.skip(key, item)
+                continue
+            shape = field.shape
+            try:
+                values[field.name] = item if type(item) is shape.as_is else shape.read(item, depth - 1)
+            except Malformed as error:
+                raise Malformed(f"has {self.name}.{key}, which {error}") from None
+        return self.make(values, depth)
+
+    def make(self, values: dict[str, Any], depth: int) -> Any:
+        """Returns a record with these fields, and with the defaults of the others."""
+        adapter = self.adapter
+        if adapter.is_dict:
+            for name, field in self.fields.items():
+                if name not in values and not field.is_optional:
+                    values[name] = field.missing()
+            return values
+        if list(values) != list(self.fields):
+            values = {name: values[name] if name in values else each.missing() for name, each in self.fields.items()}
+        if self.constructs:
+            return self.kind(**values)
+        record = adapter.fill(adapter.new(), values)
+        if adapter.derive is None:
+            return record
+        restore = self._keep(record, values, depth)
+        try:
+            adapter.derive(record, values)
+        except (MemoryError, RecursionError):
+            raise
+        except Exception:  # a check can't refuse what is stored already
+            pass
+        return restore()
+
+    def keep(self, value: Any, depth: int) -> Restore:
+        return self._keep(value, self.adapter.values(value), depth)
+
+    def _keep(self, record: Any, values: dict[str, Any], depth: int) -> Restore:
+        kept = {name: self.fields[name].shape.keep(value, depth - 1) for name, value in values.items()}
+        return lambda: self.adapter.fill(record, {name: restore() for name, restore in kept.items()})
