@@ -49,10 +49,13 @@ from .node import Node, Session
 from .runtime.pubsub import Message
 from .statemachine import StateMachine
 from .status import LinkStatus, PeerStatus, Status
-from .typed.containers.dicts import Change, SharedCounter, SharedDict, SharedSet, Transaction, TransactionDict
+from .typed.containers.counters import SharedCounter
+from .typed.containers.dicts import Change, SharedDict
 from .typed.containers.job_puts import TransactionQueue
 from .typed.containers.locks import Lease
 from .typed.containers.queues.queues import FailedJob, Job, SharedQueue
+from .typed.containers.sets import SharedSet
+from .typed.containers.transactions import Transaction, TransactionDict
 from .typed.state.state import State, command
 from .typed.values.encoding import store_as
 from .version import VERSION

@@ -32,13 +32,15 @@ from .node.internals import background_of, load_in_child
 from .node.loop_thread import LoopThread, timeout
 from .runtime.pubsub import Message
 from .status import Status
-from .typed.containers import dicts, locks
+from .typed.containers import counters, dicts, locks, sets
 from .typed.containers.background import periodic
-from .typed.containers.dicts import D, T, Transaction, TransactionDict
+from .typed.containers.base import T
+from .typed.containers.dicts import D
 from .typed.containers.job_puts import TransactionQueue
 from .typed.containers.queues import queues
 from .typed.containers.queues.queues import FailedJob
 from .typed.containers.tables.retries import MAX_PAUSE, PAUSE
+from .typed.containers.transactions import Transaction, TransactionDict
 from .typed.state.state import BlockingState as State
 from .typed.state.state import Call
 
@@ -238,24 +240,24 @@ class SharedDict(_Wrapper[dicts.SharedDict[T]]):
         self._thread.run(self._inner.delete_many(dicts.key_list(keys)), ProposalTimeout)
 
 
-class SharedSet(_Wrapper[dicts.SharedSet[T]]):
+class SharedSet(_Wrapper[sets.SharedSet[T]]):
     """A replicated set, like `raftfast.SharedSet`. Returned by `Node.set`."""
 
-    add = _waits(dicts.SharedSet[T].add)
-    discard = _waits(dicts.SharedSet[T].discard)
-    has = _waits(dicts.SharedSet[T].has, TimedOut)
-    __contains__ = _reads(dicts.SharedSet.__contains__)
-    __len__ = _reads(dicts.SharedSet.__len__)
+    add = _waits(sets.SharedSet[T].add)
+    discard = _waits(sets.SharedSet[T].discard)
+    has = _waits(sets.SharedSet[T].has, TimedOut)
+    __contains__ = _reads(sets.SharedSet.__contains__)
+    __len__ = _reads(sets.SharedSet.__len__)
 
     def __iter__(self) -> Iterator[T]:
         return iter(self._inner)
 
 
-class SharedCounter(_Wrapper[dicts.SharedCounter]):
+class SharedCounter(_Wrapper[counters.SharedCounter]):
     """A replicated counter, like `raftfast.SharedCounter`. Returned by `Node.counter`."""
 
-    add = _waits(dicts.SharedCounter.add)
-    get = _waits(dicts.SharedCounter.get, TimedOut)
+    add = _waits(counters.SharedCounter.add)
+    get = _waits(counters.SharedCounter.get, TimedOut)
 
     @property
     def value(self) -> int:

@@ -15,7 +15,7 @@ from raftfast.errors import Conflict, RaftError, Rejected
 from raftfast.messages import Module
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import is_ready
-from raftfast.typed.containers.dicts import TableAccess
+from raftfast.typed.containers.base import TableAccess
 from raftfast.typed.containers.tables.job_moves import names_of
 from raftfast.typed.program_names import Programs
 from raftfast.typed.shared import Machine

@@ -12,8 +12,8 @@ from contextlib import suppress
 from typing import Any
 
 from raftfast.errors import RaftError
-from raftfast.typed.containers.dicts import transaction
 from raftfast.typed.containers.queues.queues import Job, SharedQueue
+from raftfast.typed.containers.transactions import transaction
 from raftfast.version import since
 
 from .invariants import BrokenInvariant

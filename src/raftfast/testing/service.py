@@ -11,7 +11,7 @@ from raftfast.core.member import Member
 from raftfast.errors import NodeClosed
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.facts import NodeFacts
-from raftfast.typed.containers.dicts import TableAccess
+from raftfast.typed.containers.base import TableAccess
 from raftfast.typed.router import TABLES, Router
 
 from .loop import NodeLoop

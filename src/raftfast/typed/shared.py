@@ -22,10 +22,14 @@ from raftfast.statemachine import StateMachine
 from .client_programs import digest_of
 from .containers.background.periodic import every
 from .containers.background.work import BackgroundWork
-from .containers.dicts import SharedCounter, SharedDict, SharedSet, T, TableAccess, Transaction, transaction
+from .containers.base import T, TableAccess
+from .containers.counters import SharedCounter
+from .containers.dicts import SharedDict
 from .containers.locks import Lease, Lock, singleton
 from .containers.queues.queues import SharedQueue
 from .containers.queues.workers import hand_back
+from .containers.sets import SharedSet
+from .containers.transactions import Transaction, transaction
 from .program_names import Programs
 from .router import OWN, TABLES, Router
 from .state import stale

@@ -16,7 +16,7 @@ from raftfast.errors import LeaseLost
 from raftfast.runtime.background import Failures
 from raftfast.runtime.facts import NodeFacts
 
-from .dicts import TableAccess
+from .base import TableAccess
 
 __all__ = ["Held"]
 

@@ -19,7 +19,7 @@ from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import EntryError, LeaseLost, NodeClosed, RaftError
 from raftfast.runtime.background import until_done
 
-from .dicts import TableAccess
+from .base import TableAccess
 from .leases import Held
 from .tables.hand_over import HandOver
 from .tables.job_tables import JobTables

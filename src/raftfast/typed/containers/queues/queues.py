@@ -19,7 +19,7 @@ from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import Conflict, LeaseLost, NodeClosed, RaftError, Rejected
 from raftfast.typed.containers.background import job_loops
 from raftfast.typed.containers.background.work import BackgroundWork
-from raftfast.typed.containers.dicts import TableAccess, Typed
+from raftfast.typed.containers.base import TableAccess, Typed
 from raftfast.typed.containers.job_puts import checked_key, require_handles
 from raftfast.typed.containers.leases import Held
 from raftfast.typed.containers.tables.fifo import in_order

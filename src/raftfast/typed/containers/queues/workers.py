@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary
 from raftfast.errors import NodeClosed, RaftError
 from raftfast.runtime.background import Failures
 from raftfast.runtime.facts import NodeFacts
-from raftfast.typed.containers.dicts import TableAccess
+from raftfast.typed.containers.base import TableAccess
 from raftfast.typed.containers.locks import abandon
 from raftfast.typed.containers.tables.job_moves import names_of
 from raftfast.typed.containers.tables.job_tables import JobTables

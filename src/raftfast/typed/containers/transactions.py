@@ -1,0 +1,265 @@
+"""Transactions over dicts and queues. The changes of the body are proposed as one command."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator, MutableMapping
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING, Any
+
+from raftfast.durations import Duration, checked_seconds
+from raftfast.errors import Conflict
+from raftfast.typed.state import dispatch
+from raftfast.version import since
+
+from .base import KEYS_PER_STEP, NO_ITEM, T, TableAccess, Typed, check_key, check_read_key, rev_of_write
+from .job_puts import Puts, TransactionQueue, require_handles
+from .tables.tables import Item, Write
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm  # unlike `type`, it takes unions too
+
+__all__ = ["Transaction", "TransactionDict", "transaction"]
+
+
+_IMMUTABLE = frozenset({type(None), bool, int, float, str, bytes})
+
+
+@asynccontextmanager
+async def transaction(access: TableAccess) -> AsyncIterator[Transaction]:
+    """Collects the changes of the body and proposes them as one command. See `Node.transaction`."""
+    await access.barrier()  # the body must not decide by outdated values
+    t = Transaction(access)
+    yield t
+    for at, (origin, read_key) in enumerate(list(t._origins.values()), 1):
+        origin._store_changes(read_key)
+        if at % KEYS_PER_STEP == 0:
+            await asyncio.sleep(0)
+    tables = access.tables
+    counts = {name: part.count for name, part in t._parts.items() if part.count is not None}
+    wholes = {name: part.whole for name, part in t._parts.items() if part.whole is not None}
+    sums = {}
+    for name, whole in wholes.items():
+        if len(whole) != counts[name]:
+            raise Conflict(f"{name.partition(':')[2]} has got or lost keys")
+        if tables.level() >= since.REVISION_SUMS:
+            sums[name] = dispatch.rev_sum(whole.values())
+        else:
+            t._parts[name].read = whole | t._parts[name].read
+    writes = t._writes()
+    if t._puts.jobs:
+        key, rev = await t._puts.commit(tables, counts, sums, writes)
+    elif sums:
+        key, rev = await tables.write_unchanged(counts, sums, writes)
+    elif counts and tables.level() >= since.COUNTED_WRITES:
+        key, rev = await tables.write_counted(counts, writes)
+    else:  # a member with raftfast 0.1 would miss a key that is added after this check
+        key, rev = tables.other_count(counts) or await tables.write_all(writes)
+    if key in counts and rev < 0:
+        raise Conflict(f"{key.partition(':')[2]} {'has got or lost keys' if rev == -1 else 'has changed'}")
+    rev_of_write([if_revs for _, if_revs, _, _ in writes], key, rev)
+
+
+class Transaction:
+    """A transaction over several dicts and queues of a node. Returned by `Node.transaction`."""
+
+    def __init__(self, access: TableAccess) -> None:
+        self._access = access
+        self._parts: dict[str, _Part] = {}
+        self._origins: _Origins = {}
+        self._puts = Puts()
+
+    def dict(self, name: str, kind: TypeForm[T]) -> TransactionDict[T]:
+        """Returns the dict that `Node.dict` returns for this name, as part of the transaction."""
+        return self._of(Typed(self._access, f"dict:{name}", kind))
+
+    def queue(self, name: str, kind: TypeForm[T]) -> TransactionQueue[T]:
+        """Returns the queue that `Node.queue` returns for this name, to add jobs. Raises Rejected below level 4."""
+        require_handles(self._access.running().next_level, "a queue in a transaction")
+        return TransactionQueue(name, Typed(self._access, f"queue:{name}", kind)._write, self._puts)
+
+    def _of(self, shared: Typed[T]) -> TransactionDict[T]:
+        return TransactionDict(shared, self._parts.setdefault(shared._name, _Part()), self._origins)
+
+    def _writes(self) -> list[Write]:
+        """Returns the writes to propose, on the condition that the keys that were read have not changed."""
+        writes = list[Write]()
+        for name, part in self._parts.items():
+            by_ttl: dict[float, dict[str, str | None]] = {}
+            for key, (text, ttl) in part.changes.items():
+                by_ttl.setdefault(ttl, {})[key] = text
+            writes.append((name, {key: item.rev for key, item in part.read.items()}, {}, 0.0))
+            writes += ((name, {}, changes, ttl) for ttl, changes in by_ttl.items())
+        return writes
+
+
+class _Part:
+    """The part of a transaction that concerns one table."""
+
+    def __init__(self) -> None:
+        self.read: dict[str, Item] = {}
+        """The items that the body read. A missing key has revision 0."""
+        self.changes: dict[str, tuple[str | None, float]] = {}
+        """New texts with their time to live. None deletes the key."""
+        self.objects: dict[str, Any] = {}
+        """The values that the body has read and may change in place."""
+        self.count: int | None = None
+        """The number of keys in the table, if the body depends on it."""
+        self.whole: dict[str, Item] | None = None
+        """A copy of the table, if the body read which keys there are."""
+
+
+_Origins = dict[int, tuple["TransactionDict[Any]", str]]
+"""The dict and the key of each value in `_Part.objects`, by its `id`."""
+
+
+class TransactionDict(MutableMapping[str, T]):
+    """A `SharedDict` within a transaction. Use it like a plain dict: reads include the transaction's own changes.
+
+    Values are current when the transaction starts or later. Reading a key again returns the same object.
+
+    If you change that object in place, as in `t["ann"].age += 1`, the change is committed, and the key's `ttl` begins
+    again. An assignment stores a copy. If you read an object, change it and assign it to another key, only that key
+    gets the change.
+
+    Reading a key makes the transaction depend on that key. `len()` makes it depend on the number of keys. Iteration,
+    `items()` and `clear()` make it depend on the whole dict.
+    """
+
+    def __init__(self, shared: Typed[T], part: _Part, origins: _Origins) -> None:
+        self._shared = shared
+        self._part = part
+        self._origins = origins
+
+    def _text(self, key: str) -> str | None:
+        part = self._part
+        if key in part.changes:
+            return part.changes[key][0]
+        item = self._stored(key)
+        return item.text if item.rev else None
+
+    def _stored(self, key: str) -> Item:
+        """Returns the item of a key without the transaction's changes, and makes the transaction depend on it."""
+        part = self._part
+        if key in part.read:
+            return part.read[key]
+        if part.whole is not None:
+            return part.whole.get(key, NO_ITEM)
+        item = part.read[key] = self._shared._table.get(key, NO_ITEM)
+        return item
+
+    def __getitem__(self, key: str) -> T:
+        if key not in self:
+            raise KeyError(key)
+        value: T
+        if key in self._part.objects:
+            # The changes so far belong to this key, even if the caller now makes a copy for another one.
+            with suppress(TypeError, ValueError):  # raised at the end, unless the body corrects the value
+                self._store_changes(key)
+            value = self._part.objects[key]
+        else:
+            value = self._shared._read(self._text(key) or "")
+            self._track(key, value)
+        return value
+
+    def __contains__(self, key: object) -> bool:
+        check_read_key(key)
+        return isinstance(key, str) and self._text(key) is not None
+
+    def _track(self, key: str, value: T) -> None:
+        """Makes changes of the object count for this key, and for no other one."""
+        if type(value) not in _IMMUTABLE:
+            if id(value) in self._origins:
+                other, other_key = self._origins[id(value)]
+                other._untrack(other_key)
+            self._part.objects[key] = value
+            self._origins[id(value)] = self, key
+
+    def _untrack(self, key: str) -> None:
+        if key in self._part.objects:
+            del self._origins[id(self._part.objects.pop(key))]
+
+    def _is_changed(self, key: str) -> bool:
+        """Returns whether the body has changed the object of a key since it was read or stored."""
+        value = self._part.objects[key]
+        text = self._text(key) or ""
+        try:
+            new = self._shared._write(value)
+            # Another program or level may have written the same value as another text.
+            return new != text and new != self._shared._write(self._shared._read(text))
+        except (TypeError, ValueError):  # some stored values can be read, but not written
+            return bool(value != self._shared._read(text))
+
+    def _store_changes(self, key: str) -> None:
+        """Stores the object of a key if it has changed. Raises TypeError or ValueError if it has a wrong value."""
+        part = self._part
+        if self._is_changed(key):
+            ttl = part.changes[key][1] if key in part.changes else self._stored(key).ttl
+            part.changes[key] = self._shared._write(part.objects[key]), ttl
+
+    def _take_as_copy(self, key: str, value: T) -> None:
+        """Keeps the changes of an object away from the key from which it was read, if that is another one."""
+        if id(value) in self._origins and self._part.objects.get(key) is not value:
+            other, other_key = self._origins[id(value)]
+            if other._is_changed(other_key):
+                other._untrack(other_key)
+
+    def __iter__(self) -> Iterator[str]:
+        part = self._part
+        if part.whole is None:
+            part.whole = self._shared._table.copy()
+            part.count = len(part.whole) if part.count is None else part.count
+        keys: dict[str, object] = {**part.whole, **part.read, **part.changes}
+        for key in part.read.keys() | part.changes.keys():
+            if key not in self:
+                del keys[key]
+        return iter(keys)
+
+    def __len__(self) -> int:
+        part = self._part
+        if part.count is None and self._shared._tables.level() < since.COUNTED_WRITES:
+            iter(self)  # members with raftfast 0.1 can check only keys, not their number
+        if part.count is None:
+            part.count = len(self._shared._table)
+        added = sum((text is not None) - (self._stored(key).rev > 0) for key, (text, _) in part.changes.items())
+        return max(0, part.count + added)  # less only if the dict has changed meanwhile, which ends in Conflict
+
+    def set(self, key: str, value: T, *, ttl: Duration | None = None) -> None:
+        """Sets a value, like `t[key] = value`.
+
+        With `ttl`, the key is deleted after that many seconds, unless it is set again.
+
+        Raises TypeError or ValueError if the value does not have the type of the dict.
+        """
+        check_key(key)
+        self._part.changes[key] = self._shared._write(value), 0.0 if ttl is None else checked_seconds("ttl", ttl)
+        self._take_as_copy(key, value)
+        if self._part.objects.get(key) is not value:
+            self._untrack(key)
+
+    def setdefault(self, key: str, default: T = None) -> T:  # type: ignore[assignment]
+        """Returns the value of a key, which is first set to `default` if it is missing. You may change it in place."""
+        if key in self:
+            self._take_as_copy(key, default)
+            return self[key]
+        self.set(key, default)
+        self._track(key, default)
+        return default
+
+    def copy(self) -> dict[str, T]:
+        """Returns a plain dict with the same keys and objects."""
+        return dict(self)
+
+    def __setitem__(self, key: str, value: T) -> None:
+        self.set(key, value)
+
+    def __delitem__(self, key: str) -> None:
+        if key not in self:
+            raise KeyError(key)
+        self._part.changes[key] = None, 0.0
+        self._untrack(key)
+
+    def clear(self) -> None:
+        """Deletes all keys."""
+        for key in self:
+            del self[key]
