@@ -19,6 +19,7 @@ pytest.register_assert_rewrite("node_fixtures")
 
 from node_fixtures import new_loop, run, run_on_both, writers_go_through_the_disk  # noqa: E402, F401
 from raftfast.extensions import COMPILED  # noqa: E402
+from twins import IMPLEMENTATIONS  # noqa: E402
 
 has_new_seeds = bool(os.environ.get("RAFTFAST_NEW_SEEDS"))
 if not has_new_seeds:
@@ -84,3 +85,9 @@ def shown_seed() -> int:
 def rng(shown_seed: int) -> random.Random:
     """Returns a random generator. RAFTFAST_SEED=N repeats its choices."""
     return random.Random(shown_seed)
+
+
+@pytest.fixture(params=IMPLEMENTATIONS)
+def impl(request: pytest.FixtureRequest) -> str:
+    """Runs a test with both twins, compiled (`c`) and pure (`py`), or with those that `twins` selects."""
+    return str(request.param)

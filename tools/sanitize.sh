@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the compiled modules with AddressSanitizer and UndefinedBehaviorSanitizer in a copy of the tree, and runs
-# tests/hot and the tests of the compiled files in core on them. A read or write out of bounds, a use after free, or
+# the tests of the twins and of the compiled files in core on them. A read or write out of bounds, a use after free, or
 # undefined arithmetic ends the run.
 #
 #   tools/sanitize.sh [pytest arguments]     PYTHON: the interpreter (python3), with the packages of `.[test]`; CC: gcc
@@ -39,4 +39,5 @@ export UBSAN_OPTIONS=print_stacktrace=1:halt_on_error=1:log_path=$copy/report
 export PYTHONMALLOC=malloc PYTHONPATH=src PYTHONFAULTHANDLER=1
 "$python" -m pytest -q -p no:cacheprovider -m "not processes" --timeout=600 tests/hot tests/core/consensus \
   tests/core/member/test_steady_*.py tests/core/metadata/test_sessions.py tests/core/replication/test_pending.py \
+  tests/typed/values/test_{codec_laws,update_sequences}.py tests/typed/state/test_dispatch_twins.py \
   --ignore=tests/hot/test_guard_pages.py --ignore=tests/hot/test_leaks.py "$@" </dev/null

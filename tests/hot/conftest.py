@@ -8,12 +8,7 @@ from types import ModuleType
 
 import pytest
 
-from twins import IMPLEMENTATIONS, load_twin
-
-
-@pytest.fixture(params=IMPLEMENTATIONS)
-def impl(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
+from twins import load_twin
 
 
 @pytest.fixture

@@ -463,7 +463,7 @@ WRONG_IN_THREADS = {
     "node.lock('x', tll=5)": "[call-arg]",
     "blocking.Node('data', state=Counter())": "[",
 }
-MYPY_CACHE = Path(__file__).parents[2] / ".mypy_cache"
+MYPY_CACHE = Path(__file__).parents[3] / ".mypy_cache"
 CHECKERS = {
     "mypy": ["--strict", "--cache-dir", str(MYPY_CACHE)],  # has most of it already, if the package was checked
     "pyright": ["--pythonpath", sys.executable],

@@ -1,4 +1,4 @@
-"""Updates that add a type to a union, by example. tests/hot/test_update_sequences.py draws such updates."""
+"""Updates that add a type to a union, by example. tests/typed/values/test_update_sequences.py draws such updates."""
 
 from __future__ import annotations
 
