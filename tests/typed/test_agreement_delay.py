@@ -138,10 +138,7 @@ def test_an_operator_sees_and_confirms_the_update(run, tmp_path: Path, capsys, c
     run(main())
 
 
-def test_the_setting_of_one_member_holds_all_until_it_is_removed(run, tmp_path: Path, monkeypatch) -> None:
-    # If a member publishes its program before the leader knows all levels, the level rises only after 10 timeouts.
-    monkeypatch.setattr("raftfast.core.membership.leader.LeaderWork._log_has_commands", False)
-
+def test_the_setting_of_one_member_holds_all_until_it_is_removed(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with Service(2, tmp_path, CONFIG) as service:
             await service.put(0)

@@ -430,10 +430,13 @@ class LeaderWork:
             return
         # the log may name nodes that Raft has not been told about yet
         members = context.raft.members | self._whole_log_state().nodes.keys()
-        level = context.older_clients.limit(min(map(self._links.level_of, members)))
+        is_new = not self._log_has_commands
+        # The first command may come before a node that has just joined is dialled.
+        level_of = self._links.last_level_of if is_new else self._links.level_of
+        level = context.older_clients.limit(min(map(level_of, members)))
         if level != self._common_level[0]:
             self._common_level = (level, now)
-        is_due = now - self._common_level[1] >= 10 * context.config.node_timeout or not self._log_has_commands
+        is_due = now - self._common_level[1] >= 10 * context.config.node_timeout or is_new
         if is_due and level > self._whole_log_state().level:
             context.raft.propose([Level(level).encode()], now)
             if level >= Stamp.since:  # this term has begun without a stamp

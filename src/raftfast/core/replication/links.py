@@ -128,6 +128,7 @@ class Links:
         self.heard_addresses: dict[str, Address] = {}
         """The last address that each node announced in HELLO or HI, newest last. Used to dial nodes whose address the
         state lacks."""
+        self._heard_levels: dict[str, int] = {}
         self.valkey_ids: set[str] = set()
         """The nodes in `heard_addresses` that named no cluster, so they are Valkey servers."""
 
@@ -227,6 +228,10 @@ class Links:
         info = self.outbound.get(node_id)
         return 1 if info is None else info.level
 
+    def last_level_of(self, node_id: str) -> int:
+        """Does `level_of`, but also counts the member's last greeting if there is no link to it."""
+        return max(self.level_of(node_id), 1 if node_id in self.outbound else self._heard_levels.get(node_id, 1))
+
     # ------------------------------------------------------------------ sending
 
     def send(self, info: LinkInfo, message: Message, now: float) -> None:
@@ -297,7 +302,7 @@ class Links:
             self.close(info, f"an unexpected {type(greeting).__name__.upper()}")
             return
         self._record_greeting(info, greeting)
-        self._remember_address(greeting.node_id, info.address, is_valkey=greeting.cluster is None)
+        self._remember(greeting.node_id, info)
         if not info.outbound:  # also before a refusal, because it tells the peer the reason
             self.send(info, Hi(*self._context.greeting(to_raftfast=greeting.cluster is not None)), now)
         refusal = self._refusal(info, greeting)
@@ -353,15 +358,18 @@ class Links:
             address = Address(info.peer_ip, address.port, address.cport, address.hostname, address.aux)
         info.address = address
 
-    def _remember_address(self, node_id: str, address: Address | None, *, is_valkey: bool) -> None:
-        if address is not None:
+    def _remember(self, node_id: str, info: LinkInfo) -> None:
+        """Keeps what a node has said in its greeting beyond the end of the link."""
+        if info.address is not None:
             self.heard_addresses.pop(node_id, None)
-            self.heard_addresses[node_id] = address
-            if is_valkey:
+            self.heard_addresses[node_id] = info.address
+            self._heard_levels[node_id] = info.level
+            if info.cluster is None:
                 self.valkey_ids.add(node_id)
             else:
                 self.valkey_ids.discard(node_id)
         while len(self.heard_addresses) > 4 * self._context.config.max_unknown_links:
             oldest = next(iter(self.heard_addresses))
             del self.heard_addresses[oldest]
+            self._heard_levels.pop(oldest, None)
             self.valkey_ids.discard(oldest)
