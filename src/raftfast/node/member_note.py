@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from raftfast.core.member import FeedClient
@@ -51,7 +52,7 @@ async def leave_note(engine: Engine, directory: str, host: str, port: int, progr
         if read_note(directory) == note or not engine.driver.storage.is_in_place:
             return
         with suppress(OSError):
-            with open(f"{path}.new", "w", encoding="utf-8") as file:
+            with open(f"{path}.new", "w", encoding="utf-8", opener=partial(os.open, mode=0o600)) as file:
                 json.dump(note, file)
             os.replace(file.name, path)
 
