@@ -71,7 +71,7 @@ def test_reset_node_sends_no_messages_from_before_the_reset() -> None:
     world.form("abc")
     leader = world["a"]
     old_id = leader.id
-    leader.is_over = lambda began: True  # type: ignore[method-assign]
+    leader.is_time_up = lambda began: True  # type: ignore[method-assign]
     world.run(0.1)
     leader.entry(SlotChange(None, 0, old_id, 0, ((7, 7),)))
     leader.turn()

@@ -123,7 +123,7 @@ def test_invalid_calls_raise_errors_with_a_reason() -> None:
     with pytest.raises(ValueError, match="size must be at least 1, not 0"):
         BlockingCluster(0, state_machine=Sum)
     with BlockingCluster(1, state_machine=Sum, config=CONFIG) as cluster:
-        with pytest.raises(TimeoutError, match=r"within 0 seconds\nnodes\[0\]: [0-9a-f]{8} member"):
+        with pytest.raises(TimeoutError, match=r"within 0\.0 seconds\nnodes\[0\]: [0-9a-f]{8} member"):
             cluster.wait_until(lambda: False, 0)
         old = cluster.nodes[0]
         cluster.restart(old)

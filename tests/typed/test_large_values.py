@@ -30,7 +30,7 @@ def with_dict(count: int, text: str) -> Router:
 
 
 def test_tables_are_not_held_twice_while_they_are_written_and_read() -> None:
-    router = with_dict(400, "x" * 20_000)
+    router = with_dict(1600, "x" * 20_000)  # far more than the buffers, which take about 6 MB
     other = Router(None)
     tracemalloc.start()
     try:
@@ -38,7 +38,7 @@ def test_tables_are_not_held_twice_while_they_are_written_and_read() -> None:
         held, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert held > 8_000_000
+    assert held > 32_000_000
     assert peak < 1.4 * held
     assert b"".join(other.snapshot()) == b"".join(router.snapshot())
 

@@ -160,10 +160,10 @@ def test_field_refuses_a_value_of_another_type() -> None:
     assert club.visits == 0
 
 
-def test_only_commands_change_the_state_of_a_node(tmp_path: Path) -> None:
+def test_only_commands_change_the_state_of_a_node() -> None:
     club = Club()
     club.visits = 5  # it belongs to no node yet
-    Node(tmp_path / "n", state=club)
+    club.belong(lambda command: pytest.fail("nothing is proposed"))
     with pytest.raises(AttributeError, match=r"Club\.visits can only be changed by a command"):
         club.visits += 1
     club.apply(1, b"visit []".replace(b"[]", b"[2]"))

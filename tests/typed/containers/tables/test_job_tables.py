@@ -162,7 +162,6 @@ def test_leader_writes_few_marks_while_nothing_changes(monkeypatch, level: int, 
             raise asyncio.CancelledError
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
-    leader = SimpleNamespace(closed=False, raft=SimpleNamespace(is_leader=True, current_term=1))
     with pytest.raises(asyncio.CancelledError):
-        site.tables.ages.keep(SimpleNamespace(member=leader, log=print)).send(None)
+        site.tables.ages.keep(SimpleNamespace(led_term=1, log=print)).send(None)
     assert len(site.log) - 1 in marks
