@@ -96,6 +96,8 @@ class Held:
         facts = self._facts
         self._renew_later(facts, sent + self._ttl / _RENEWALS - facts.lease_clock())
         self._cancel_body_at(self._until)
+        if self._body is not None and facts.lease_clock() >= self._until:
+            self._cancel_body(self._body)  # the process has hung, and the body's next step may be scheduled already
 
     def _renew_later(self, facts: NodeFacts, pause: float) -> None:
         self._renewing = facts.loop.call_later(pause, _start_renewing, ref(self), facts)
@@ -160,8 +162,9 @@ class Held:
             self._body_timer = loop.call_soon(self._cancel_body, self._body)
 
     def _cancel_body(self, body: asyncio.Task[object]) -> None:
-        self._is_body_cancelled = True
-        body.cancel()
+        if not self._is_body_cancelled:
+            self._is_body_cancelled = True
+            body.cancel()
 
     def _enter_body(self) -> None:
         """Has the current task cancelled when the safe time ends, until `_exit_body`."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -221,5 +222,26 @@ def test_lost_lease_leaves_the_cancellation_of_others_alone(run, tmp_path: Path,
             await asyncio.wait([task])
             assert task.cancelled() if is_cancelled_too else isinstance(await error_of(task), LeaseLost)
             assert task.cancelling() == is_cancelled_too
+
+    run(main())
+
+
+def test_body_takes_no_further_step_if_the_process_has_hung_beyond_a_young_lease(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Node(tmp_path, bus_port=0) as node:
+            steps = []
+
+            async def hold() -> None:
+                loop = asyncio.get_running_loop()
+                woken = loop.create_future()
+                began = loop.time()
+                async with node.lock("x", ttl=0.3):
+                    loop.call_at(began, lambda: woken.done() or woken.set_result(None))  # the first of all timers
+                    time.sleep(0.3)
+                    await woken
+                    steps.append("too late")
+
+            assert isinstance(await error_of(asyncio.create_task(hold())), LeaseLost)
+            assert not steps
 
     run(main())
