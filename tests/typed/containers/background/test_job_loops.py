@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import threading
 from contextlib import suppress
 from pathlib import Path
@@ -123,6 +124,21 @@ async def test_worker_goes_on_after_a_timeout_that_leaves_its_cancellation_count
 
         await asyncio.gather(jobs.put(1), jobs.put(2))
         await until(lambda: done == [1, 2])
+
+
+def test_job_fails_if_a_decorator_hides_an_async_function_from_a_blocking_node(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def work(job: blocking.Job[int]) -> None:
+        pass
+
+    with blocking.Node(tmp_path) as node, blocking.timeout(PATIENCE):
+        jobs = node.queue("jobs", int)
+        jobs.worker(max_attempts=1)(functools.wraps(work)(lambda job: work(job)))
+        jobs.put(1)
+        (failed,) = node.wait_for(jobs.failed)
+    assert failed.error.startswith("TypeError: work must be a plain `def`")
+    caplog.clear()
 
 
 def test_wrong_arguments_are_refused_at_once(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import logging
 import threading
 from pathlib import Path
@@ -219,6 +220,34 @@ def test_blocking_node_runs_the_task_in_one_thread(
     assert not thread.is_alive()
     assert [each.levelno for each in caplog.records if "'task'" in each.message] == [logging.ERROR]
     caplog.clear()
+
+
+@on_a_loop
+async def test_decorated_task_gets_the_lease_only_if_it_asks_for_it(tmp_path: Path) -> None:
+    got = {}
+
+    def passing(*more: object) -> Any:
+        return lambda function: functools.wraps(function)(lambda *args: function(*more, *args))
+
+    async with Node(tmp_path) as node:
+
+        @node.every(60)
+        @passing()
+        async def by_hint(held: Lease) -> None:
+            got["by_hint"] = type(held)
+
+        @node.every(60)
+        @passing("pool")
+        async def by_name(pool, lease) -> None:
+            got["by_name"] = type(lease)
+
+        @node.every(60)
+        @passing("pool")
+        async def without(pool: str) -> None:
+            got["without"] = type(pool)
+
+        await until(lambda: len(got) == 3)
+    assert got == {"by_hint": Lease, "by_name": Lease, "without": str}
 
 
 def test_unfit_function_is_refused(tmp_path: Path) -> None:

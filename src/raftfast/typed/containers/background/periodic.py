@@ -7,8 +7,10 @@ already has that period, and writes the record before it releases the lock.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import json
 import logging
+import re
 import time
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, fields, replace
@@ -78,7 +80,8 @@ def every(
         raise TypeError(f"name must be a str, not {type(name).__name__}")
 
     def register(function: _F) -> _F:
-        takes_lease = check_function(function, (0, 1), in_thread=in_thread) == 1
+        counts = (1, 0) if _names_a_lease(function) else (0, 1)
+        takes_lease = check_function(function, counts, in_thread=in_thread) == 1
 
         def arguments(lease: Lease) -> list[object]:
             return [lease if for_thread is None else for_thread(lease)] if takes_lease else []
@@ -90,6 +93,19 @@ def every(
         return function
 
     return register
+
+
+def _names_a_lease(function: Callable[..., Any]) -> bool:
+    """Returns whether a function needs an argument that is a lease by its name or its hint.
+
+    The wrapper of a decorator often takes any arguments. It may fill others in, so their number does not tell.
+    """
+    try:
+        parameters = inspect.signature(function).parameters.values()
+    except (TypeError, ValueError):  # it is no function, or a built-in one without a signature
+        return False
+    needed = (each for each in parameters if each.default is each.empty)
+    return any(each.name == "lease" or re.search(r"\bLease\b", str(each.annotation)) for each in needed)
 
 
 class _Periodic:

@@ -23,6 +23,8 @@ from raftfast.runtime.facts import NodeFacts
 
 __all__ = ["BackgroundWork", "Runner", "Work", "check_function", "name_of"]
 
+_NEEDS_PLAIN_DEF = "must be a plain `def`, because a blocking node runs it in a thread"
+
 _log = logging.getLogger("raftfast.node")
 
 
@@ -54,7 +56,7 @@ def check_function(function: Callable[..., Any], counts: tuple[int, ...], *, in_
     if any(inspect.isgeneratorfunction(each) or inspect.isasyncgenfunction(each) for each in layers[::2]):
         raise TypeError(f"{name} must not use `yield`")
     if in_thread and any(map(inspect.iscoroutinefunction, layers[::2])):
-        raise TypeError(f"{name} must be a plain `def`, because a blocking node runs it in a thread")
+        raise TypeError(f"{name} {_NEEDS_PLAIN_DEF}")
     if not in_thread and not any(map(inspect.iscoroutinefunction, layers)):
         raise TypeError(f"{name} must be `async def`: use `asyncio.to_thread` in it for code that blocks")
     try:
@@ -137,12 +139,18 @@ class Runner:
     def _serve(self, calls: SimpleQueue[Any]) -> None:
         for ended, args in iter(calls.get, None):
             try:
-                self.work.function(*args)
+                self._call_plainly(args)
             except BaseException as error:
                 ended.set_result(error)
             else:
                 ended.set_result(None)
             del ended, args  # a job renews itself while something refers to it
+
+    def _call_plainly(self, args: tuple[Any, ...]) -> None:
+        result = self.work.function(*args)
+        if inspect.iscoroutine(result):  # a decorator has hidden an `async def`, so nothing was done
+            result.close()
+            raise TypeError(f"{name_of(self.work.function)} {_NEEDS_PLAIN_DEF}")
 
 
 class _Crew:
