@@ -80,8 +80,8 @@ def client_returns(writes: int) -> Story:
     return story
 
 
-def client_takes_over(writes: int, *, by_snapshot: bool = False) -> Story:
-    """The client's own node is the last to start."""
+def before_takeover(writes: int, *, by_snapshot: bool) -> Story:
+    """The client's own node is the last to start, and is still down."""
     story = Story()
     copies = story.go_astray()
     story.network.block((story.client.number, node.number) for node in story.nodes)
@@ -91,8 +91,14 @@ def client_takes_over(writes: int, *, by_snapshot: bool = False) -> Story:
     story.write(writes)
     for node in story.nodes if by_snapshot else ():
         node.trim()
-    pending = story.propose(story.client, story.workload.new_command())
     story.takes_over = home
+    return story
+
+
+def client_takes_over(writes: int, *, by_snapshot: bool = False) -> Story:
+    story = before_takeover(writes, by_snapshot=by_snapshot)
+    home = story.nodes[0]
+    pending = story.propose(story.client, story.workload.new_command())
     home.start()
     assert home.member.ahead.index > home.member.raft.last_applied
     story.read(home)
@@ -120,6 +126,25 @@ def test_process_with_a_copy_of_another_history_ends(tell: Callable[[], Story]) 
 
 def test_take_over_ends_although_a_newer_snapshot_replaces_its_copy() -> None:
     assert client_takes_over(20, by_snapshot=True).restores.ended == 1
+
+
+def test_next_process_must_catch_up_after_a_take_over_has_ended() -> None:
+    story = before_takeover(20, by_snapshot=True)
+    home = story.nodes[0]
+    home.start()
+    story.catch_up(home)
+    assert story.restores.ended == 1
+    assert home.digest == story.leader().digest
+
+
+def test_simulator_finds_that_the_next_process_does_not_catch_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    story = before_takeover(20, by_snapshot=True)
+    home = story.nodes[0]
+    home.start()
+    monkeypatch.setattr(story.restores, "on_ended", lambda process, error: story.partition([home], story.nodes[1:]))
+    with pytest.raises(SimulationFailure, match="did not catch up within"):
+        story.catch_up(home)
+    assert home.restored_member is not None
 
 
 @pytest.mark.parametrize("tell", STORIES.values(), ids=STORIES)

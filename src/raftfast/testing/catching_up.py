@@ -80,6 +80,10 @@ def wait_for(simulation: Simulation, node: SimulatedNode) -> None:
     committed = simulation.checks.truths[leader.log_cluster_id or ""].committed
     nbytes = 0.0
     limit = 0.0
+
+    def is_over() -> bool:
+        return node.restored_member is member or (member.raft.last_applied >= target and is_ready(member))
+
     for _ in range(2):  # the leader may trim its log or get more entries meanwhile, which adds to the work
         work = _work(simulation, sender, last_index)
         if sum(map(len, committed[target + 1 :])) > simulation.config.max_log_bytes:
@@ -90,7 +94,11 @@ def wait_for(simulation: Simulation, node: SimulatedNode) -> None:
         seconds = _ALLOWANCE * work.nbytes / rate + work.round_trips * round_trip
         limit = max(limit, seconds + simulation.config.node_timeout + _DIAL_SECONDS)
         left = began + limit - simulation.timeline.now
-        if simulation.run_until(lambda: member.raft.last_applied >= target and is_ready(member), left):
+        if simulation.run_until(is_over, left):
+            # A process with the copy of another history must end. The next process of the node is checked anew.
+            if node.restored_member is member:
+                simulation.run_until(lambda: node.member not in (None, member), _DIAL_SECONDS)
+                wait_for(simulation, node)
             return
     simulation.fail(
         f"node {node.number} did not catch up within {limit:.1f} s, although it lacked only {nbytes:.0f} bytes and "

@@ -35,6 +35,7 @@ class _Process(SimulatedNode):
         if isinstance(error, ClusterRestored):
             self.simulation.restores.on_ended(self, error)
             if not self.is_client:
+                self.restored_member = self.driver.member
                 self._timeline.soon(self.simulation.restart_later, self, 0.1)
         elif self.is_client:
             raise error

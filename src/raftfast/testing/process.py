@@ -116,6 +116,9 @@ class SimulatedNode:
     driver: Driver
     """The driver of the latest start."""
 
+    restored_member: Member | None = None
+    """The latest member that had to end, because its process had the copy of a history that a restore has undone."""
+
     offload_after = 1
     is_client = False
 
