@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from test_failover import Data, owner, shard
 
-from raftfast.core.metadata.entries import Failover, NodeInfo, SlotChange
+from raftfast.core.member import Phase
+from raftfast.core.metadata.entries import Failover, NodeForget, NodeInfo, SlotChange
 from raftfast.core.replication.cluster_changes import GUARDED, Guarded
 from raftfast.errors import Conflict, Dropped, Expired, Rejected, UnknownOutcome
 from raftfast.messages import AppendEntries, Message, Module, Propose, ReadIndex
@@ -242,6 +243,30 @@ def test_primary_stays_paused_until_it_knows_the_outcome() -> None:
     count = len(data.pauses)
     world.run(3.0)
     assert len(data.pauses) == count
+
+
+def test_primary_that_is_forgotten_before_it_hears_the_outcome_stays_paused_until_it_is_reset() -> None:
+    world, data, entry = paused_shard()
+    a, p = world["a"], world["p"]
+    world.isolate("p")
+    world.done(world["q"].entry(entry))
+    world.done(a.entry(NodeForget(p.id, a.member.state.shard_epoch(entry.shard_id))))
+    world.heal()
+    world.until(lambda: p.member.phase is Phase.FORGOTTEN)
+    assert p.member.state.owner_of(0) == p.id
+    world.run(3.0)
+    data.pauses.clear()
+    world.run(3.0)
+    assert sum(data.pauses) >= 3.0
+    assert not p.member.changes
+
+    reset = Token()
+    p.member.reset(reset, world.now)
+    world.done(reset)
+    world.run(1.0)
+    data.pauses.clear()
+    world.run(3.0)
+    assert not data.pauses
 
 
 def test_failover_that_arrives_after_the_pause_is_refused() -> None:

@@ -165,12 +165,15 @@ class Roles:
 
         The replica sends it within T, but a slow link or an election may delay it for any time. So this node puts a
         marker into the log. The FAILOVER is applied before the marker, or the leader refuses it.
+
+        A forgotten node never learns the outcome, so its pause lasts until it is reset.
         """
         timeout = self._context.config.node_timeout
-        if not self._context.phase.is_inside:
+        phase = self._context.phase
+        if phase.is_outside:
             self._pause = None
         elif now >= pause.until - timeout / 2:
-            if not pause.is_marking and self._changes.may_mark:
+            if phase.is_inside and not pause.is_marking and self._changes.may_mark:
                 pause.is_marking = True
                 self._changes.add_marker(partial(self._on_marker, pause), now)
             if now >= pause.until - timeout / 4:
