@@ -39,10 +39,10 @@ gc.disable()
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Refuses to test a compiled module that hides a newer source. RAFTFAST_STRICT_TESTS=1 fails on any warning."""
+    """Refuses to test a compiled module that hides a newer source. STRICT_WARNINGS=1 fails on any warning."""
     if COMPILED and (stale := _stale_sources()):
         raise pytest.UsageError(f"{', '.join(stale)} changed: run `python setup.py build_ext --inplace`")
-    if os.environ.get("RAFTFAST_STRICT_TESTS"):
+    if os.environ.get("STRICT_WARNINGS"):
         config.addinivalue_line("filterwarnings", "error")
 
 
