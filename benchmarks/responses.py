@@ -98,7 +98,8 @@ def callers(run: Run) -> Iterator[Row]:
     with run.groups() as groups:
         for call in ("set", "get", "job", "own lock", "one lock"):
             yield f"{call}, a second", run.in_turn(groups, measure, call)
-        yield "add with a `ttl`, a second", run.in_turn(groups[:1], measure, "add")
+        share = run.in_turn(groups[:1], lambda group: measure(group, "add") / measure(group, "set"))
+        yield "add with a `ttl`, per cent of set", [100 * share[0]]
 
 
 def processes(run: Run) -> Iterator[Row]:

@@ -13,6 +13,7 @@ from typing import Any, Generic, Self, TypeVar, overload
 from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import ClusterReset, Rejected
 from raftfast.typed.state import dispatch
+from raftfast.typed.values.encoding import MAX_STORED_DEPTH
 from raftfast.version import since
 
 from .base import KEYS_PER_STEP, NO_ITEM, T, Typed, check_key, check_read_key, rev_of_write
@@ -91,11 +92,15 @@ class SharedDict(Typed[T]):
             raise TypeError(f"add() needs a dict of int or float, not of {layout}")
         if type(amount) is not int:
             amount = self._read(self._values.form.write(amount, "amount"))
-        lifetime = 0.0 if ttl is None else checked_seconds("ttl", ttl)
+        if type(ttl) is int and 0 < ttl < 1 << 53:  # the usual case, which saves two calls
+            lifetime = float(ttl)
+        else:
+            lifetime = 0.0 if ttl is None else checked_seconds("ttl", ttl)
         tables = self._tables
         if tables.level() < since.INCREASE and self._access.running().next_level < since.INCREASE:
             raise Rejected("add() needs level 4, which the cluster reaches once all members run raftfast 0.4")
-        total: N = self._values.form.decode(await tables._inner.submit(_INCREASE, (self._name, key, amount, lifetime)))
+        answer = await tables._inner.submit(_INCREASE, (self._name, key, amount, lifetime))
+        total: N = self._values.form.codec.decode(answer, MAX_STORED_DEPTH)
         return total
 
     async def set_many(self, items: Mapping[str, T] | Iterable[tuple[str, T]], *, ttl: Duration | None = None) -> None:
