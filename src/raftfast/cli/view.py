@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import textwrap
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -13,6 +14,8 @@ from .bus import Bus, Unanswered
 from .text import one_line, printable
 
 __all__ = ["ClusterReport", "addresses_of", "ask_member", "query_cluster", "table"]
+
+_WRAPPER = textwrap.TextWrapper(80, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
 
 _NUMBERS = ("BEHIND", "CLIENTS", "WRITES/S")
 """Headings of the columns that are aligned to the right."""
@@ -83,7 +86,7 @@ class ClusterReport:
         lines = self._program_notes()
         if self.level_waits_for:
             lines.append(f"the next level waits for: {', '.join(self.level_waits_for)}")
-        return list(map(printable, lines))
+        return [part for line in lines for part in _WRAPPER.wrap(printable(line))]
 
     def headline(self) -> str:
         """Returns a line that names the leader, or says why there is none."""
