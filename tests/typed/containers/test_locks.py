@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from node_cluster import CONFIG, error_of, until
 from raftfast import Lease, LeaseLost, Node, NodeClosed, State
+from raftfast.errors import Expired
 from raftfast.runtime.storage import Disk
 from raftfast.testing import Cluster
 from raftfast.typed.containers import leases
@@ -272,5 +274,64 @@ def test_singleton_waits_while_the_disk_is_full(run, tmp_path: Path, monkeypatch
             monkeypatch.undo()
             await working
             assert done
+
+    run(main())
+
+
+@pytest.mark.parametrize("end", ["expired", "cancelled"])
+@pytest.mark.parametrize("arrival", ["later", "with the removal"])
+def test_join_that_is_applied_after_its_removal_is_removed_again(run, tmp_path: Path, end: str, arrival: str) -> None:
+    """A member that hangs forwards a client's join after the client has sent the removal through another member."""
+
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+            tables = node._machine.access().tables
+            link = tables._inner.link
+            answer = asyncio.get_running_loop().create_future()
+            joins: list[bytes] = []
+            late: list[asyncio.Future[bytes]] = []
+
+            def hold_join(command: bytes) -> asyncio.Future[bytes]:
+                if not joins:
+                    joins.append(command)
+                    return answer
+                removal = link(command)
+                if arrival == "with the removal" and not late:
+                    late.append(link(joins[0]))
+                return removal
+
+            tables._inner.link = hold_join
+            waiting = asyncio.create_task(node.lock("x", ttl=10_000).acquire())
+            await asyncio.sleep(0)
+            assert joins
+            if end == "expired":
+                answer.set_exception(Expired("the proposal was not decided in time"))
+            else:
+                waiting.cancel()
+            await asyncio.gather(waiting, return_exceptions=True)
+            await asyncio.gather(*tables.errands.tasks)
+            await (late[0] if late else link(joins[0]))
+            await node.barrier()
+            await asyncio.gather(*tables.errands.tasks)
+            assert not tables.table("lock:x")
+            assert not tables.left_entries
+            assert "lock:x" not in tables._watchers
+
+    run(main())
+
+
+def test_joins_that_never_arrive_are_not_all_remembered(run, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("raftfast.typed.containers.tables.job_tables._MAX_EXPECTED_KEYS", 2)
+
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing()) as node:
+            tables = node._machine.access().tables
+            seen: list[str] = []
+            for key in "abc":
+                tables.expect_key("lock:x", key, partial(seen.append, key))
+            await tables.write("lock:x", {}, {"a": "", "b": ""}, 0.0)
+            await node.barrier()
+            assert seen == ["b"]
+        assert "lock:x" not in tables._watchers
 
     run(main())

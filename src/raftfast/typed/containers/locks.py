@@ -133,7 +133,12 @@ class Lease(Held):
                 if tables.is_closing:
                     raise NodeClosed("the node is closed")
                 sent = self._facts.lease_clock()
-                self.token = int((await self._join_queue())[6:-1])  # the answer is `[null,<revision>]`
+                try:
+                    self.token = int((await self._join_queue())[6:-1])  # the answer is `[null,<revision>]`
+                except (RaftError, asyncio.CancelledError) as error:
+                    if getattr(error, "may_take_effect", True):
+                        self._expect_late_join()
+                    raise
                 self._keep(sent)
                 if (self._is_holder() and self._is_valid() and not tables.is_closing) or await self._until_turn(wait):
                     return True
@@ -156,6 +161,15 @@ class Lease(Held):
         if left := tables.left_entries.get(self._name):  # else `try_acquire` may fail because of a wait that has ended
             changes |= dict.fromkeys(islice(reversed(left), 8))
         return self._submit(changes, self._ttl)
+
+    def _expect_late_join(self) -> None:
+        """Has the entry of an unanswered join removed whenever it appears.
+
+        The join may be applied after its removal: a member that hangs forwards it when it wakes.
+        """
+        tables = self._tables
+        if self._key not in tables.table(self._name) and not self._facts.closing.done():
+            tables.expect_key(self._name, self._key, partial(_remove_late_entry, tables, self._name, self._key))
 
     async def _until_turn(self, wait: bool) -> bool:
         """Returns False if the entry has expired or the node closes. Without `wait`, also if another task is ahead."""
@@ -189,8 +203,16 @@ def abandon(lease: Lease) -> None:
         return
     lease._until = 0.0
     lease._stop_renewing()
-    tables = lease._access.tables
-    tables.left_entries.setdefault(lease._name, {})[lease._key] = None
+    _leave(lease._access.tables, lease._name, lease._key)
+
+
+def _remove_late_entry(tables: JobTables, name: str, key: str) -> None:
+    if key in tables.table(name):
+        _leave(tables, name, key)
+
+
+def _leave(tables: JobTables, name: str, key: str) -> None:
+    tables.left_entries.setdefault(name, {})[key] = None
     # One task for all, because callers may give up many times during an outage.
     tables.errands.start("release a lock", partial(_remove_left_entries, tables), key=_remove_left_entries)
 
@@ -203,8 +225,10 @@ async def _remove_left_entries(tables: JobTables) -> None:
         with suppress(EntryError):  # the name is too long, as its caller was told; the other locks must go on
             await tables.write(name, {}, dict.fromkeys(keys), 0.0)
         rest = left.pop(name)
+        table = tables.table(name)
         for key in keys:
-            del rest[key]
+            if key not in table:  # else its join was applied after this removal
+                del rest[key]
         if rest:
             left[name] = rest  # behind the other locks
 

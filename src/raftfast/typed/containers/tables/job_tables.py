@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import secrets
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextvars import Context
 from threading import get_ident
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
@@ -20,6 +22,7 @@ from .hand_over import HandOver
 from .job_moves import LINE_TTL, RECEIPT, JobMoves, Turn, names_of
 from .retries import FIRST, RetryPolicy
 from .tables import Tables, Write
+from .watchers import Listener
 
 __all__ = ["JobTables", "NewJob"]
 
@@ -29,6 +32,9 @@ _READ_TRIES = 20
 
 _MAX_RECEIPTS = 10_000
 """Receipts for each queue. A process that is killed leaves its last one behind, so the oldest must go at some point."""
+
+_MAX_EXPECTED_KEYS = 10_000
+"""Keys that `expect_key` remembers. A command that was lost in an outage never brings its key."""
 
 _FENCE = "fence"
 
@@ -53,6 +59,7 @@ class JobTables(JobMoves):
         """The `Lease` of each task of this process that waits for a lock, or has yet to send its release."""
         self.left_entries: dict[str, dict[str, None]] = {}
         """The entries that tasks of this process have left in the queues of locks, by table. An errand removes them."""
+        self._expected_keys: dict[tuple[str, str], Listener] = {}
         self.errands = Errands()
         self._begin_process()
         self.is_closing = False
@@ -77,6 +84,7 @@ class JobTables(JobMoves):
         self.errands.cancel()  # those of an earlier run
         self.errands.log = facts.log
         facts.closing.add_done_callback(lambda _: self.errands.cancel())
+        facts.closing.add_done_callback(lambda _: self._forget_keys(*self._expected_keys))
 
     def in_child(self) -> None:
         """Forgets the tasks of the parent process that watch tables or wait for jobs."""
@@ -85,10 +93,31 @@ class JobTables(JobMoves):
         self._watchers = {}
         self.waiting_leases = {}
         self.left_entries = {}
+        self._expected_keys = {}
         self.errands = Errands()
         self._begin_process()
         for workers in self.workers.values():
             workers.__init__(workers.access, workers.queue)
+
+    def expect_key(self, name: str, key: str, call: Callable[[], None]) -> None:
+        """Has the loop run `call` once, soon after a key has appeared. Forgets the oldest key if there are too many."""
+        loop = asyncio.get_running_loop()
+
+        def on_change() -> None:
+            if key in self.table(name) and (name, key) in self._expected_keys:
+                self._forget_keys((name, key))
+                loop.call_soon(call, context=Context())  # it must not count as a part of the command
+
+        self._forget_keys((name, key))
+        if len(self._expected_keys) >= _MAX_EXPECTED_KEYS:
+            self._forget_keys(next(iter(self._expected_keys)))
+        listener = self._expected_keys[name, key] = Listener(on_change)
+        self._watch(name, key, listener)
+
+    def _forget_keys(self, *keys: tuple[str, str]) -> None:
+        for name, key in keys:
+            if (listener := self._expected_keys.pop((name, key), None)) is not None:
+                self._unwatch(name, key, listener)
 
     def between_commands(self, read: Callable[[], _T]) -> _T:
         """Returns what `read` returns while no command moves a job. May be called from any thread.
