@@ -598,6 +598,8 @@ class SimulatedNode:
     def is_time_up(self, began: float) -> bool:
         return self.simulation.is_over()
 
+    is_over = is_time_up  # the name that releases 0.1 to 0.3 have exported
+
     def turn_is_over(self) -> bool:
         if self.member is not None:
             self._checks.check_turn(self, self.member)
