@@ -19,9 +19,9 @@ ROOT = Path(__file__).resolve().parents[1]
 VECTORS = ROOT / "tests" / "vectors"
 sys.path[:0] = [str(ROOT / "tests" / folder) for folder in ("hot", "support")]
 
-from codec_cases import CASES, ODD_TEXTS  # noqa: E402
 from nodesconf_cases import resealed  # noqa: E402
 
+from codec_cases import CASES, ODD_TEXTS  # noqa: E402
 from raftfast.hot import batch_c, batch_py, log_c, log_py, nodesconf_c, nodesconf_py, wire_c, wire_py  # noqa: E402
 from raftfast.typed.containers.tables.expiry import Lifetimes  # noqa: E402
 from raftfast.typed.containers.tables.fifo import Fifo  # noqa: E402

@@ -20,10 +20,10 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from codec_cases import CASES, ODD_TEXTS
 from nodesconf_cases import BAD_RECORDS, WRONG_TYPES
 from wire_cases import INVALID, VALID, message_of
 
+from codec_cases import CASES, ODD_TEXTS
 from raftfast import messages
 from raftfast.hot import batch_c, disk_c, log_c, nodesconf_c, wire_c
 from raftfast.records import NodeRecord, NodesConf
