@@ -203,8 +203,14 @@ class LoopThread:
                 future.set_running_or_notify_cancel()  # wakes `concurrent.futures.wait`
 
         call = ThreadCall(work, on_end, is_awaited=False)
-        inbox = self._put(call, needs_load=True)
-        future.add_done_callback(lambda _: inbox.cancel(call))
+
+        def on_done(_: object) -> None:
+            if self._inbox is not None:
+                self._inbox.cancel(call)
+
+        # This comes first, because a signal in it may leave the future locked, and the loop would then wait for ever.
+        future.add_done_callback(on_done)
+        self._put(call, needs_load=True)
         return future
 
     def _put(self, call: ThreadCall, *, needs_load: bool) -> Inbox:
