@@ -578,11 +578,13 @@ class Run:
         try:
             if engine is not None:
                 engine.driver.stop(lambda sent: NodeClosed(reason).once_sent(sent))
-                await self._end_tasks()
-                if self._admin_requests is not None:
-                    self._admin_requests.close()
-                if self._listener is not None:
-                    await self._listener.close()
+                try:
+                    await self._end_tasks()
+                finally:
+                    if self._admin_requests is not None:
+                        self._admin_requests.close()
+                    if self._listener is not None:
+                        await self._listener.close()
         finally:
             self.subscribers.end()
             self._machine.background.on_end()
