@@ -70,21 +70,25 @@ def opened_in(folder: Path) -> list[str]:
 def test_node_leaves_nothing_open_if_the_loop_ends_during_its_start_or_end(tmp_path: Path, new_loop, what: str) -> None:
     """`asyncio.run` cancels all tasks when it ends. The folder must be free then, because the next round uses it."""
 
-    async def main(count: int) -> bool:
+    async def main(count: int) -> tuple[Node, asyncio.Future[None]]:
         node = Node(tmp_path / "n", bus_port=0, state_machine=Journal(), config=CONFIG)
         if what != "start":
             await node.start()
             await node.propose(b"x")
         under_way = asyncio.ensure_future(getattr(node, what)())
         await turns(count)
-        return under_way.done() and (what != "start" or await node.close() is None)
+        return node, under_way
 
     # Warnings are recorded, because uvloop waits for ever if one is raised in its close.
     with warnings.catch_warnings(record=True) as caught, no_thread_left():
         warnings.simplefilter("always")
         for count in turns_until_over():
             with asyncio.Runner(loop_factory=new_loop) as runner:
-                is_over = runner.run(main(count))
+                node, under_way = runner.run(main(count))
+                is_over = under_way.done()  # asked here, because the loop makes another turn after `main`
+                if is_over and what == "start":
+                    runner.run(node.close())
+            del node, under_way
             gc.collect()
             unclosed = [str(each.message) for each in caught if each.category is ResourceWarning]
             assert not unclosed, f"left behind after {count} turns"

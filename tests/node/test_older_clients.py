@@ -43,9 +43,10 @@ async def test_level_waits_for_an_older_client_of_a_follower(tmp_path: Path) -> 
             for number, member in enumerate(s.members):
                 await member.close()
                 s.members[number] = await s.server(number)
-            await s.members[0].transfer_leadership()
-            expected = (f"a client at 127.0.0.1 of {s.peers[2]}",)
-            await until(lambda: all(member.status().level_waits_for == expected for member in s.members))
+            await until(lambda: client.ready)
+            await next(member for member in s.members if member.node_id not in client.linked).transfer_leadership()
+            expected = [(f"a client at 127.0.0.1 of {peer}",) for peer in s.peers]
+            await until(lambda: all(member.status().level_waits_for in expected for member in s.members))
             await asyncio.sleep(15 * T)
             assert [member.status().level for member in s.members] == [LEVEL - 1] * 3
             assert await client.state.add("second") == 2

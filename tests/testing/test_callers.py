@@ -6,7 +6,7 @@ import pytest
 
 from raftfast.testing import SimulationFailure
 from raftfast.testing.callers import Callers
-from raftfast.typed.containers import locks
+from raftfast.typed.containers import leases, locks
 from raftfast.typed.containers.queues.workers import Workers
 from raftfast.typed.containers.tables.ages import Ages
 from raftfast.typed.containers.tables.fifo import Fifo
@@ -24,7 +24,7 @@ def test_lock_never_has_two_holders_under_faults(raft_seed: int) -> None:
 @pytest.mark.parametrize(
     ("where", "name", "value", "first", "reason"),
     [
-        (locks, "_SAFE_PART", 1.5, 6, "holds lock:. with token .*, and node"),
+        (leases, "_SAFE_PART", 1.5, 6, "holds lock:. with token .*, and node"),
         (locks.Lease, "_is_valid", lambda _: True, 9, "but the lease has expired"),
     ],
 )
