@@ -71,8 +71,8 @@ async def prefer_member(engine: Engine, client: FeedClient, directory: str) -> N
 async def keep_following(engine: Engine, client: FeedClient, directory: str) -> None:
     """Lets a client follow the member of a folder, which may have another port after each start."""
 
-    async def look() -> None:
+    async def read_again() -> None:
         await prefer_member(engine, client, directory)
 
-    await look()
-    await repeat("read the note in the folder", look, _POLL_SECONDS)
+    await read_again()
+    await repeat("read the note in the folder", read_again, _POLL_SECONDS)

@@ -48,7 +48,7 @@ class Loading(NamedTuple):
 
 
 class Restored(NamedTuple):
-    """What was read from an app state. The state machine has it only after `replacement.swap()`."""
+    """The contents of an app state file. The state machine has them only after `replacement.swap()`."""
 
     sessions: Sessions
     replacement: Replacement

@@ -95,7 +95,7 @@ def wait_for(simulation: Simulation, node: SimulatedNode) -> None:
         limit = max(limit, seconds + simulation.config.node_timeout + _DIAL_SECONDS)
         left = began + limit - simulation.timeline.now
         if simulation.run_until(is_over, left):
-            # A process with the copy of another history must end. The next process of the node is checked anew.
+            # A process with the copy of another history must end. The next process of the node is checked too.
             if node.restored_member is member:
                 simulation.run_until(lambda: node.member not in (None, member), _DIAL_SECONDS)
                 wait_for(simulation, node)

@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 __all__ = ["check_shortages", "check_small_disks", "check_with_short_disks", "give_sizes", "leave", "remove_sizes"]
 
 _SPARE_BYTES = (5000, 20_000, 100_000)
-"""What a disk has beyond its reserve and four copies of the first state. The states of a run grow by about as much."""
+"""Bytes of a disk beyond its reserve and four copies of the first state. The states of a run grow by about as much."""
 
 _SLACK_BYTES = 1000
-"""What a disk that is just large enough has beyond the reserve and two copies of the data."""
+"""Bytes that a disk that is just large enough has beyond the reserve and two copies of the data."""
 
 _COMMANDS = 15
 """Commands in each check. Their log lines are more than `_SLACK_BYTES`."""

@@ -281,5 +281,5 @@ class LeaderPath:
 
 
 def _lateness(progress: Progress) -> tuple[int, float]:
-    """Orders members by the newest round that they have answered, and then by who was first."""
+    """Orders members by the newest round that they have answered, and then by the order of their answers."""
     return -progress.acked_round, progress.heard_at or 0.0

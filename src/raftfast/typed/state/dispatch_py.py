@@ -40,7 +40,7 @@ STEP = 0.1
 """Seconds per step: keys that expire within one step are kept together."""
 
 _ROW_BYTES = 32
-"""What a line of a snapshot is assumed to take besides its strings."""
+"""Estimated bytes of a line of a snapshot, without its strings."""
 
 
 class Spec:

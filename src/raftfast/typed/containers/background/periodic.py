@@ -45,7 +45,7 @@ _log = logging.getLogger("raftfast.node")
 
 @dataclass(frozen=True)
 class Record:
-    """What the cluster knows of a task. The times are Unix times, or 0 if there is none."""
+    """The cluster's record of a task. The times are Unix times, or 0 if there is none."""
 
     period: float = 0.0
     """The beginning of the last period that is done."""
