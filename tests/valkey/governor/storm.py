@@ -11,7 +11,7 @@ With append-only files, as in the second command, it also crashes all servers at
 cuts up to 300 bytes off each file that was not synced, as a power cut would. It then acts as the operator if needed.
 
 The third gives the same faults to a governed group and to one with Sentinels, for at most three minutes. It prints the
-table in docs/valkey/failover.md.
+lost writes and the waits of both.
 
 One writer finds the primary as clients do, and asks with WAIT whether a replica has each write. Another writer stays
 beside each server. It still reaches a primary that is cut off, so it shows whether two primaries take writes at once.
