@@ -56,7 +56,6 @@ NAVIGATION = {
         "docs/internals/protocol",
         "docs/internals/nodesconf",
         "docs/internals/differences",
-        "docs/internals/scenarios",
         "CONTRIBUTING",
         "docs/internals/architecture",
         "benchmarks/README",

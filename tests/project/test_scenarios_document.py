@@ -1,4 +1,4 @@
-"""Checks that the tests named in docs/internals/scenarios.md exist."""
+"""Checks that the tests named in tests/scenarios.md exist."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ TESTS = Path(__file__).parents[1]
 
 
 def test_each_test_that_the_page_names_exists() -> None:
-    text = (TESTS.parent / "docs" / "internals" / "scenarios.md").read_text(encoding="utf-8")
+    text = (TESTS / "scenarios.md").read_text(encoding="utf-8")
     named = re.findall(r"`(test_\w+)(?:::(test_\w+))?`|`(\w+\.txt)`", text)
     assert len(named) > 50
     for file, test, story in named:

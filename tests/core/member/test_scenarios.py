@@ -1,4 +1,4 @@
-"""The scenarios for whole clusters in docs/internals/scenarios.md that have no other test, in virtual time."""
+"""The scenarios for whole clusters in tests/scenarios.md that have no other test, in virtual time."""
 
 from __future__ import annotations
 
