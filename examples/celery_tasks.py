@@ -1,4 +1,4 @@
-"""A Celery worker whose child processes share a lock and a dict. docs/recipes.md has the variables for the cluster.
+"""A Celery worker whose child processes share a lock and a dict. docs/workers.md has the variables for the cluster.
 
 export CELERY_BROKER_URL=redis://localhost:6379
 celery -A celery_tasks worker --concurrency 4

@@ -1,4 +1,4 @@
-"""A pool whose processes each have a client. docs/recipes.md has the variables for the cluster.
+"""A pool whose processes each have a client. docs/workers.md has the variables for the cluster.
 
 python process_pool.py
 """

@@ -1,4 +1,4 @@
-"""A Django site whose workers count visits together. docs/recipes.md has the variables for the cluster.
+"""A Django site whose workers count visits together. docs/workers.md has the variables for the cluster.
 
 RAFTFAST_MODE=auto gunicorn --workers 4 --preload shop.wsgi
 curl -X POST localhost:8000/visits; python manage.py visits

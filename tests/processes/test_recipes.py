@@ -1,4 +1,4 @@
-"""Runs the recipes of docs/recipes.md with the real programs, and that for shrinking a cluster."""
+"""Runs the recipes of docs/workers.md with the real programs, and that for shrinking a cluster."""
 
 from __future__ import annotations
 
@@ -164,8 +164,9 @@ def test_cluster_shrinks_from_six_members_to_three(peers: list[str], start: Star
 
 
 def test_only_the_member_of_a_server_exports_metrics(tmp_path: Path) -> None:
-    page = (EXAMPLES.parent / "docs" / "recipes.md").read_text(encoding="utf-8")
-    (block,) = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    page = (EXAMPLES.parent / "docs" / "workers.md").read_text(encoding="utf-8")
+    recipe = page.split("### Metrics of several workers")[1]
+    (block,) = re.findall(r"^```python\n(.*?)^```", recipe, re.MULTILINE | re.DOTALL)
     (port,) = unused_ports(1)
 
     def export(node: Node[Any]) -> asyncio.Task[None]:

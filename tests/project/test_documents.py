@@ -13,6 +13,7 @@ import inspect
 import re
 import subprocess
 import sys
+from dataclasses import fields
 from pathlib import Path
 from textwrap import indent
 from types import ModuleType
@@ -80,6 +81,13 @@ def test_the_python_of_a_page_runs(page: str, folder: Path, raft_sim: Any, monke
     for name, function in names.items():
         if name.startswith("test_"):
             function(raft_sim)
+
+
+def test_the_tables_of_settings_have_the_fields_of_config() -> None:
+    tables = (ROOT / "docs" / "limits.md").read_text(encoding="utf-8").split("| setting |")[1]
+    first_cells = re.findall(r"^\| (`.*?) \|", tables, re.MULTILINE)
+    named = re.findall(r"`(\w+)`", " ".join(first_cells))
+    assert sorted(named) == sorted(field.name for field in fields(raftfast.Config))
 
 
 @pytest.mark.slow
