@@ -92,6 +92,42 @@ def test_failover_of_a_replica_that_lacks_data_fails_unless_it_is_forced(run, tm
     run(main())
 
 
+def test_failover_waits_for_a_new_copy_if_the_primary_has_restarted_with_less_data(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with shard(tmp_path) as (cluster, (primary, replica, _), (restarted, stale, _)):
+            await replica.replicate(primary.node_id)
+            stale.at = 114
+            restarted.at = 4
+            replica.set_node_timeout(0.5)
+            assert isinstance(await error_of(replica.failover()), Dropped)
+            assert replica.cluster.primary_of(replica.node_id) == primary.node_id
+
+            replica.set_node_timeout(30)
+            restarted.at = 5
+            waiting = asyncio.create_task(replica.failover())
+            await cluster.until(lambda: replica._engine.member.roles.paused_at == 5, "the replica is answered")
+            stale.at = 5
+            await waiting
+            assert replica.cluster.slots_of(replica.node_id) == ((0, 9),)
+
+    run(main())
+
+
+def test_failover_goes_on_if_the_stream_grows_without_writes_during_the_pause(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with shard(tmp_path) as (cluster, (primary, replica, _), (ahead, behind, _)):
+            await replica.replicate(primary.node_id)
+            ahead.at = 100
+            waiting = asyncio.create_task(replica.failover())
+            await cluster.until(lambda: replica._engine.member.roles.paused_at == 100, "the replica is answered")
+            ahead.at = 114  # a ping
+            behind.at = 114
+            await waiting
+            assert replica.cluster.slots_of(replica.node_id) == ((0, 9),)
+
+    run(main())
+
+
 def test_each_member_learns_the_replication_offsets_of_all(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with shard(tmp_path) as (cluster, nodes, planes):

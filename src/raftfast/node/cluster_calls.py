@@ -407,10 +407,18 @@ async def _wait_for_writes(call: _Call, entry: Failover, deadline: float) -> Non
     """
     member = call.member
     roles = member.roles
+    before = roles.data_plane.offset()
+
+    def has_all_writes() -> bool:
+        # If this replica was ahead of its primary, it has the data of another stream and must copy anew. That happens
+        # if the primary has restarted with less data.
+        offset = roles.data_plane.offset()
+        return roles.paused_at is not None and (offset == roles.paused_at or before <= roles.paused_at < offset)
+
     if not roles.ask_for_pause(call.loop.time()):
         raise Dropped("no link to primary")
     call.schedule()
-    while roles.paused_at is None or roles.data_plane.offset() < roles.paused_at:
+    while not has_all_writes():
         if member.state.shard_epoch(entry.shard_id) != entry.shard_epoch:
             raise Conflict("the shard has changed during the failover")
         if call.loop.time() > deadline:
