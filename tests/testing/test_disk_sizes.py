@@ -101,6 +101,32 @@ def test_commands_are_refused_and_the_leader_stays_if_a_majority_is_short(spared
     assert outcomes(write_everywhere(simulation, 0.5)) == {"done"}
 
 
+@pytest.mark.parametrize("returns", ["space", "voter"])
+def test_leader_does_not_fill_the_last_disk_of_its_majority(returns: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    simulation, leader, (short, down) = formed()
+    monkeypatch.setattr(type(leader.machine), "makes_room", lambda machine, command: b" less" in command)
+    down.crash()
+    short.fill_disk(RESERVE - 1)
+    simulation.run_for(1.5)
+    writes = []
+    for number in range(100):
+        writes.append(simulation.propose(leader, b"large%d %b" % (number, b"x" * 400)))
+        simulation.run_for(0.05)
+    assert short.is_up
+    assert outcomes(writes[:10]) == {"done"}
+    assert outcomes(writes[-10:]) == {StorageError}
+    deletion = simulation.propose(short, b"large0 less")
+    simulation.run_for(0.1)
+    assert deletion.state == "done"
+
+    if returns == "space":
+        short.fill_disk(None)
+    else:
+        down.start()
+    simulation.run_for(2.0)
+    assert outcomes(write_everywhere(simulation, 0.1)) == {"done"}
+
+
 def test_leader_keeps_its_role_if_the_others_have_a_release_that_says_nothing_about_disks() -> None:
     simulation, leader, (follower, _) = formed(max_level=3)
     leader.fill_disk(RESERVE // 2)

@@ -10,6 +10,7 @@ import math
 from collections.abc import Callable
 from enum import IntEnum
 
+from raftfast.core.consensus.voters import is_majority
 from raftfast.core.context import Context
 from raftfast.core.metadata.session_table import CLOSING
 from raftfast.core.replication.links import Links
@@ -105,6 +106,8 @@ class Shortage:
         spaces = sorted(map(self._space_of, raft.voters))
         of_majority = spaces[len(spaces) // 2] if spaces else own
         self._limit = max(own, of_majority) if raft.is_leader else Space.ENOUGH
+        if not self._limit and self._depends_on_full_disk(now):
+            self._limit = Space.SHORT
         self.holds_commands = self._hand_over(of_majority, now)
         if raft.accepts_proposals and not self.holds_commands and self._limit:
             self._refuse(self._proposals.low_disk_reason or "too few voters have enough space on their disks")
@@ -115,6 +118,20 @@ class Shortage:
         if node_id == self._context.node_id:
             return self._own
         return self._notices[node_id][0] if node_id in self._notices else Space.ENOUGH
+
+    def _depends_on_full_disk(self, now: float) -> bool:
+        """Returns whether this leader needs a voter with a full disk for its majority, because others are silent.
+
+        That voter would end at its last byte, and the majority with it. The rest of its disk is kept for commands that
+        make room. While it is only short, all commands go on, so that the restart of another voter stops nothing.
+        """
+        raft = self._context.raft
+        full = {voter for voter in raft.voters if self._space_of(voter) is Space.FULL}
+        if raft.leadership is None or not full:
+            return False
+        limit = now - self._context.config.node_timeout
+        silent = {peer for peer, progress in raft.leadership.peers.items() if progress.silent_since < limit}
+        return not is_majority(raft.voters, raft.voters - full - silent)
 
     def _announce(self, own: Space, now: float) -> None:
         """Tells the other voters of each change, and repeats that at each heartbeat while space is short."""
