@@ -11,7 +11,7 @@ from raftfast.typed.containers.tables.job_tables import JobTables
 
 from .node import Node
 
-__all__ = ["background_of", "engine_of", "load_in_child", "read_index", "tables_of"]
+__all__ = ["background_of", "engine_of", "entry_index", "load_in_child", "read_index", "tables_of"]
 
 
 def background_of(node: Node[Any]) -> BackgroundWork:
@@ -22,6 +22,11 @@ def background_of(node: Node[Any]) -> BackgroundWork:
 def engine_of(node: Node[Any]) -> Engine:
     """Returns the node's engine. Raises NodeClosed if the node is not running."""
     return node._running()
+
+
+def entry_index(node: Node[Any]) -> int:
+    """Returns the log index of the command that is being applied. The number that `apply` gets may be greater."""
+    return node._entry_index()
 
 
 async def load_in_child(node: Node[Any]) -> None:

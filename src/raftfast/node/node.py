@@ -392,6 +392,9 @@ class Node(MembershipCalls, Shared[S]):
             raise ClusterReset("cluster reset")
         return index
 
+    def _entry_index(self) -> int:
+        return self._known().member.applier.entry_index
+
     # ------------------------------------------------------------------ Pub/Sub
 
     def publish(self, channel: str, data: bytes | str) -> int:

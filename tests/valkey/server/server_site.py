@@ -111,14 +111,21 @@ class FakeNode:
         """Applies the submitted commands, or only the first `count`, and sets their results."""
         ready, self.waiting = self.waiting[:count], self.waiting[count:] if count is not None else []
         for command, future in ready:
-            self.log.append(command)
-            result = self.store.apply(len(self.log), command) if self.store else None
+            result = self.commit(command)
             if future.done():
                 continue
             if self.fault is not None:
                 future.set_exception(self.fault)
             else:
                 future.set_result(result)
+
+    def commit(self, command: bytes) -> bytes | None:
+        """Applies a command as the next entry of the log."""
+        self.log.append(command)
+        return self.store.apply(len(self.log), command) if self.store else None
+
+    def _entry_index(self) -> int:
+        return len(self.log)
 
     async def barrier(self) -> None:
         await self._read_index()

@@ -7,7 +7,10 @@ import asyncio
 import pytest
 from server_site import Site, run
 
-from raftfast.valkey.store import encode_command
+from node_cluster import cluster_of, meet
+from raftfast.node.internals import engine_of
+from raftfast.valkey import server
+from raftfast.valkey.store import KeyValueStore, encode_command
 
 
 async def until(condition) -> None:
@@ -260,8 +263,8 @@ def test_dollar_id_means_the_last_entry_when_the_read_arrives():
         site.node.held = True
         raw.writer.write(b"XREAD BLOCK 0 STREAMS s $\r\n")
         await until(lambda: site.node.held_barriers)
-        site.node.store.apply(1, encode_command("XADD", "s", "5-1", "a", "1"))
-        site.node.store.apply(2, encode_command("DEL", "s"))
+        site.node.commit(encode_command("XADD", "s", "5-1", "a", "1"))
+        site.node.commit(encode_command("DEL", "s"))
         site.node.held_barriers[0].set_result(0)
         await raw.expect(ENTRY % b"5-1")
         site.node.held = False
@@ -277,15 +280,48 @@ def test_read_on_a_lagging_member_skips_entries_acknowledged_before_it(first):
         site.node.held = True
         raw.writer.write(b"XREAD BLOCK 0 STREAMS s %b\r\n" % first.encode())
         await until(lambda: site.node.held_barriers)
-        site.node.store.apply(1, encode_command("XADD", "s", "5-1", "a", "1"))
+        site.node.commit(encode_command("XADD", "s", "5-1", "a", "1"))
         if first != "$":
-            site.node.store.apply(2, encode_command("XDEL", "s", "5-1"))
+            site.node.commit(encode_command("XDEL", "s", "5-1"))
         site.node.held_barriers[0].set_result(2)
         await waiting(site, 1)
-        site.node.store.apply(3, encode_command("XADD", "s", "6-1", "a", "1"))
+        site.node.commit(encode_command("XADD", "s", "6-1", "a", "1"))
         await raw.expect(ENTRY % b"6-1")
 
     run(body)
+
+
+def test_lagging_member_skips_acknowledged_entries_if_commands_have_shared_a_log_entry(tmp_path):
+    """The numbers of commands are then ahead of the log indexes, which the leader confirms."""
+
+    async def main() -> None:
+        async with cluster_of(tmp_path, 0) as cluster:
+            stores = [KeyValueStore() for _ in range(2)]
+            nodes = [(await cluster.start(number, state_machine=store))[0] for number, store in enumerate(stores)]
+            await meet(*nodes)
+            await cluster.until(lambda: cluster.voters_agreed(2), "2 voters everywhere")
+            leader = await cluster.leader()
+            (follower,) = await cluster.followers()
+            await asyncio.gather(*(leader.submit(encode_command("SET", "k", "v")) for _ in range(100)))
+            await follower.barrier()
+            engine = engine_of(follower)
+            assert engine.member.sessions.revision > engine.member.raft.last_applied + 10
+
+            port = await server.serve(follower, kv=stores[nodes.index(follower)])
+            site = Site(follower, port)
+            try:
+                raw = await site.connect()
+                engine.member.begin_pause(engine.loop.time())
+                await leader.submit(encode_command("XADD", "s", "5-1", "a", "1"))
+                raw.writer.write(b"XREAD BLOCK 0 STREAMS s $\r\n")
+                await until(lambda: engine.member.barriers.confirmed_reads)
+                engine.member.end_pause(engine.loop.time())
+                await leader.submit(encode_command("XADD", "s", "6-1", "a", "1"))
+                await raw.expect(ENTRY % b"6-1")
+            finally:
+                await site.close()
+
+    asyncio.run(main())
 
 
 def test_repeated_read_gets_entries_applied_since_the_previous_one():
@@ -295,7 +331,7 @@ def test_repeated_read_gets_entries_applied_since_the_previous_one():
         site.node.held = True
         raw.writer.write(b"XREAD BLOCK 1 STREAMS s $\r\n")
         await until(lambda: site.node.held_barriers)
-        site.node.store.apply(1, encode_command("XADD", "s", "5-1", "a", "1"))
+        site.node.commit(encode_command("XADD", "s", "5-1", "a", "1"))
         site.node.held_barriers[0].set_result(1)
         await raw.expect(ENTRY % b"5-1")
 

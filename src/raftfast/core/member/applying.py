@@ -42,6 +42,8 @@ class Applier:
     _lifecycle: Lifecycle
     deferred: list[Callable[[], None]] = field(default_factory=list)
     """Long work that the last entry has left. The driver runs it in a pause. See `LeveledMachine.defer`."""
+    entry_index: int = 0
+    """The log index of the entry whose commands are being applied."""
     _callback_index: int = sys.maxsize
     """The index after which to call `_callback`."""
     _callback: Callable[[], object] = int
@@ -116,6 +118,7 @@ class Applier:
                 sessions.close(client_id or "")
                 proposals.complete(key, None, None)
                 continue
+            self.entry_index = index
             outcome = sessions.apply(apply, client_id, sequence, index, commands)  # once for each identity, as a whole
             if type(outcome) is not list:
                 sessions.touch(client_id or "", index)

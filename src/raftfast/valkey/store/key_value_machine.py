@@ -80,16 +80,16 @@ class KeyValueStore(Keyspace, LeveledMachine):
         """Reads a snapshot. Without any bytes, the store becomes empty. Raises SnapshotError if it is invalid."""
         return _NewKeys(self, snapshot_encoding.parse(iter(pieces)))
 
-    def _serve_readers(self, index: int) -> None:
+    def _serve_readers(self, number: int) -> None:
         """Lets waiting reads look at the state right after the entry that changed it, before the next one.
 
-        `index` is that of the entry, or 0 if a snapshot was installed.
+        `number` is that of the command, or 0 if a snapshot was installed.
         """
         self.index = None
         readers = list(self.readers)
         self.readers.clear()
         for look in readers:
-            look(index)
+            look(number)
 
     def compared_state(self) -> tuple[str, Iterable[bytes]]:
         """Returns the state for the comparison of members; see docs/runbook.md."""

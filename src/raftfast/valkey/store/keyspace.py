@@ -120,7 +120,7 @@ class Keyspace:
         self.lines: dict[tuple[bytes, bytes], dict[Callable[[], object], None]] = {}
         """The callbacks that wait for a type of value at a key, in order of arrival."""
         self.readers: dict[Callable[[int], object], None] = {}
-        """Waiting reads whose keys this log entry has changed. At its end, each is called with the entry's index."""
+        """Waiting reads whose keys this command has changed. At its end, each is called with the command's number."""
         self.expired = 0
         """How many expired keys this process has removed. Not part of the state."""
         self._swept = 0

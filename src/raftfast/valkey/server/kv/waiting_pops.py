@@ -14,7 +14,7 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager, suppress
 
 from raftfast.errors import ClusterReset
-from raftfast.node.internals import read_index
+from raftfast.node.internals import entry_index, read_index
 from raftfast.valkey.resp import NO_LIST, ReplyError, Row, Value
 from raftfast.valkey.server.command import Client
 from raftfast.valkey.server.request_parser import Reply
@@ -90,8 +90,9 @@ class _Reader(_Wakeup):
     def __call__(self) -> None:
         self._client.store.readers[self._check_streams] = None
 
-    def _check_streams(self, index: int) -> None:
+    def _check_streams(self, number: int) -> None:
         store = self._client.store
+        index = entry_index(self._client.node) if number else 0  # the leader confirms a log index, not a number
         if self.answer is NO_LIST:
             self.answer = store.arrived(self._line)
             self._answered_at = index
