@@ -15,6 +15,7 @@ from raftfast import CommandFailed, Dropped, UnknownOutcome, blocking
 from raftfast.hot import batch
 from raftfast.typed.router import OWN, Router
 from raftfast.typed.state import state as state_module
+from raftfast.typed.state.own_errors import OwnErrors, Raised
 
 
 class OutOfStock(Exception):
@@ -116,6 +117,31 @@ def test_no_type_of_result_takes_an_exception_for_a_value(result: Any) -> None:
 def test_program_that_lacks_the_declaration_gets_command_failed() -> None:
     error = Shop.undeclared.errors.error_in(Shop().apply(1, Shop.sell.encode("stock")))
     assert (type(error), str(error)) == (CommandFailed, "OutOfStock: only 2 of apple")
+
+
+class NeedsArgument(OutOfStock):
+    def __new__(cls, name: str, left: int) -> NeedsArgument:
+        return super().__new__(cls)
+
+
+class BadHint(OutOfStock):
+    left: pytest.missing  # type: ignore[name-defined]
+
+
+@pytest.mark.parametrize(
+    ("error", "reason"),
+    [(NeedsArgument("apple", 2), "__new__"), (BadHint("apple", 2), "missing"), (KeyError(Decimal(3)), "Decimal")],
+)
+def test_exception_that_cannot_be_stored_is_raised_and_logged_once(
+    error: Exception, reason: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    errors = OwnErrors((OutOfStock, KeyError))
+    for _ in range(2):
+        with pytest.raises(type(error)):
+            Raised(errors, error).answer(4)
+    (line,) = caplog.messages
+    assert line.startswith(type(error).__name__)
+    assert reason in line
 
 
 @pytest.mark.parametrize("kind", [ValueError(), "ValueError", KeyboardInterrupt, FileNotFoundError, raftfast.Conflict])

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import json
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, TypeAlias, get_type_hints
@@ -28,6 +29,13 @@ _FATAL = (MemoryError, RecursionError, OSError, ImportError, InvariantViolation)
 _PLAIN = ""
 """The name of the form for values without a hint."""
 
+_Stored: TypeAlias = tuple[str, str]
+"""The name of a form, and a value in that form."""
+
+_NOT_STORED = "%s can't be stored, so a caller that catches up by a snapshot gets CommandFailed instead (%s)"
+
+_log = logging.getLogger("raftfast.node")
+
 _forms: dict[type[Exception], dict[str, Form]] = {}
 
 
@@ -37,6 +45,7 @@ class OwnErrors:
     def __init__(self, declared: Declared) -> None:
         """Raises TypeError if they are no classes that a command may raise."""
         self._kinds = declared if isinstance(declared, tuple) else (declared,)
+        self._reported: set[type[Exception]] = set()
         for kind in self._kinds:
             if not (isinstance(kind, type) and issubclass(kind, Exception)):
                 raise TypeError(f"raises must be a subclass of Exception, or a tuple of them, not {kind!r}")
@@ -62,37 +71,51 @@ class OwnErrors:
         return catching
 
     def answer_for(self, error: Exception) -> bytes | None:
-        """Returns the answer for an exception, or None if that would not give the caller an equal one."""
+        """Returns the answer for an exception, or None if that would not give the caller an equal one.
+
+        Logs the reason once for each class.
+        """
+        try:
+            return self._checked_answer(error)
+        except _FATAL:
+            raise
+        except Exception as reason:  # the methods of the user's classes may raise anything
+            if type(error) not in self._reported:
+                self._reported.add(type(error))
+                _log.warning(_NOT_STORED, type(error).__qualname__, CommandFailed.of(reason))
+            return None
+
+    def _checked_answer(self, error: Exception) -> bytes:
         kind = type(error)
         forms = _forms_of(kind)
         names = [base.__qualname__ for base in kind.__mro__ if issubclass(base, self._kinds)]
         if any(vars(base).get("__slots__") for base in kind.__mro__):
-            return None
-        try:
-            args = [_stored(value, forms) for value in error.args]
-            attributes = {name: _stored(value, forms) for name, value in vars(error).items()}
-            answer = MARK + json.dumps([str(CommandFailed.of(error)), names, args, attributes]).encode()
-            again = self.error_in(answer)
-            return answer if type(again) is kind and str(again) == str(error) else None
-        except _FATAL:
-            raise
-        except Exception:  # the methods of the user's classes may raise anything
-            return None
+            raise TypeError("it has __slots__")
+        args = [_stored(value, forms) for value in error.args]
+        attributes = {name: _stored(value, forms) for name, value in vars(error).items()}
+        answer = MARK + json.dumps([str(CommandFailed.of(error)), names, args, attributes]).encode()
+        again = self._copy(names, args, attributes)
+        if type(again) is not kind or str(again) != str(error):
+            raise TypeError("its copy has another class or text")
+        return answer
 
     def error_in(self, answer: bytes) -> Exception:
         """Returns the exception in an answer. It is CommandFailed if this version of the program does not know it."""
         text, names, args, attributes = json.loads(answer[len(MARK) :])
+        with suppress(LookupError, TypeError, ValueError):
+            return self._copy(names, args, attributes)
+        return CommandFailed(text)
+
+    def _copy(self, names: list[str], args: list[_Stored], attributes: dict[str, _Stored]) -> Exception:
         known: dict[object, type[Exception]] = {
             kind.__qualname__: kind for declared in self._kinds for kind in _family(declared)
         }
-        with suppress(LookupError, TypeError, ValueError):
-            kind = known[next((name for name in names if name in known), None)]
-            forms = _forms_of(kind)
-            error = kind.__new__(kind)  # without `__init__`, whose arguments need not be `args`
-            object.__setattr__(error, "args", tuple(forms[form].decode(value) for form, value in args))
-            vars(error).update({name: forms[form].decode(value) for name, (form, value) in attributes.items()})
-            return error
-        return CommandFailed(text)
+        kind = known[next((name for name in names if name in known), None)]
+        forms = _forms_of(kind)
+        error = kind.__new__(kind)  # without `__init__`, whose arguments need not be `args`
+        object.__setattr__(error, "args", tuple(forms[form].decode(value) for form, value in args))
+        vars(error).update({name: forms[form].decode(value) for name, (form, value) in attributes.items()})
+        return error
 
     def for_caller(self, failed: CommandFailed) -> Exception:
         """Returns the declared exception behind a failure if this process has it, or else the failure."""
@@ -134,7 +157,7 @@ def _forms_of(kind: type[Exception]) -> dict[str, Form]:
     return _forms.setdefault(kind, forms)
 
 
-def _stored(value: object, forms: dict[str, Form]) -> tuple[str, str]:
+def _stored(value: object, forms: dict[str, Form]) -> _Stored:
     """Returns the name of a form that keeps the value as it is, and the text in that form. Raises TypeError."""
     for name, form in forms.items():
         with suppress(TypeError, ValueError):
@@ -142,4 +165,4 @@ def _stored(value: object, forms: dict[str, Form]) -> tuple[str, str]:
             again = form.decode(text)
             if type(again) is type(value) and again == value:
                 return name, text
-    raise TypeError("no form keeps this value")
+    raise TypeError(f"a value of type {type(value).__qualname__} needs a type hint that keeps it as it is")
