@@ -158,8 +158,11 @@ def test_each_message_is_counted_once(run, tmp_path):
     async def main() -> None:
         async with cluster_of(tmp_path, 3) as cluster:
             leader = await cluster.leader()
+            was_offloaded = False
             for _ in range(100):
                 await leader.submit(b"x")
+                was_offloaded |= any(map(is_offloaded, cluster.live))
+            assert was_offloaded
 
             def are_equal() -> bool:
                 mine = leader.status().counters
