@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftfast.messages import PreVoteRequest
+from raftfast.messages import AppendEntries, PreVoteRequest, VoteRequest
 from wiring import Wiring
 
 
@@ -53,6 +53,36 @@ def test_leader_stays_if_it_still_reaches_a_majority() -> None:
     assert (world.leader, term(world)) == (world["a"], before)
 
 
+@pytest.mark.parametrize("names", ["abc", "abcde"])
+def test_links_that_return_during_the_election_cost_no_timeout(names: str) -> None:
+    """The candidate has raised its term, which deposes the leader. But the others have newer entries by then."""
+    world = cluster(names)
+    before = term(world)
+    world.held = lambda sender, to, message: isinstance(message, VoteRequest)
+    world.isolate("a")
+    write = world["a"].propose(b"x")
+    world.flow()
+    world.run(0.02)
+    assert term(world) == before + 1
+    world.heal()
+    world.until(lambda: not world["a"].member.raft.is_leader)
+    world.release()
+    world.run(0.3)
+    assert write.ok
+
+
+def test_deposed_leader_leaves_its_successor_alone() -> None:
+    world = cluster()
+    before = term(world)
+    world.isolate("a")
+    world.run(0.1)
+    world.held = lambda sender, to, message: to.name == "a" and isinstance(message, AppendEntries)
+    world.heal()
+    world.run(0.4)
+    assert ("a", "c", PreVoteRequest) in [(sender, to, type(message)) for sender, to, message in world.passed]
+    assert (world.leader, term(world)) == (world["b"], before + 1)
+
+
 def test_one_closed_link_is_no_reason_to_campaign() -> None:
     world = cluster()
     for name in "bc":
@@ -96,4 +126,12 @@ def test_control_plane_waits_for_the_node_timeout() -> None:
     world = cluster(machine=lambda: None)
     world["a"].crash()
     world.run(0.8)
+    assert not any(isinstance(message, PreVoteRequest) for _, _, message in world.passed)
+
+
+def test_deposed_leader_of_a_control_plane_waits_for_the_node_timeout() -> None:
+    world = cluster(machine=lambda: None)
+    world["b"].member.raft.observe_term(term(world) + 1, world.now, None)
+    world.until(lambda: not world["a"].member.raft.is_leader)
+    world.run(0.6)
     assert not any(isinstance(message, PreVoteRequest) for _, _, message in world.passed)

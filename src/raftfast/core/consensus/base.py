@@ -85,6 +85,8 @@ class RaftState:
         self.leadership: Leadership | None = None
         self.members: frozenset[str] = frozenset(members)
         self.disk_stalled = False
+        self.elects_quickly = False
+        """Whether other signs than silence may shorten the election timeout (PROTOCOL 4)."""
         self.first_entry: Callable[[], bytes] = lambda: b"NOOP"
         """Returns the entry with which this node begins a term that it has won."""
         self._rng = rng

@@ -23,6 +23,9 @@ _FIRST_WAIT = 0.1
 _RANK_WAIT = 0.4
 """Heartbeats by which each further voter waits longer, so that the votes don't split."""
 
+_DEPOSED_WAIT = 2
+"""Heartbeats for which a deposed leader waits for its successor. A candidate repeats its request after one."""
+
 _MAX_REDIAL_SECONDS = 0.2
 """A link that is back within this time was cut. A process takes longer to start again."""
 
@@ -71,7 +74,7 @@ class Elections(RaftState):
         those voters refuse (PROTOCOL 4).
         """
         leader = self.leader_id
-        if leader is None or leader == self._suspect:
+        if leader is None or leader == self._suspect or not self.elects_quickly:
             return
         self._closed_leader = (leader, self.now)
         if self.now >= self._trusts_closes_at and self._reaches_majority:
@@ -164,11 +167,16 @@ class Elections(RaftState):
         """
         return (last_term, last_index) < (self.log.last_term, self.log.last_index)
 
+    def _lease_refuses(self, candidate: str, term: int) -> bool:
+        """Returns whether a lease keeps this node from voting. A leader that asks for a later term has given it up."""
+        return self.lease_is_live(self.now) and not (candidate == self.leader_id and term > self.current_term)
+
     def _on_pre_vote_request(self, sender: str, message: PreVoteRequest, link: int | None) -> None:
         if sender != message.candidate_id or self.alone:
             self._close(link, "a pre-vote request for another candidate, or to a single-node cluster")
             return
-        is_free = self.may_grant_vote and message.term > self.current_term and not self.lease_is_live(self.now)
+        is_later = message.term > self.current_term
+        is_free = self.may_grant_vote and is_later and not self._lease_refuses(sender, message.term)
         is_behind = self._log_is_behind(message.last_log_index, message.last_log_term)
         granted = is_free and not is_behind
         if is_free and is_behind:
@@ -193,7 +201,7 @@ class Elections(RaftState):
             return
         # §4.2.3: a live lease refuses before the term is compared, so that an isolated or removed node deposes no
         # leader.
-        refused = self.lease_is_live(self.now) and not message.transfer
+        refused = self._lease_refuses(sender, message.term) and not message.transfer
         if not self.may_grant_vote:
             refused = True
         if not refused and message.term > self.current_term:
@@ -249,9 +257,14 @@ class Elections(RaftState):
             return
         if not self._term_is_sane(term, link):
             return
+        has_led = self.is_leader
         self._adopt_term(term)
         if self.role is Role.PRE_CANDIDATE:
             self._repeat_pre_vote()
+        elif has_led and self.elects_quickly:
+            # Links that were only cut may return during a quick election. The candidate then deposes this node, but
+            # can't win against the entries and leases that the others have by then.
+            self._election_deadline = self.now + _DEPOSED_WAIT * self.config.heartbeat_interval
 
     def _count_own_vote(self) -> None:
         if self._durability.hard_state == self.hard_state and self.node_id not in self._granted:

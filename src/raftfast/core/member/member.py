@@ -107,6 +107,7 @@ class Member(Context):
         self.founding = Founding(self, self.links, self.peers, self.lifecycle)
         self.shortage = Shortage(self, self.links, self.proposals)
         self._leader = LeaderWork(self, self.links, self.proposals, self.changes, self.shortage, new_id)
+        self.raft.elects_quickly = state_machine is not None  # a control plane keeps Valkey's timing
         self.raft.first_entry = lambda: self.leader.first_entry()
         self.roles = Roles(self, self.links, self.changes)
         self.applier = Applier(self, self.peers, self.proposals, self.changes, self.barriers, self.lifecycle)
@@ -193,9 +194,7 @@ class Member(Context):
         info = links.infos.get(link)
         links.on_closed(link, reason)
         leader = self.raft.leader_id
-        if info is None or info.node_id != leader or leader in links.outbound or leader in links.inbound:
-            return
-        if self.state_machine is not None:  # a control plane keeps Valkey's timing
+        if info is not None and info.node_id == leader and not (leader in links.outbound or leader in links.inbound):
             self.raft.on_leader_closed()
 
     def on_link_bound(self, info: LinkInfo) -> None:
