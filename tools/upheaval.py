@@ -422,11 +422,15 @@ class Upheaval:
         if not name.is_ready:
             return
         self.note(f"{name.folder.name}: started twice")
+        first = name.lives[-1]
         second = name.new_life(name.port())
-        while second.runs:
-            self.look()
-            time.sleep(0.02)
-        if IN_USE not in second.log.read_text():
+        try:
+            while second.runs and first.runs:
+                time.sleep(0.02)
+                self.look()
+        finally:
+            second.kill()  # it may have got the folder, if the first one has ended meanwhile
+        if first.runs and IN_USE not in second.log.read_text():
             self.faults.append(f"{second.log}: it ended, but did not say that the folder {IN_USE}")
 
     def mistake_name(self, name: Name) -> None:
