@@ -63,7 +63,7 @@ class Context:
         self.state_machine = state_machine
         self.ahead = Ahead()
         if isinstance(state_machine, LeveledMachine):
-            state_machine.cluster_level = lambda: max(self.state.level, self.ahead.level)
+            state_machine.cluster_level = self.applied_level
         self.sessions = sessions if sessions is not None else Sessions.of(config)
         self.cluster_id = origin.cluster_id
         self.names = names
@@ -177,7 +177,12 @@ class Context:
         """
         if self.phase is Phase.ALONE:
             return self.older_clients.limit(self.own_level)
-        return max(self.state.level, self.ahead.level)
+        return self.applied_level()
+
+    def applied_level(self) -> int:
+        """Returns the level that the state machine has reached. Most calls of a service ask for it."""
+        level = self.state.level
+        return level if level >= self.ahead.level else self.ahead.level  # `max` would take twice as long
 
     def greeting(self, *, to_raftfast: bool) -> tuple[str, str, str | None, int]:
         """Returns the fields of HELLO and HI: id, address, cluster and level.

@@ -32,48 +32,47 @@ class Values:
     def __init__(self, form: Form) -> None:
         self.form = form
         self._has_records = bool(form.builder.records)
-        self._prefix = _MARKED if self._has_records else ""
         self.may_differ = self._has_records or form.builder.has_unions
         """Whether another release of the program may have another text for the same value."""
         self.first_level = max(form.first_level, since.EXACT_VALUES if self._has_records else 0)
         """The level from which all texts are the newest ones."""
+        self._marked: Form | None = None
+        """The form of the texts behind the mark, once one was needed. A `cached_property` would slow each call."""
 
-    @cached_property
-    def _marked(self) -> Form:
-        return form_of(self.form.hint, None, Dialect(is_marked=True))
+    def _make_marked(self) -> Form:
+        self._marked = form_of(self.form.hint, None, Dialect(is_marked=True))
+        return self._marked
 
     @cached_property
     def _key(self) -> Form:
         return form_of(self.form.hint, None, Dialect(level=1, is_key=True)) if self.form.uses_level else self.form
 
-    @cached_property
-    def _newest(self) -> Form:
-        """The form from `first_level` on. Its texts lack the mark in front."""
-        return self._marked if self._has_records else self.form
-
     def write(self, value: Any, level: int) -> str:
         """Returns the text of a value for a cluster at this level. Raises TypeError or ValueError for a wrong one."""
-        if level >= self.first_level and not self._newest.may_lose:
+        if self._has_records and level >= since.EXACT_VALUES:
+            mark = _MARKED
+            form = self._marked or self._make_marked()
+        else:
+            mark = ""
+            form = self.form
+        if level >= self.first_level and not form.may_lose:
             try:
-                text: str = self._newest.codec.write(value, MAX_DEPTH)
-                return self._prefix + text
+                text: str = form.codec.write(value, MAX_DEPTH)
+                return mark + text
             except Refused:
                 pass  # the form makes the error
-        if self._has_records and level >= since.EXACT_VALUES:
-            return _MARKED + _checked(self._marked.at(level), value)
-        return _checked(self.form.at(level), value)
+        return mark + _checked(form.at(level), value)
 
     def read(self, text: str) -> Any:
         """Returns a new value. Raises Unreadable if this program can't read the text."""
+        json = text.removeprefix(_MARKED)
+        form = self.form if len(json) == len(text) else self._marked or self._make_marked()
         try:
-            if text[:1] == _MARKED:
-                return self._marked.codec.decode(text[1:], MAX_STORED_DEPTH)
-            return self.form.codec.decode(text, MAX_STORED_DEPTH)
+            return form.codec.decode(json, MAX_STORED_DEPTH)
         except Unreadable:
             pass  # another release may have written it, or a person
-        shape = (self._marked if text[:1] == _MARKED else self.form).shape
         try:
-            return read_fitted(shape, parsed(text.removeprefix(_MARKED)), MAX_STORED_DEPTH, takes_enum_values=True)
+            return read_fitted(form.shape, parsed(json), MAX_STORED_DEPTH, takes_enum_values=True)
         except Unreadable as error:
             raise Unreadable(f"the stored value {error}") from None
 
