@@ -378,10 +378,16 @@ def test_batch_exceeds_the_size_limit_only_for_a_single_command(batch: ModuleTyp
         intake.submit(command)
     taken = intake.take_batches()
     assert [(made.count, made.nbytes) for made in taken] == [(2, 40), (1, 9), (1, 108), (1, 8)]
-    for _ in range(4097):
-        intake.max_entry_bytes = 1 << 20
-        intake.submit(b"")
-    assert [made.count for made in intake.take_batches()] == [4096, 1]
+
+
+@pytest.mark.parametrize(("calls", "commands", "counts"), [(1025, 1, [512, 512, 1]), (257, 16, [4096, 16])])
+def test_batch_has_limits_for_callers_and_commands(
+    batch: ModuleType, calls: int, commands: int, counts: list[int]
+) -> None:
+    intake = intake_of(batch, 5000, 1 << 20, 1 << 20)
+    for _ in range(calls):
+        intake.enqueue(Waiter(), [b""] * commands, 8 * commands, True)
+    assert [made.count for made in intake.take_batches()] == counts
 
 
 def test_cut_returns_parts_that_fit_into_an_entry_and_the_intake(batch: ModuleType) -> None:

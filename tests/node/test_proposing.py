@@ -49,6 +49,21 @@ def test_single_node_accepts_commands(run_on_both, tmp_path: Path) -> None:
     run_on_both(main())
 
 
+def test_first_of_many_callers_run_before_the_others_are_answered(run_on_both, tmp_path: Path) -> None:
+    """Their next commands are then stored while the others run. Otherwise the process would wait for the disk."""
+
+    async def main() -> None:
+        journal = Journal()
+        async with Node(tmp_path / "n", bus_port=0, state_machine=journal, config=CONFIG) as node:
+            await node.propose(b"first")
+            first, *others = map(node.submit, numbered(600))
+            await first
+            assert 1 < len(journal.commands) <= 1 + 512
+            assert await asyncio.gather(*others) == answers(599, 2)
+
+    run_on_both(main())
+
+
 def test_any_member_accepts_commands_and_has_them_after_a_barrier(run_on_both, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3) as cluster:

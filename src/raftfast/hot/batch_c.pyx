@@ -20,6 +20,7 @@ from .batch_py import (
     LONG_ANSWER_BYTES,
     MAX_ANSWER_BYTES,
     MAX_COMMAND_BYTES,
+    MAX_ENTRY_CALLERS,
     MAX_ENTRY_COMMANDS,
     unpack_results,
 )
@@ -27,6 +28,7 @@ from .batch_py import (
 __all__ = [
     "LONG_ANSWER_BYTES",
     "MAX_ANSWER_BYTES",
+    "MAX_ENTRY_CALLERS",
     "MAX_ENTRY_COMMANDS",
     "MAX_COMMAND_BYTES",
     "Batch",
@@ -41,6 +43,7 @@ __all__ = [
 
 cdef Py_ssize_t _LONG_ANSWER_BYTES = LONG_ANSWER_BYTES
 cdef Py_ssize_t _MAX_ANSWER_BYTES = MAX_ANSWER_BYTES
+cdef Py_ssize_t _MAX_ENTRY_CALLERS = MAX_ENTRY_CALLERS
 cdef Py_ssize_t _MAX_ENTRY_COMMANDS = MAX_ENTRY_COMMANDS
 cdef Py_ssize_t _MAX_COMMAND_BYTES = MAX_COMMAND_BYTES
 cdef tuple _FATAL = (MemoryError, RecursionError, OSError, ImportError, InvariantViolation)
@@ -296,6 +299,7 @@ cdef class Intake:
             batch = <Batch>self._batches[len(self._batches) - 1]
         if (
             batch is None
+            or len(batch._waiters) >= _MAX_ENTRY_CALLERS
             or batch.count + count > self.max_entry_commands
             or batch.nbytes + size > self.max_entry_bytes
         ):

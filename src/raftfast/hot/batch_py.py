@@ -19,6 +19,7 @@ __all__ = [
     "LONG_ANSWER_BYTES",
     "MAX_ANSWER_BYTES",
     "MAX_COMMAND_BYTES",
+    "MAX_ENTRY_CALLERS",
     "MAX_ENTRY_COMMANDS",
     "Batch",
     "Intake",
@@ -37,6 +38,9 @@ otherwise exhaust the memory of all members at once.
 
 LONG_ANSWER_BYTES = 4096
 """Answers shorter than this are never dropped: together, those of one entry stay below 16 MiB."""
+
+MAX_ENTRY_CALLERS = 512
+"""More callers get several entries. Some of them then run while the commands of the others are stored."""
 
 MAX_ENTRY_COMMANDS = 4096
 """Maximum number of commands in one entry."""
@@ -234,6 +238,7 @@ class Intake:
         batches = self._batches
         if (
             not batches
+            or len(batches[-1]._waiters) >= MAX_ENTRY_CALLERS
             or batches[-1].count + count > self.max_entry_commands
             or batches[-1].nbytes + size > self.max_entry_bytes
         ):
