@@ -52,7 +52,7 @@ It applies them at once if its log has no entry above them. Otherwise the leader
 """
 
 _NOTICE_PAUSE = 0.01
-"""A leader tells all members of a commit at once, unless it has done so within this many seconds.
+"""A leader tells all members of a commit at once, unless it has applied another within this many seconds.
 
 Otherwise the next entries tell them, or a late notice. A message to each member for each commit would slow a writer.
 """
@@ -151,7 +151,7 @@ class Driver:
         now = world.clock()
         try:
             if path is not None and now <= path.valid_until and self._turn_on_path(path, now):
-                if member.proposals.unsent:  # entries of clients, which the path has left
+                if member.proposals.unsent and not path.is_joining:  # too many bytes for one step
                     self.schedule()
                 return
             self._path = None
@@ -371,6 +371,7 @@ class Driver:
         if member.raft.last_applied > first:
             if self._is_awaited or now >= self._notify_at:
                 self._notify_others(now)
+            self._notify_at = now + _NOTICE_PAUSE
             seconds = world.clock() - now
             self.apply_times.add(seconds)
             self.compaction.replay_seconds += seconds
@@ -389,7 +390,6 @@ class Driver:
         if self._is_awaited and self.feeds.by_link:
             self.feeds.send_to_all(now)
         self._is_awaited = False
-        self._notify_at = now + _NOTICE_PAUSE
         leadership = self.member.raft.leadership
         if leadership is not None and leadership.notice_at < float("inf"):
             leadership.notice_at = now

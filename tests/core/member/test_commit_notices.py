@@ -73,7 +73,7 @@ def test_steady_writer_causes_few_messages_to_idle_processes() -> None:
         step(world, 0.0005)
     appends = [(to, message) for _, to, message in world.passed if isinstance(message, AppendEntries)]
     assert 4 <= sum(to == "x" for to, _ in appends) <= 8
-    assert sum(to == "c" and not message.lines for to, message in appends) <= 8
+    assert sum(to == "c" and not message.lines for to, message in appends) == 1
 
 
 def test_timers_of_notices_run_no_other_timer_of_the_member(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,6 +1,8 @@
-"""Entries that members forward while the leader writes leave in one message, and wait for no disk that hangs."""
+"""Entries that arrive while the leader writes leave in one message, and wait for no disk that hangs."""
 
 from __future__ import annotations
+
+import pytest
 
 from raftfast.messages import AppendEntries, AppendEntriesAck
 from wiring import Token, Wiring
@@ -70,3 +72,35 @@ def test_large_entry_does_not_overtake_those_that_wait() -> None:
     world.flow()
     assert all(token.ok for token in tokens)
     assert world["b"].machine.applied[-3:] == commands
+
+
+def test_own_commands_leave_with_the_forwarded_entries() -> None:
+    world = busy_leader()
+    tokens = []
+    for command in (b"1", b"2"):
+        tokens.append(world["a"].propose(command))
+        tokens += forward(world, b"forwarded")
+    world["a"].disk_held = False
+    world.flow()
+    assert sizes(world) == [3]
+    world.release()
+    world.flow()
+    assert all(token.ok for token in tokens)
+
+
+@pytest.mark.parametrize("size", [1, 100_000, 700_000])
+@pytest.mark.parametrize("disk_hangs", [False, True])
+def test_own_commands_that_wait_are_committed_in_order(size: int, *, disk_hangs: bool) -> None:
+    """Later commands ask for no turn while the first one waits, however large they are."""
+    world = busy_leader()
+    commands = [b"1", b"x" * size, b"y" * size, b"z" * size, b"5"]
+    tokens = []
+    for command in commands:
+        tokens.append(world["a"].propose(command))
+        world.flow()
+    assert not sizes(world)
+    world["a"].disk_held = disk_hangs
+    world.release()
+    world.flow()
+    assert all(token.ok for token in tokens)
+    assert world["a"].machine.applied[-5:] == commands

@@ -9,8 +9,8 @@ from raftfast.core.replication.pending cimport PendingProposals
 
 cdef class LeaderPath:
     cdef public object has_round, valid_until
-    cdef object _member, _raft, _term, _voters, _streamed, _voting, _needed, _may_begin_round, _work
-    cdef bint _has_forwarded
+    cdef object _member, _raft, _term, _voters, _streamed, _voting, _needed, _may_begin_round, _work, _proposals
+    cdef readonly bint is_joining
     cdef dict _answering, _proposing
     cdef Leadership _leadership
     cdef Durability _writes
@@ -21,3 +21,4 @@ cdef class LeaderPath:
     @cython.locals(waits=dict, peer=Progress)
     cpdef on_message(self, link, message, now)
     cdef _commit(self, now)
+    cdef bint _is_storing(self, now) except -1

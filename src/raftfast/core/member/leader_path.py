@@ -23,10 +23,10 @@ from .path_orders import NO_ORDERS, PathOrders, deliver_publish
 __all__ = ["LeaderPath"]
 
 _MAX_JOINED_BYTES = 64 << 10
-"""Forwarded entries share a message up to this size."""
+"""Forwarded entries wait for a write up to this size, and so do this node's own."""
 
 _MAX_JOIN_WAIT = 0.005
-"""Forwarded entries wait only for a write that began within this many seconds, so not for a disk that hangs."""
+"""Entries wait only for a write that began within this many seconds, so not for a disk that hangs."""
 
 
 class LeaderPath:
@@ -51,8 +51,9 @@ class LeaderPath:
         self._member = member
         self._leadership = leadership
         self._work = member.leader
-        self._has_forwarded = False
-        """Whether forwarded entries wait in `_work`. A whole turn would append them too."""
+        self._proposals = member.proposals
+        self.is_joining = False
+        """Whether entries wait for a write, in `_work` or in `_proposals`. A whole turn would append them too."""
         self._streamed = [(info, leadership.peers[info.node_id or ""]) for info in linked]
         self._voting = [each for info, each in self._streamed if info.node_id in raft.voters]
         self._needed = len(raft.voters) // 2 + (raft.node_id not in raft.voters)
@@ -75,18 +76,24 @@ class LeaderPath:
         return self._leadership.notice_at
 
     def on_commands(self, now: float) -> PathOrders | None:
-        """Sends this node's own commands to all members."""
+        """Sends the commands of this node and of its clients to all members."""
+        proposals = self._proposals
         if not self._leadership.has_window():
             return None
-        entry = self._pending.take_next(self._term, now)
+        if self._is_storing(now) and proposals.intake.nbytes <= _MAX_JOINED_BYTES:
+            self.is_joining = self.is_joining or proposals.has_unsent
+            return NO_ORDERS
+        if self.is_joining:
+            return self.append((), now) if self._may_append_joined() else None
+        entry = None if proposals.unsent else self._pending.take_next(self._term, now)
         return self.on_batches(now) if entry is None else self.append((entry,), now)
 
     def append(self, entries: Sequence[bytes], now: float) -> PathOrders:
-        """Appends commands. Call it only while `Leadership.has_window` is true."""
+        """Appends commands behind those that wait. Check `Leadership.has_window`, or `_may_append_joined`, first."""
         raft = self._raft
         raft.now = now
-        if self._has_forwarded and sum(map(len, entries)) <= _MAX_JOINED_BYTES:
-            entries = self._take_forwarded() + list(entries)
+        if self.is_joining:
+            entries = self._take_joined(now) + list(entries)
         message = self._leadership.replicate(entries, raft.commit_index)
         first = self._writes.issued_index + 1
         ticket = self._writes.begin(message.prev_log_index + len(message.lines), now)
@@ -103,7 +110,7 @@ class LeaderPath:
         answering = self._answering.get(link)
         if answering is None or not message.success or message.term != self._term:
             return None
-        if self._has_forwarded and not self._leadership.has_window():
+        if self.is_joining and not self._may_append_joined():
             return None
         waits, peer = answering
         waits.pop("log", None)
@@ -113,11 +120,11 @@ class LeaderPath:
 
     def on_stored(self, ticket: int, now: float) -> PathOrders | None:
         """Counts this node's own copy, which is durable now."""
-        if self._has_forwarded and not self._leadership.has_window():
+        if self.is_joining and not self._may_append_joined():
             return None
         self._writes.end(ticket, now)
         step = self._commit(now)
-        return self.append((), now) if self._has_forwarded else step
+        return self.append((), now) if self.is_joining else step
 
     def _commit(self, now: float) -> PathOrders | None:
         """Commits what a majority has by now."""
@@ -128,13 +135,13 @@ class LeaderPath:
         if index == before:
             return NO_ORDERS
         raft.commit_to(index)
-        if self._has_forwarded:
+        if self.is_joining:
             return self.append((), now)  # its message has the commit index
         return (None, []) if self._leadership.newest_awaited <= before else self.notices()
 
     def on_batches(self, now: float) -> PathOrders | None:
         """Sends the entries of clients, and commands that need a new session."""
-        proposals = self._member.proposals
+        proposals = self._proposals
         if len(proposals.intake) > 1 or not proposals.has_unsent:
             return None
         return self.append(proposals.take_unsent(self._raft.current_term, now), now)
@@ -152,32 +159,40 @@ class LeaderPath:
         except EntryError:
             return None
         if self._work.waiting_bytes + len(message.entry) > _MAX_JOINED_BYTES:
-            if self._has_forwarded:
+            if self.is_joining:
                 return None
         elif self._is_storing(now):
             self._work.on_propose(link, message.entry, now)
-            self._has_forwarded = not self._work.is_idle
+            self.is_joining = self.is_joining or not self._work.is_idle
             return NO_ORDERS
+        elif self.is_joining and not self._may_append_joined():
+            return None
         step = self.append([message.entry], now)
         self._leadership.notify_on_commit(peer, self._raft.log.last_index)
         return step
 
     def _is_storing(self, now: float) -> bool:
-        """Returns whether a write has just begun here. Forwarded entries then wait for it, or for the next commit.
+        """Returns whether a write has just begun here. Small entries then wait for it, or for the next commit.
 
         The followers are busy with the same write, so this delays little, and saves a message and a sync on each.
         """
         is_quick = len(self._writes) > 0 and not self._writes.is_slow(now, _MAX_JOIN_WAIT)
         return is_quick and self._raft.commit_index < self._raft.log.last_index
 
-    def _take_forwarded(self) -> list[bytes]:
+    def _may_append_joined(self) -> bool:
+        """Returns False if the entries that wait need a whole turn, because this node's own have grown meanwhile."""
+        proposals = self._proposals
+        is_small = proposals.intake.nbytes <= _MAX_JOINED_BYTES or not proposals.has_unsent
+        return is_small and self._leadership.has_window()
+
+    def _take_joined(self, now: float) -> list[bytes]:
         """Returns the entries that have waited. They must be the next ones in the log."""
-        self._has_forwarded = False
+        self.is_joining = False
         entries: list[bytes] = []
         for link, entry in self._work.take_forwarded():
             entries.append(entry)
             self._leadership.notify_on_commit(self._proposing[link], self._raft.log.last_index + len(entries))
-        return entries
+        return entries + self._proposals.take_unsent(self._term, now)
 
     def _on_read_index(self, link: int, peer: str, number: int, now: float) -> PathOrders | None:
         raft = self._raft

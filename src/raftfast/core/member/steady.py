@@ -54,6 +54,7 @@ class FollowerPath:
     """The path of a follower that receives the next commands from its leader."""
 
     may_apply_late = True
+    is_joining = False
     has_round = False
 
     def __init__(self, member: Member, to_leader: LinkInfo, from_leader: LinkInfo) -> None:
@@ -150,6 +151,7 @@ class ClientPath:
     """The path of a client that has caught up with its member."""
 
     may_apply_late = False
+    is_joining = False
     has_round = False
     notice_at = float("inf")
 
