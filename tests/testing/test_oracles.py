@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftfast.core.metadata.entries import NodeForget, NodeJoin, SetReplicaOf
+from raftfast.core.metadata.session_table import CLOSING, SessionTable, stamped_id
 from raftfast.core.metadata.state import ClusterState
 from raftfast.testing.invariants import ClusterTruth
-from raftfast.testing.oracles import ShardOracle
+from raftfast.testing.oracles import SessionOracle, ShardOracle
 
 ME, FOUNDER, SHARD, CLUSTER = (f"{number:040x}" for number in (1, 2, 11, 12))
 
@@ -39,3 +42,17 @@ def test_node_that_joins_again_with_its_old_id_no_longer_counts_as_forgotten() -
     assert truth.forgotten == {ME}
     truth.learn_committed(4, b"1 " + join.encode(), 1)
     assert truth.forgotten == set()
+
+
+@pytest.mark.parametrize(("last_used", "opens"), [(200, True), (300, False)])
+def test_session_oracle_and_table_agree_on_a_stamp_that_was_ahead_of_the_log(last_used: int, opens: bool) -> None:
+    """The id comes from a history that a restore has undone."""
+    first, second = stamped_id(ME, 277), stamped_id(FOUNDER, 250)
+    table, oracle = SessionTable(), SessionOracle(10)
+    table.open(first, 192, 4)
+    table.apply(lambda number, command: None, first, 1, last_used, [b"x"])
+    table.close(first)
+    table.open(second, 355, 4)
+    for index, client, sequence in ((192, first, 0), (last_used, first, 1), (341, first, CLOSING), (355, second, 0)):
+        oracle.learn(f"1 APP {client}:{sequence} x".encode(), index, 4)
+    assert (second in list(table), second.encode() in oracle.open) == (opens, opens)

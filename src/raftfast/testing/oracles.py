@@ -47,13 +47,18 @@ class SessionOracle:
             self._close_for_good(client)
         elif client in self.open:
             self.open.move_to_end(client)
+            self._note_stamp(client, index)
         elif sequence == b"0":
-            stamp = int(client[:16], 16)
-            self._stamps[client] = stamp if stamp < index else 0
+            self._note_stamp(client, index)
             if level >= since.CLOSED_SESSIONS:
                 self._open_once(client, index)
             else:
                 self._open(client)
+
+    def _note_stamp(self, client: bytes, index: int) -> None:
+        """A stamp counts from the first entry of its client that is above it, as it would for a late opening."""
+        stamp = int(client[:16], 16)
+        self._stamps[client] = stamp if stamp < index else 0
 
     def _open_once(self, client: bytes, index: int) -> None:
         if self._closings:  # the first opening at level 3 refuses all older ones
