@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftfast.messages import AppendEntries, SnapshotPiece
+from raftfast.messages import AppendEntries, Hello, SnapshotPiece
 from raftfast.runtime.ready import is_ready, waits_for
 from wiring import Wiring
 
@@ -134,3 +134,21 @@ def test_leader_that_wakes_up_is_ready_only_if_nobody_can_have_replaced_it(names
     assert is_ready(leader, world.now + T / 2)
     assert is_ready(leader, world.now + 2 * T) is stays_ready
     assert waits_for(leader, world.now + 2 * T) == ("" if stays_ready else "waiting for a majority to follow this node")
+
+
+def test_member_hears_that_it_is_behind_while_the_link_of_its_leader_is_down() -> None:
+    world = Wiring("abc")
+    world.form("abc")
+    world.held = lambda sender, to, message: (sender.name, to.name) == ("a", "c") and type(message) is AppendEntries
+    world.until(lambda: bool(world.kept))
+    link, old_heartbeat = world.kept[0]
+    write(world, 1)
+    for _ in range(2):  # the link is slow, but alive
+        world.run(0.4 * T)
+        world["c"].came(world.ends[world.ends[link].other], old_heartbeat)
+        world.flow()
+    world.held = lambda sender, to, message: type(message) is Hello
+    world.cut(link)
+    assert is_ready(world["c"].member)
+    world.run(0.7 * T)
+    assert not is_ready(world["c"].member)

@@ -17,7 +17,7 @@ from typing import Any
 from raftfast import messages as m
 from raftfast.config import Config
 from raftfast.core.apply_pause import PAUSE_NOTICE
-from raftfast.core.consensus import ProgressState, RaftUpdate, RandomSource, Send
+from raftfast.core.consensus import RaftUpdate, RandomSource, Send
 from raftfast.core.context import Context
 from raftfast.core.inherited_state import Ahead
 from raftfast.core.membership.founding import Founding
@@ -444,8 +444,7 @@ class Member(Context):
             return
         overdue = self.raft.lag.overdue_index
         for peer, progress in leadership.peers.items():
-            lags = progress.match_index < overdue and progress.linked and progress.state is ProgressState.REPLICATE
-            if lags or progress.lost_log:
+            if progress.match_index < overdue or progress.lost_log:
                 info = self.links.inbound.get(peer)
                 if info is not None and not info.is_valkey:
                     self.links.send(info, LOST_ENTRIES if progress.lost_log else m.ReadIndexOk(0, overdue), now)
