@@ -6,11 +6,11 @@ and requests come from outside.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
-from raftfast.core.member import Event, FeedClient, Identity, Member, Orders, Origin, Phase, StoreJob
+from raftfast.core.member import Event, FeedClient, Identity, Member, Orders, Origin, Path, PathOrders, Phase, StoreJob
 from raftfast.errors import NodeClosed, RaftError, Replaced
 from raftfast.hot import Offload
 from raftfast.messages import AppendEntries, Message
@@ -97,9 +97,16 @@ class _Driver(Driver):
         super()._on_offload_entries(message, is_stored=is_stored)
 
     def _carry_out(self, orders: Orders) -> None:
-        for _, message in orders.sends:
-            self._node.simulation.checks.readiness.on_sent(self.member, message)
+        self._show(orders.sends)
         super()._carry_out(orders)
+
+    def _run_step(self, path: Path | None, step: PathOrders | None, now: float) -> bool:
+        self._show(step[1] if step else ())
+        return super()._run_step(path, step, now)
+
+    def _show(self, sends: Iterable[tuple[int, Message]]) -> None:
+        for _, message in sends:
+            self._node.simulation.checks.readiness.on_sent(self.member, message)
 
     def _apply(self, now: float) -> bool:
         self._node.simulation.checks.committed(self._node, self.member)  # now, because applying may trim the log

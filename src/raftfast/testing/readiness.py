@@ -85,7 +85,7 @@ class ReadinessCheck:
             heard.popleft()
 
     def on_sent(self, member: Member, message: Message) -> None:
-        """Records the commit index of a leader whose turn has ordered a message."""
+        """Records the commit index of a leader that has ordered a message."""
         if type(message) is AppendEntries:
             self._committed.setdefault((message.leader_id, message.term, message.round), member.raft.commit_index)
 
