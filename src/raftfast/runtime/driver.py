@@ -460,7 +460,6 @@ class Driver:
         now = self.world.clock()
         if now - self._wakes_at > _LONG_STEP:
             self._node_log.slow("the event loop was blocked", now - self._wakes_at, now)
-        self._node_log.tick(now)
         self._wakes_at = float("inf")
         self.feeds.tick(now)
         if now < self._tick_at < float("inf") and now < self.disk.check_at:
@@ -471,6 +470,7 @@ class Driver:
             self._wake(self._tick_at)
             return
         self._tick_at = float("inf")
+        self._node_log.tick(now)
         if now >= self.disk.check_at:  # also if this node writes nothing, since other processes use the disk too
             self.disk.start_check()
         self.guard(self._tick_member, now)
