@@ -22,8 +22,8 @@ class Story(ClientSimulation):
 
     takes_over: SimulatedNode | None = None
 
-    def __init__(self) -> None:
-        super().__init__(1, 3, clients=1, config=replace(SETTINGS, trim_keep=64), faults=CALM, by_name=True)
+    def __init__(self, *, by_name: bool = True) -> None:
+        super().__init__(1, 3, clients=1, config=replace(SETTINGS, trim_keep=64), faults=CALM, by_name=by_name)
 
         self.form()
         self.client: SimulatedClient = self.clients[0]
@@ -178,6 +178,32 @@ def test_client_loads_a_snapshot_if_its_stamp_was_dropped(monkeypatch: pytest.Mo
     story.converge()
     assert story.client.member is client
     assert client.counters["snapshots_installed"] == 2
+
+
+def test_checks_go_back_also_for_a_wiped_node_that_was_alone_when_the_folders_were_copied() -> None:
+    story = Story(by_name=False)
+    wiped = next(node for node in story.nodes if node is not story.leader())
+    wiped.wipe()
+    wiped.start()
+    story.run_for(T)
+    own_cluster = wiped.log_cluster_id
+    assert wiped.compact()
+    story.run_for(T)
+    wiped.crash()
+    assert wiped.disk.stored_index
+    copies = story.restores.copy_folders()
+
+    wiped.start()
+    story.run_for(T)
+    story.bring_in()
+    assert story.run_until(lambda: wiped.disk.last_index == 0, 5 * T)
+    wiped.crash()
+    wiped.start()
+    assert own_cluster not in story.checks.truths
+
+    story.restores.put_back(copies)
+    story.write(2)
+    assert wiped.log_cluster_id == own_cluster
 
 
 def restore_twice() -> Story:

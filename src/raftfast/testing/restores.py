@@ -36,11 +36,14 @@ _WALL_CLOCK = 1_800_000_000.0
 
 @dataclass(frozen=True, slots=True)
 class Copies:
-    """The folders of all nodes at one moment, by node number, and what was known then."""
+    """The folders of all nodes at one moment, by node number, and what was known then.
+
+    `truths` has all clusters, because a node that was wiped may have been a cluster of its own.
+    """
 
     cluster_id: str
     disks: dict[int, SimulatedDisk]
-    truth: ClusterTruth
+    truths: dict[str, ClusterTruth]
     greatest: int
 
 
@@ -56,6 +59,10 @@ class Backup:
 
 def _copy_of(truth: ClusterTruth) -> ClusterTruth:
     return deepcopy(truth, {id(truth.state): truth.state.copy()})
+
+
+def _copies_of(truths: dict[str, ClusterTruth]) -> dict[str, ClusterTruth]:
+    return {cluster_id: _copy_of(truth) for cluster_id, truth in truths.items()}
 
 
 class Restores:
@@ -117,7 +124,7 @@ class Restores:
             return None
         simulation.trace.note(simulation.timeline.now, 0, "copied", "all folders")
         disks = {node.number: self._copy_disk(node.disk) for node in simulation.nodes}
-        return Copies(simulation.cluster_id, disks, _copy_of(simulation.workload.truth), simulation.workload.greatest)
+        return Copies(simulation.cluster_id, disks, _copies_of(simulation.checks.truths), simulation.workload.greatest)
 
     def _copy_disk(self, disk: SimulatedDisk) -> SimulatedDisk:
         rng = self._simulation.rng
@@ -129,7 +136,7 @@ class Restores:
         for node in [node for node in simulation.nodes if node.number not in copies.disks]:
             simulation.retire(node)
         self._abandon("copies")
-        simulation.checks.truths[copies.cluster_id] = _copy_of(copies.truth)
+        simulation.checks.truths = _copies_of(copies.truths)
         simulation.workload.greatest = copies.greatest
         for node in simulation.nodes:
             node.disk = self._copy_disk(copies.disks[node.number])
