@@ -12,12 +12,13 @@ at other ports, and two processes get the same name. Folders are lost, copied, r
 process, and used twice. Only a minority of the folders is ever lost at the same time, but the next one may be lost as
 soon as the process before it votes again.
 
-Three clients use queues and locks from threads, with very short timeouts. All are paused, and one is also killed.
+Three clients use queues and locks from threads, with very short timeouts. All are paused, and one is also killed. They
+also raise a count, which all processes read.
 
 In the end all processes run. They must form one cluster and be ready. Each acknowledged command must be there exactly
 once, and no refused command may be there. Each item and job must have reached a thread. No lock may have had two
-holders, or be left to nobody. Otherwise the program prints a line for each fault, the exit code is 1, and the output of
-the processes is kept.
+holders, or be left to nobody. No read may have been stale. Otherwise the program prints a line for each fault, the exit
+code is 1, and the output of the processes is kept.
 """
 
 from __future__ import annotations
@@ -33,11 +34,12 @@ import sys
 import tempfile
 import threading
 import time
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from pathlib import Path
 
 from raftfast.cli.node_process import HOST, ProcessFailed, poll, unused_ports
@@ -265,6 +267,19 @@ class Clients:
         print(f"  {len(got)} items and jobs, {len(held)} locks, about {timeouts} timeouts", flush=True)
 
 
+def stale_reads(lives: list[Life]) -> Iterator[str]:
+    """Yields a fault for each process that saw a lower count than a call which had ended before its own began."""
+    seen = {life: [tuple(map(float, line.split())) for line in life.said("saw")] for life in lives}
+    ended = sorted((end, count) for calls in seen.values() for count, _, end in calls)
+    highest = [0.0, *accumulate((count for _, count in ended), max)]
+    for life, calls in seen.items():
+        if stale := [call for call in calls if call[0] < highest[bisect_left(ended, (call[1],))]]:
+            yield f"{life.output}: {len(stale)} reads are stale, the first with count, begin and end {stale[0]}"
+    if not highest[-1]:
+        yield "the count was never raised"
+    print(f"  {len(ended)} calls saw a count of up to {highest[-1]:.0f}", flush=True)
+
+
 class Upheaval:
     """One run: a service, from its first start to its last command."""
 
@@ -275,6 +290,7 @@ class Upheaval:
         self.replace_after = 10 * self.timeout if default else self.timeout * rng.choice((2, 4, 10))
         environment = {
             **os.environ,
+            "READS": "1",
             "PAUSE": rng.choice(("0.002", "0.02")),
             "BALLAST": str(rng.choice((0, 1_000_000, 10_000_000))),
         }
@@ -595,6 +611,7 @@ class Upheaval:
         if len(clusters := {cluster for life in every for cluster in life.said("cluster")}) != 1:
             yield f"there were {len(clusters)} clusters: {clusters}"
         print(f"  {len(done)} commands, {len(refused)} refused, {len(every)} processes", flush=True)
+        yield from stale_reads([*every, *self.clients.every])
 
     def until_all(self, lives: list[Life], condition: Callable[[Life], object], what: str) -> None:
         poll(lambda: all(map(condition, lives)), within=60, what=what)

@@ -6,6 +6,7 @@ killed, so it uses only what survives that. It prints
 - `put QUEUE ITEM` for each item that was accepted, and `refused QUEUE ITEM` for each that can't have been;
 - `got QUEUE ITEM` when it gets an item or begins a job;
 - `held LOCK TOKEN BEGIN END` for a time in which it certainly held a lock, by the machine's monotonic clock;
+- `saw COUNT BEGIN END` for each call that has raised or read a shared count, by the same clock;
 - `timeout` for one in a hundred calls that timed out.
 
 It answers these lines on standard input:
@@ -73,6 +74,15 @@ def hold(node: blocking.Node, name: str) -> None:
         say("held", name, lease.token, began, ended)
 
 
+def count(node: blocking.Node) -> None:
+    time.sleep(random.uniform(0, 0.03))
+    counts = node.dict("counts", int)
+    began = time.monotonic()
+    with short_timeout():
+        seen = counts.add("count") if random.random() < 0.5 else counts.get("count", 0)
+    say("saw", seen, began, time.monotonic())
+
+
 def short_timeout() -> AbstractContextManager[None]:
     return blocking.timeout(random.choice((0.002, 0.01, 0.05, 1.0)) * random.random())
 
@@ -109,7 +119,7 @@ def main(role: str, *peers: str) -> None:
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     threading.excepthook = lambda failure: (sys.excepthook(*failure[:3]), os._exit(1))
     with blocking.Node.from_env(mode="client", peers=peers) as node:
-        sources = [partial(put, node, "retried"), partial(hold, node, "short")]
+        sources = [partial(put, node, "retried"), partial(hold, node, "short"), partial(count, node)]
         workers = [partial(take, node, "retried", None)]
         if role != "mortal":
             sources += [partial(put, node, "items"), partial(put, node, "once"), partial(hold, node, "long")]

@@ -5,7 +5,8 @@ settings of the node, and may have PAUSE, the seconds between two commands, and 
 On standard output it prints
 
 - `ready yes` or `ready no WHY`, and `members VOTERS NODES`, whenever that changes, and `cluster ID` once it is ready;
-- `done COMMAND` for each that was acknowledged, and `refused COMMAND` for each that can't have had an effect.
+- `done COMMAND` for each that was acknowledged, and `refused COMMAND` for each that can't have had an effect;
+- `saw COUNT BEGIN END` for each read of the count of `impatient_client.py`, if the environment has READS.
 
 It answers these lines on standard input:
 
@@ -22,6 +23,7 @@ import logging
 import os
 import secrets
 import sys
+import time
 from contextlib import suppress
 
 import raftfast
@@ -61,6 +63,15 @@ async def write(node: raftfast.Node[Journal]) -> None:
         await asyncio.sleep(pause)
 
 
+async def read(node: raftfast.Node[Journal]) -> None:
+    counts = node.dict("counts", int)
+    while "READS" in os.environ:
+        await asyncio.sleep(0.02)
+        began = time.monotonic()
+        with suppress(raftfast.RaftError):
+            say("saw", await counts.get("count", 0), began, time.monotonic())
+
+
 async def watch(node: raftfast.Node[Journal]) -> None:
     """Prints what a probe of this process would see, each time it changes."""
     said = ["", ""]
@@ -88,6 +99,7 @@ async def main(folder: str, listen: str, *peers: str) -> None:
         lines = asyncio.StreamReader()
         await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
         writer = asyncio.create_task(write(node))
+        reader = asyncio.create_task(read(node))
         while line := await lines.readline():
             if line == b"stop\n":
                 writer.cancel()
@@ -102,6 +114,7 @@ async def main(folder: str, listen: str, *peers: str) -> None:
             else:
                 await node.barrier()
                 say("holds", *node.state.commands)
+        reader.cancel()
     watching.cancel()
 
 
