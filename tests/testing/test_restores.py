@@ -128,6 +128,17 @@ def test_take_over_ends_although_a_newer_snapshot_replaces_its_copy() -> None:
     assert client_takes_over(20, by_snapshot=True).restores.ended == 1
 
 
+def test_process_keeps_its_clock_in_a_take_over() -> None:
+    """Otherwise its open calls would expire at once, or never."""
+    story = Story()
+    home = story.takes_over = story.nodes[0]
+    home.crash()
+    assert abs(home.clock() - story.client.clock()) > 10 * T
+    home.start()
+    assert story.takeovers == 1
+    assert home.clock() == pytest.approx(story.client.clock())
+
+
 def test_next_process_must_catch_up_after_a_take_over_has_ended() -> None:
     story = before_takeover(20, by_snapshot=True)
     home = story.nodes[0]

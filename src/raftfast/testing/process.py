@@ -276,6 +276,8 @@ class SimulatedNode:
         successor = simulation.successor_of(self, origin)
         client = None if successor is None else cast(FeedClient, successor.member)
         keeps_state = client is not None and client.is_ahead_of(origin)
+        if successor is not None:
+            self._offset += successor.clock() - self.clock()  # it is one process, whose open calls have deadlines
         if successor is not None and (machine := successor.machine) is not None:
             machine._watch = MachineWatch(self._checks, self)
         if not keeps_state and (app is not None or client is not None):
