@@ -1,7 +1,7 @@
 """The messages of the bus, one immutable class for each verb, with the entry types and the Raft roles.
 
 `hot.wire` converts messages to and from bytes. `metadata.entries` interprets the data of entries. Field names are those
-of PROTOCOL.md section 2 in snake case. Text fields hold the bytes of the wire as UTF-8 with surrogate escapes, so any
+of PROTOCOL 2 in snake case. Text fields hold the bytes of the wire as UTF-8 with surrogate escapes, so any
 bytes survive a round trip.
 """
 

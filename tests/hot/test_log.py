@@ -1,4 +1,4 @@
-"""Tests of each method of RaftLog with both twins: what API.md and PROTOCOL 5.1, 5.3 and 7 promise."""
+"""Tests of each method of RaftLog with both twins: what its docstrings and PROTOCOL 5.1, 5.3 and 7 promise."""
 
 from __future__ import annotations
 

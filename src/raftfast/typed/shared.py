@@ -191,7 +191,7 @@ class Shared(Generic[S]):
         Runs never overlap. After an outage, the function runs once for all periods that were missed. If it raises, the
         error is logged, and the period counts as done. If its process dies, another one runs it again.
 
-        - `period`: the length of a period. With `at`, a whole number of days, by default one.
+        - `period`: the length of a period. With `at`, a whole number of days, by default one. 7 days mean each Sunday.
         - `at`, `tz`: the time of day, and its zone. The default zone is UTC.
         - `name`: names the task in the cluster. By default it is the name of the function.
         - `ttl`: that of the task's lock. A function with an argument gets the `Lease`.

@@ -1,6 +1,6 @@
 """The rules in figures 3.1 (Raft) and 5.3 (InstallSnapshot) of the Raft dissertation, with a test for each.
 
-If PROTOCOL.md is stricter than a figure, the test checks the stricter rule and says so. The core does not handle the
+If the protocol is stricter than a figure, the test checks the stricter rule and says so. The core does not handle the
 pieces of a snapshot (figure 5.3, rules 2 to 4).
 """
 
