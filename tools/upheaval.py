@@ -611,6 +611,8 @@ class Upheaval:
         if len(clusters := {cluster for life in every for cluster in life.said("cluster")}) != 1:
             yield f"there were {len(clusters)} clusters: {clusters}"
         print(f"  {len(done)} commands, {len(refused)} refused, {len(every)} processes", flush=True)
+        if not any(life.said("saw") for life in every):
+            yield "no member has completed a read"
         yield from stale_reads([*every, *self.clients.every])
 
     def until_all(self, lives: list[Life], condition: Callable[[Life], object], what: str) -> None:
