@@ -153,6 +153,8 @@ class Driver:
             if path is not None and now <= path.valid_until and self._turn_on_path(path, now):
                 if member.proposals.unsent and not path.is_joining:  # too many bytes for one step
                     self.schedule()
+                elif path.notice_at < self._wakes_at:
+                    self._wake(path.notice_at)
                 return
             self._path = None
             self._is_due = self._has_reads = False

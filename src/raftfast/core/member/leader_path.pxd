@@ -10,6 +10,7 @@ from raftfast.core.replication.pending cimport PendingProposals
 cdef class LeaderPath:
     cdef public object has_round, valid_until
     cdef object _member, _raft, _term, _voters, _streamed, _voting, _needed, _may_begin_round, _work, _proposals
+    cdef object _max_bytes, _max_joined
     cdef readonly bint is_joining
     cdef dict _answering, _proposing
     cdef Leadership _leadership

@@ -52,6 +52,9 @@ class LeaderPath:
         self._leadership = leadership
         self._work = member.leader
         self._proposals = member.proposals
+        self._max_bytes = member.config.max_append_bytes // 4
+        """Several entries share a message up to this size. The rest is room for their heads and for forwarded ones."""
+        self._max_joined = min(_MAX_JOINED_BYTES, self._max_bytes)
         self.is_joining = False
         """Whether entries wait for a write, in `_work` or in `_proposals`. A whole turn would append them too."""
         self._streamed = [(info, leadership.peers[info.node_id or ""]) for info in linked]
@@ -80,8 +83,9 @@ class LeaderPath:
         proposals = self._proposals
         if not self._leadership.has_window():
             return None
-        if self._is_storing(now) and proposals.intake.nbytes <= _MAX_JOINED_BYTES:
+        if self._is_storing(now) and proposals.intake.nbytes <= self._max_joined:
             self.is_joining = self.is_joining or proposals.has_unsent
+            self._leadership.notice_at = min(self._leadership.notice_at, now + _MAX_JOIN_WAIT)  # for a slow write
             return NO_ORDERS
         if self.is_joining:
             return self.append((), now) if self._may_append_joined() else None
@@ -94,6 +98,8 @@ class LeaderPath:
         raft.now = now
         if self.is_joining:
             entries = self._take_joined(now) + list(entries)
+        if not entries:  # they were answered meanwhile, by an earlier copy
+            return None, []
         message = self._leadership.replicate(entries, raft.commit_index)
         first = self._writes.issued_index + 1
         ticket = self._writes.begin(message.prev_log_index + len(message.lines), now)
@@ -144,6 +150,8 @@ class LeaderPath:
         proposals = self._proposals
         if len(proposals.intake) > 1 or not proposals.has_unsent:
             return None
+        if len(proposals.unsent) + len(proposals.intake) > 1 and proposals.intake.nbytes > self._max_bytes:
+            return None
         return self.append(proposals.take_unsent(self._raft.current_term, now), now)
 
     def on_request(self, link: int, message: Message, now: float) -> PathOrders | None:
@@ -158,7 +166,7 @@ class LeaderPath:
                 return None
         except EntryError:
             return None
-        if self._work.waiting_bytes + len(message.entry) > _MAX_JOINED_BYTES:
+        if self._work.waiting_bytes + len(message.entry) > self._max_joined:
             if self.is_joining:
                 return None
         elif self._is_storing(now):
@@ -182,7 +190,7 @@ class LeaderPath:
     def _may_append_joined(self) -> bool:
         """Returns False if the entries that wait need a whole turn, because this node's own have grown meanwhile."""
         proposals = self._proposals
-        is_small = proposals.intake.nbytes <= _MAX_JOINED_BYTES or not proposals.has_unsent
+        is_small = proposals.intake.nbytes <= self._max_joined or not proposals.has_unsent
         return is_small and self._leadership.has_window()
 
     def _take_joined(self, now: float) -> list[bytes]:
