@@ -10,7 +10,6 @@ from raftfast.hot import batch, wire
 from raftfast.messages import AppendEntries, AppendEntriesAck
 from wiring import Token, Wiring
 
-
 CLIENT = b"c" * 40
 
 
