@@ -273,3 +273,15 @@ if __name__ == "__main__":
     environment = {**os.environ, "PYTHONPATH": str(SOURCES)}
     done = subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True, timeout=60)
     assert "1 of 1 runs, 0 failed" in done.stdout, done.stderr
+
+
+def test_read_of_a_node_that_was_forgotten_meanwhile_fails() -> None:
+    """A paused process begins a read later than its caller has chosen it."""
+    simulation = Simulation(1, 3, config=PLAIN, faults=CALM)
+    simulation.form()
+    node = next(node for node in simulation.nodes if node is not simulation.leader())
+    simulation.forget(node)
+    assert simulation.run_until(lambda: not node.is_member, 20 * PLAIN.node_timeout)
+    read = simulation.workload.barrier(node)
+    simulation.run_for(0.1)
+    assert read.state == "never"

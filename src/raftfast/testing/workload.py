@@ -16,7 +16,7 @@ from raftfast.core.member import Member
 from raftfast.core.metadata.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
 from raftfast.core.metadata.state import ClusterState, VerdictKind
 from raftfast.core.replication.proposals import ClientSession
-from raftfast.errors import Busy, Dropped, Expired, NodeClosed, NotLinearizable, RaftError
+from raftfast.errors import Busy, Dropped, Expired, Forgotten, NodeClosed, NotLinearizable, RaftError
 
 from .invariants import BrokenInvariant, ClusterTruth
 from .machine import Registers
@@ -323,10 +323,13 @@ class Workload:
     def _ask(self, barrier: Barrier, node: SimulatedNode) -> None:
         if node.member is None or barrier.is_forgotten:
             return
-        if self._serves(node):
-            node.member.barriers.intake.submit(b"", barrier)
-        else:
+        if not self._serves(node):
             barrier.answered(None, NotLinearizable("the node is no longer in this cluster"))
+            return
+        try:
+            node.member.barriers.intake.submit(b"", barrier)
+        except Forgotten as error:  # the process was paused when the read was made
+            barrier.answered(None, error)
 
     def change(self, node: SimulatedNode, entry: Entry) -> ChangeRequest:
         """Proposes a cluster entry at a node."""
