@@ -12,6 +12,7 @@ def test_client_that_is_still_sending_a_too_long_value_gets_the_error(monkeypatc
 
     async def body(site: Site) -> None:
         raw = await site.connect()
+        raw.writer.transport.set_write_buffer_limits(0)  # asyncio can't abort a transport that was closed with data
         raw.writer.write(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$20971520\r\n" + b"x" * (20 << 20) + b"\r\n")
         await raw.writer.drain()
         assert await raw.rest() == b"-ERR Protocol error: invalid bulk length\r\n"
