@@ -10,8 +10,10 @@ import pytest
 from raftfast.config import Config
 from raftfast.core.membership.shortage import Shortage
 from raftfast.errors import Rejected, StorageError
+from raftfast.messages import Propose
 from raftfast.runtime.compaction import Compaction
 from raftfast.testing import CALM, SimulatedNode, Simulation, SimulationFailure, disk_sizes
+from raftfast.testing.invariants import BrokenInvariant
 from raftfast.testing.workload import Operation
 
 RESERVE = 20_000
@@ -227,3 +229,18 @@ def test_check_finds_a_log_that_is_too_short_to_be_compacted(monkeypatch: pytest
     monkeypatch.setattr(Compaction, "_disk_needs_it", lambda compaction: False)
     with pytest.raises(SimulationFailure, match="no command is accepted although a majority has space"):
         disk_sizes.check_small_disks(simulation)
+
+
+def test_refused_command_may_be_applied_only_if_the_network_has_duplicated_it() -> None:
+    simulation, _, others = formed()
+    operation = simulation.propose(others[0], b"r0 x")
+    assert simulation.run_until(lambda: operation.state == "done", 10.0)
+    operation.error = Rejected("the disk is nearly full")
+    simulation.workload._never.append(operation)
+    network = simulation.network
+    network.calm(replace(CALM, message_chaos=1.0))
+    network._shuffle(20 * [Propose(b"APP - another command")])
+    with pytest.raises(BrokenInvariant, match="reported to have no effect"):
+        simulation.workload.check_end()
+    network._shuffle(20 * [Propose(b"APP - " + operation.command)])
+    simulation.workload.check_end()

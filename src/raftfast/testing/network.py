@@ -14,7 +14,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from raftfast.hot import wire
-from raftfast.messages import InstallSnapshot, Message, Reject
+from raftfast.messages import InstallSnapshot, Message, Propose, Reject
 from raftfast.runtime.net.link import LINGER
 
 from .bandwidth import SendBuffer, SlowPath
@@ -129,6 +129,8 @@ class Network:
         self.messages = 0
         self.ends: dict[int, End] = {}
         self.codec = False
+        self.duplicated: list[bytes] = []
+        """The entries of each PROPOSE that was duplicated."""
         self._timeline = timeline
         self._rng = rng
         self._faults = faults
@@ -254,6 +256,8 @@ class Network:
                 continue
             if fate == 1 and kind not in _NEVER_TWICE:
                 shuffled.append(message)
+                if isinstance(message, Propose):
+                    self.duplicated.append(message.entry)
             shuffled.insert(rng.randint(0, len(shuffled)), message)
         return shuffled
 

@@ -16,7 +16,18 @@ from raftfast.core.member import Member
 from raftfast.core.metadata.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
 from raftfast.core.metadata.state import ClusterState, VerdictKind
 from raftfast.core.replication.proposals import ClientSession
-from raftfast.errors import Busy, Dropped, Expired, Forgotten, NodeClosed, NotLinearizable, RaftError
+from raftfast.errors import (
+    Busy,
+    Dropped,
+    Expired,
+    Forgotten,
+    NodeClosed,
+    NotLinearizable,
+    RaftError,
+    Rejected,
+    StorageError,
+)
+from raftfast.hot import batch
 
 from .invariants import BrokenInvariant, ClusterTruth
 from .machine import Registers
@@ -480,10 +491,19 @@ class Workload:
         """Checks that operations in the state `never` had no effect."""
         commands = self.truth.commands
         for operation in self._never:
-            if operation.number in commands:
+            if operation.number in commands and not self._was_refused_as_copy(operation):
                 raise BrokenInvariant(
                     f"{operation!r} was reported to have no effect, but was applied at {commands[operation.number].at}"
                 )
+
+    def _was_refused_as_copy(self, operation: Operation) -> bool:
+        """Returns whether a leader has refused an entry that the network has duplicated, which TCP never does.
+
+        The leader may have accepted the other copy. The proposer has sent only one, so it can't know that.
+        """
+        entries = (batch.unpack(b"0 " + entry) for entry in self.simulation.network.duplicated)
+        is_refused = isinstance(operation.error, Rejected | StorageError)
+        return is_refused and any(entry and operation.command in entry[3] for entry in entries)
 
 
 def _toggled_nofailover(node: SimulatedNode) -> NodeInfo | None:
