@@ -244,3 +244,18 @@ def test_refused_command_may_be_applied_only_if_the_network_has_duplicated_it() 
         simulation.workload.check_end()
     network._shuffle(20 * [Propose(b"APP - " + operation.command)])
     simulation.workload.check_end()
+
+
+@pytest.mark.parametrize("is_short", [True, False])
+def test_end_of_a_shortage_ends_the_delay_after_a_failed_snapshot(*, is_short: bool) -> None:
+    """The delay is ten times as long as the attempt. It stays after other failures: an attempt may pause the node."""
+    simulation, leader, _ = formed()
+    compaction = leader.driver.compaction
+    if is_short:
+        disk_sizes.leave(leader, RESERVE // 2)
+    compaction.postpone(StorageError("no space left"), leader.clock() - 100)
+    simulation.run_for(5.0)
+    assert not compaction.may_write_state(leader.clock(), 0)
+    simulation.heal()
+    simulation.run_for(5.0)
+    assert compaction.may_write_state(leader.clock(), 0) is is_short

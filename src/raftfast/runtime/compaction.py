@@ -101,6 +101,9 @@ class Compaction:
         self._may_shorten_at = -math.inf
         """When the next compaction for the time of applying may begin."""
         self._retry_at = -math.inf
+        self._failed_at = math.inf
+        self._waits_for_space = False
+        """Whether a shortage has outlasted the last failed attempt."""
         self._rested_at = -math.inf
         """Until then, a compaction that frees less than it writes starts only if the disk can't do without it."""
         self._was_in_vain = False
@@ -362,9 +365,19 @@ class Compaction:
         now = self._world.clock()
         return now + max(_MIN_RETRY_DELAY, 10 * (now - began))
 
+    def on_disk_checked(self) -> None:
+        """Ends the delay after a failed attempt when a shortage ends, because a member may wait for a snapshot."""
+        if self._space.shortage:  # shortly after the failure, the file of that attempt may be the cause
+            self._waits_for_space = self._world.clock() >= self._failed_at + _MIN_RETRY_DELAY
+        elif self._waits_for_space:
+            self._waits_for_space = False
+            self._retry_at = -math.inf
+
     def postpone(self, error: Exception, began: float) -> None:
         """Postpones storing the state, which has failed. `began` is the time at which the attempt started."""
         self._retry_at = self._end_of_delay(began)
+        self._failed_at = self._world.clock()
+        self._waits_for_space = False
         self._node_log.repeated(
             WARNING,
             "the state can't be stored now, so the log keeps growing",

@@ -630,6 +630,7 @@ class Driver:
         self.run("state", replacement.free, lambda _: None)
 
     def _on_disk_checked(self) -> None:
+        self.compaction.on_disk_checked()
         if self.disk.space.is_lost:
             self.compaction.restore_lost_files()
         else:  # also if this node writes nothing, since other processes may need the space
