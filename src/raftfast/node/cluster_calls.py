@@ -410,8 +410,8 @@ async def _wait_for_writes(call: _Call, entry: Failover, deadline: float) -> Non
     before = roles.data_plane.offset()
 
     def has_all_writes() -> bool:
-        # If this replica was ahead of its primary, it has the data of another stream and must copy anew. That happens
-        # if the primary has restarted with less data.
+        # A primary may restart with less data. A higher offset of this replica then belongs to the old stream, and the
+        # replica must copy the data again.
         offset = roles.data_plane.offset()
         return roles.paused_at is not None and (offset == roles.paused_at or before <= roles.paused_at < offset)
 

@@ -52,7 +52,7 @@ It applies them at once if its log has no entry above them. Otherwise the leader
 """
 
 _NOTICE_PAUSE = 0.01
-"""A leader tells all members of a commit at once, unless it has applied another within this many seconds.
+"""A leader tells all members of a commit at once, unless it has applied an earlier one within this many seconds.
 
 Otherwise the next entries tell them, or a late notice. A message to each member for each commit would slow a writer.
 """

@@ -30,8 +30,8 @@ class DataPlane:
     def offset(self) -> int:
         """Returns this node's position in its shard's replication stream; 0 if it has no data yet.
 
-        A failover takes equal offsets for equal data. So a primary that restarts with less data must not use an offset
-        again that a replica may still have.
+        A failover assumes that equal offsets mean equal data. So a primary that restarts with less data must not reuse
+        an offset that a replica may still have.
         """
         return 0
 
