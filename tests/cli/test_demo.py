@@ -90,6 +90,19 @@ def test_demo_fails_if_two_additions_return_the_same_number(service, pids, capsy
     assert all(map(gone, pids))
 
 
+@pytest.mark.parametrize("half", ["count", "count 1", " "])
+def test_line_that_a_kill_cuts_short_does_not_count(service, tmp_path, half):
+    said = f"count 12\n{half}"
+    service(f"import os; os.write(1, {said.encode()}); input()")
+    process = ServiceProcess(tmp_path / "app-1", "127.0.0.1:1")
+    process.start([])
+    try:
+        poll(lambda: bool(process.numbers), within=60, what="it counts")
+    finally:
+        process.kill()
+    assert process.numbers == [12]
+
+
 def test_demo_fails_if_a_step_takes_too_long(service, pids, capsys, monkeypatch):
     service("input()")
     monkeypatch.setattr(demo, "poll", lambda condition, *, within, what: poll(condition, within=0.2, what=what))

@@ -139,6 +139,8 @@ class ServiceProcess:
 
     def _read(self, process: subprocess.Popen[str]) -> None:
         for line in process.stdout or ():
+            if not line.endswith("\n"):  # the process was killed while it wrote this line
+                return
             kind, *words = line.split()
             if kind == "count":
                 self.numbers.append(int(words[0]))
