@@ -21,10 +21,13 @@ __all__ = ["COMPILED", "MODULES", "importing_compiled"]
 MODULES = (
     "core.consensus.durability",
     "core.consensus.leading",
+    "core.consensus.reads",
     "core.histogram",
     "core.member.leader_path",
+    "core.member.steady",
     "core.metadata.session_table",
     "core.replication.pending",
+    "core.replication.read_barriers",
     "hot.batch_c",
     "hot.disk_c",
     "hot.log_c",

@@ -26,9 +26,9 @@ def count_steady_events(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
         monkeypatch.setattr(path, name, counted)
 
-    leader_path = type("LeaderPath", (LeaderPath,), {})  # a compiled class can't be patched
-    monkeypatch.setattr(steady, "LeaderPath", leader_path)
-    for path in (leader_path, FollowerPath):
+    for compiled in (LeaderPath, FollowerPath):
+        path = type(compiled.__name__, (compiled,), {})  # a compiled class can't be patched
+        monkeypatch.setattr(steady, path.__name__, path)
         for name in ("on_commands", "on_message", "on_stored"):
             count(path, name)
     return done

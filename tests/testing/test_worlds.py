@@ -60,7 +60,7 @@ def test_many_faults_break_no_invariant(name: str, raft_seed: int) -> None:
     ("owner", "method", "broken", "world", "first"),
     [
         (Leadership, "maybe_commit", lambda leadership, voters, own, index, now: max(own, index), "rough", 0),
-        (Leadership, "peers_that_acked", lambda leadership, number: frozenset(leadership.peers), "pauses", 33),
+        (Leadership, "is_answered", lambda leadership, number, voters: True, "pauses", 33),
         (VoterHistory, "on_truncated", lambda voters, index: None, "disorder", 8),
         (Sessions, "status_of", lambda sessions, client_id, sequence: EntryStatus.FRESH, "rough", 0),
     ],

@@ -227,9 +227,9 @@ class Feeds:
             self._wake(self._due_at)
 
     def send_to_all(self, now: float) -> None:
-        """Sends each client the committed entries that it lacks."""
+        """Sends each client the committed entries that it lacks, unless it will get them with an entry of its own."""
         self._due_at = math.inf
-        sent = [feed.stream.send() for feed in list(self.by_link.values())]
+        sent = [feed.stream.send() for feed in list(self.by_link.values()) if not feed.open_entries]
         if any(sent):
             self._send_at = now + min(_SEND_PAUSE, self._config.trim_keep_time / 4)  # before entries are trimmed
 

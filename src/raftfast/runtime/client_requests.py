@@ -36,6 +36,8 @@ class Caller:
     stream: Stream
     is_closed: bool = False
     waiting_bytes: int = 0
+    open_entries: int = 0
+    """Its entries that are on their way to the log. It is sent all committed entries when one of them ends."""
     sessions: set[str] = field(default_factory=set)
 
 
@@ -86,9 +88,17 @@ class Requests:
         self._note_session(caller, client_id or "")
         request = _Request(caller, lambda _: None, partial(_reject, caller.link, b"APP " + key))
 
+        def end(outcome: object) -> None:
+            caller.open_entries -= 1
+            if not self._member.closed:
+                caller.stream.send()
+            if isinstance(outcome, Exception):
+                request.set_exception(outcome)
+
         def add(now: float) -> None:
             caller.waiting_bytes -= len(entry)
-            proposals.add_forwarded(key, entry, request, now)
+            proposals.add_forwarded(key, entry, _Request(caller, end, end), now)
+            caller.open_entries += 1
 
         caller.waiting_bytes += len(entry)
         try:

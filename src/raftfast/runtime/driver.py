@@ -208,7 +208,7 @@ class Driver:
         member = self.member
         raft = member.raft
         if member.answers:
-            self.world.answer(member.answers)
+            self._answer()
         if raft.commit_index != raft.last_applied and not (
             path.may_apply_late
             and now < self._apply_at
@@ -219,9 +219,18 @@ class Driver:
             self._apply_at = now + _MAX_APPLY_DELAY
             if self._apply(raft.now):
                 self.schedule()
-            elif self._path is not None and self._path.notice_at < self._wakes_at:
+            elif not self._scheduled and self._path is not None and self._path.notice_at < self._wakes_at:
                 self._wake(self._path.notice_at)
         return True
+
+    def _answer(self) -> None:
+        """Wakes the callers that have an answer. On the steady path, a turn follows right behind them.
+
+        Their next calls thus leave in the same pass of the event loop. If these are commands, no notice needs a timer.
+        """
+        self.world.answer(self.member.answers)
+        if self._path is not None:
+            self.request_turn()
 
     def queue(self, job: StoreJob | Rewrite | None = None) -> None:
         """Adds a storage job, if one is given, and starts the next job if none is running.
@@ -369,7 +378,7 @@ class Driver:
             self._run_paused(member.applier.deferred.pop(0))
             more = True
         if member.answers:
-            world.answer(member.answers)
+            self._answer()
         if member.raft.last_applied > first:
             if self._is_awaited or now >= self._notify_at:
                 self._notify_others(now)

@@ -70,6 +70,7 @@ class Engine(NodeFacts):
         self.lease_clock = portable.uptime
         self.offload_after = 8
         self.soon = self.loop.call_soon
+        self.answer = answer_callers
         self.tell = on_event
         self.log = _log.log
         self.workers: dict[Worker, ThreadPoolExecutor] = {
@@ -79,7 +80,8 @@ class Engine(NodeFacts):
         }
         for worker in self.workers.values():
             worker.submit(int)  # starts its thread now, because later the process may have reached its limit
-        self._timer: asyncio.TimerHandle | None = None
+        self._timers: dict[float, asyncio.TimerHandle] = {}
+        self._wakes_at = 0.0
         self._folder_closed: asyncio.Future[None] | None = None
         self._on_appended: Done
         self._offloaded: Link | None = None
@@ -217,13 +219,16 @@ class Engine(NodeFacts):
     def is_time_up(self, began: float) -> bool:
         return self.clock() - began > _MAX_STEP_SECONDS
 
-    def answer(self, answers: list[tuple[Any, Any, Exception | None]]) -> None:
-        answer_callers(answers)
-
     def wake(self, at: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer = self.loop.call_at(at, self.driver.tick)
+        # The timer for a later time keeps running, because the driver usually asks for that time again.
+        self._wakes_at = at
+        if at not in self._timers:
+            self._timers[at] = self.loop.call_at(at, self._on_timer, at)
+
+    def _on_timer(self, at: float) -> None:
+        del self._timers[at]
+        if at == self._wakes_at:
+            self.driver.tick()
 
     def run(self, worker: Worker, work: Callable[[], Any], done: Done) -> None:
         def ended(future: Future[Any]) -> None:
@@ -250,8 +255,8 @@ class Engine(NodeFacts):
         self.failed.exception()  # marks the exception as retrieved, since nobody has to wait for `failed`
 
     def node_ends(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        while self._timers:
+            self._timers.popitem()[1].cancel()
         if not self.is_client:
             self.loop.remove_reader(self._writer)
         self.turn_is_over()

@@ -56,7 +56,7 @@ def test_the_answer_to_a_snapshot_confirms_no_later_round(log_class: type) -> No
     assert sent(leadership, beat=2)
     leadership.on_ack("2", AppendEntriesAck(2, True, 20, 0), 0.0)
     assert progress.match_index == 20
-    assert not leadership.peers_that_acked(2)
+    assert not leadership.is_answered(2, {"2"})
 
 
 def test_follower_answers_with_the_highest_round_that_it_received(log_class: type) -> None:

@@ -6,7 +6,8 @@ import pytest
 
 from client_wiring import cluster_with_client
 from raftfast.core.consensus.leading import LATE_NOTICE
-from raftfast.messages import AppendEntries
+from raftfast.errors import Rejected
+from raftfast.messages import AppendEntries, Propose
 from wiring import Wiring
 
 
@@ -74,6 +75,65 @@ def test_steady_writer_causes_few_messages_to_idle_processes() -> None:
     appends = [(to, message) for _, to, message in world.passed if isinstance(message, AppendEntries)]
     assert 4 <= sum(to == "x" for to, _ in appends) <= 8
     assert sum(to == "c" and not message.lines for to, message in appends) == 1
+
+
+def test_writer_that_calls_again_at_once_needs_no_timer_for_notices() -> None:
+    world = quiet_cluster()
+    leader = world["a"]
+    answer = leader.answer
+    left = [b"last", b"z", b"y"]
+    timers: list[float] = []
+
+    def call_again(answers: list[object]) -> None:
+        if answers and left:
+            leader.propose(left.pop())
+        answer(answers)
+
+    leader.answer = call_again
+    leader.wake = timers.append
+    leader.propose(b"x")
+    world.flow()
+    assert informed(world, b"last") == "a"
+    assert timers == [world.now + LATE_NOTICE]
+
+
+def client_with_open_command() -> Wiring:
+    """Returns a cluster that has committed `other`, while a command of the client is on its way to the leader."""
+    world = quiet_cluster()
+    world.held = lambda sender, to, message: sender.name == "c" and isinstance(message, Propose)
+    world["x"].propose(b"own")
+    world.flow()
+    world["a"].propose(b"other")
+    world.flow()
+    step(world, LATE_NOTICE)
+    assert informed(world, b"other") == "abc"
+    return world
+
+
+def test_client_gets_the_entries_of_others_with_its_own() -> None:
+    world = client_with_open_command()
+    world.passed.clear()
+    world.release()
+    world.flow()
+    assert world["x"].machine.applied[-2:] == [b"other", b"own"]
+    assert sum(to == "x" for _, to, _ in world.passed) == 1
+
+
+def test_client_whose_command_is_refused_gets_the_entries_of_others_at_once() -> None:
+    world = client_with_open_command()
+    proposals = world["c"].member.proposals
+    (proposal,) = proposals.pending
+    proposals.complete(proposal.key, None, Rejected("refused"))
+    world["c"].driver.schedule()
+    world.flow()
+    assert informed(world, b"other") == "abcx"
+
+
+def test_client_whose_command_hangs_gets_the_entries_of_others_when_it_polls() -> None:
+    world = client_with_open_command()
+    world.run(world.config.node_timeout / 2)
+    assert informed(world, b"other") == "abcx"
+    assert not informed(world, b"own")
 
 
 def test_timers_of_notices_run_no_other_timer_of_the_member(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from client_wiring import cluster_with_client
-from raftfast.core.consensus.leading import LATE_NOTICE
+from raftfast.core.member.leader_path import MAX_STALL
 from raftfast.messages import AppendEntries, AppendEntriesAck, ReadIndex, ReadIndexOk
 from wiring import Wiring, handing_over
 
@@ -25,7 +25,7 @@ def kinds(world: Wiring) -> list[type]:
 
 def wait_for_notice(world: Wiring) -> None:
     """Moves the clock much less than a heartbeat."""
-    world.now += LATE_NOTICE
+    world.now += MAX_STALL
     assert world["a"].wakes_at <= world.now
     world["a"].driver.tick()
     world.flow()

@@ -3,6 +3,8 @@
 cimport cython
 from libc.stdint cimport uint64_t
 
+from raftfast.core.consensus.reads cimport ReadRounds
+
 cdef double _NEVER
 cdef object _PROBE, _REPLICATE, _SNAPSHOT
 
@@ -29,7 +31,8 @@ cdef class Leadership:
     cdef public Py_ssize_t _max_inflight
     cdef public double elected_at, notice_at, committed_at
     cdef public dict peers, _messages
-    cdef public object reads, snapshot_bytes, heartbeat_at, resign_at
+    cdef readonly ReadRounds reads
+    cdef public object snapshot_bytes, heartbeat_at, resign_at
     cdef public object _node_id, _term, _log, _config, _old_leader, _rounds, _round_is_due
     cdef public object _announced_index, _commit_mark, _commit_at_beat, _transfer, _timeout_now_sent
 
@@ -42,6 +45,9 @@ cdef class Leadership:
     cpdef record_ack(self, Progress peer, ack, double now)
     @cython.locals(peer=Progress, reached=list, index=uint64_t)
     cpdef maybe_commit(self, voters, uint64_t own_durable, uint64_t commit_index, double now)
+    @cython.locals(progress=Progress)
+    cpdef bint is_answered(self, uint64_t number, voters) except -1
+    cpdef bint confirms_reads(self, voters) except -1
 
 
 cpdef tuple extend(log, term, entries)

@@ -543,17 +543,17 @@ class Leadership:
         self.enter_round(number, now, commit_index, now - 2 * self._config.node_timeout)
         self._round_is_due = True
 
-    def peers_that_acked(self, number: int) -> frozenset[str]:
-        """Returns the members that have answered this round or a later one."""
-        return frozenset(
-            peer for peer, progress in self.peers.items() if progress.acked_round >= number and not progress.lost_log
-        )
+    def is_answered(self, number: int, voters: Set[str]) -> bool:
+        """Returns whether a majority of `voters` has answered this round or a later one. The leader counts too."""
+        answered = {self._node_id}
+        for peer, progress in self.peers.items():
+            if progress.acked_round >= number and not progress.lost_log:
+                answered.add(peer)
+        return is_majority(voters, answered)
 
     def confirms_reads(self, voters: Set[str]) -> bool:
         """Returns whether a round of reads runs, and a majority of `voters` has answered it."""
-        return self.reads.is_in_flight and is_majority(
-            voters, self.peers_that_acked(self.reads.round) | {self._node_id}
-        )
+        return self.reads.is_in_flight and self.is_answered(self.reads.round, voters)
 
     def heartbeat(self, number: int, now: float, commit_index: int) -> None:
         """Starts the round of a heartbeat that is due."""

@@ -1,3 +1,4 @@
+# cython: annotation_typing=False, auto_pickle=False, binding=False
 """Linearizable reads at the leader, confirmed in rounds (dissertation 6.4, PROTOCOL 5.6).
 
 One round runs at a time. Reads that arrive meanwhile share the next one, so that no read uses a round that began before
@@ -13,8 +14,6 @@ __all__ = ["ReadRounds"]
 
 class ReadRounds:
     """The reads that wait for the next round, and those that the running round will confirm."""
-
-    __slots__ = ("_in_flight", "_waiting", "index", "is_in_flight", "is_unsent", "round")
 
     def __init__(self) -> None:
         self._waiting: list[Any] = []

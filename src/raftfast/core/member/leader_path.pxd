@@ -4,7 +4,9 @@ cimport cython
 
 from raftfast.core.consensus.durability cimport Durability
 from raftfast.core.consensus.leading cimport Leadership, Progress
+from raftfast.core.consensus.reads cimport ReadRounds
 from raftfast.core.replication.pending cimport PendingProposals
+from raftfast.core.replication.read_barriers cimport Barriers
 
 
 cdef class LeaderPath:
@@ -15,6 +17,8 @@ cdef class LeaderPath:
     cdef dict _answering, _proposing
     cdef Leadership _leadership
     cdef Durability _writes
+    cdef Barriers _barriers
+    cdef ReadRounds _reads
     cdef PendingProposals _pending
 
     @cython.locals(sends=list, waits=dict)
@@ -23,3 +27,8 @@ cdef class LeaderPath:
     cpdef on_message(self, link, message, now)
     cdef _commit(self, now)
     cdef bint _is_storing(self, now) except -1
+    cdef _on_read_index(self, link, peer, number, now)
+    cdef list _begin_round(self, now, bint asks_all)
+    cdef list _confirm_reads(self)
+    @cython.locals(progress=Progress)
+    cdef list _notify(self, list members, now)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from raftfast.core.consensus.leading import LATE_NOTICE, Leadership, Progress
+from raftfast.core.consensus.leading import Leadership, Progress
 from raftfast.core.orders import StoreJob
 from raftfast.core.replication.links import LinkInfo
 from raftfast.core.replication.read_barriers import RemoteRead
@@ -20,13 +20,13 @@ from raftfast.messages import AppendEntriesAck, Message, Propose, ReadIndex, Rea
 from .member import Member
 from .path_orders import NO_ORDERS, PathOrders, deliver_publish
 
-__all__ = ["LeaderPath"]
+__all__ = ["MAX_STALL", "LeaderPath"]
 
 _MAX_JOINED_BYTES = 64 << 10
 """Forwarded entries wait for a write up to this size, and so do this node's own."""
 
-_MAX_JOIN_WAIT = 0.005
-"""Entries wait only for a write that began within this many seconds, so not for a disk that hangs."""
+MAX_STALL = 0.005
+"""Seconds for which entries wait for this node's write, and reads for the quickest voters. Either may hang."""
 
 
 class LeaderPath:
@@ -49,6 +49,8 @@ class LeaderPath:
         self._voters = raft.voters
         self._pending = member.proposals.pending
         self._member = member
+        self._barriers = member.barriers
+        self._reads = leadership.reads
         self._leadership = leadership
         self._work = member.leader
         self._proposals = member.proposals
@@ -85,7 +87,7 @@ class LeaderPath:
             return None
         if self._is_storing(now) and proposals.intake.nbytes <= self._max_joined:
             self.is_joining = self.is_joining or proposals.has_unsent
-            self._leadership.notice_at = min(self._leadership.notice_at, now + _MAX_JOIN_WAIT)  # for a slow write
+            self._leadership.notice_at = min(self._leadership.notice_at, now + MAX_STALL)  # for a slow write
             return NO_ORDERS
         if self.is_joining:
             return self.append((), now) if self._may_append_joined() else None
@@ -148,7 +150,9 @@ class LeaderPath:
     def on_batches(self, now: float) -> PathOrders | None:
         """Sends the entries of clients, and commands that need a new session."""
         proposals = self._proposals
-        if len(proposals.intake) > 1 or not proposals.has_unsent:
+        if not proposals.has_unsent:
+            return NO_ORDERS
+        if len(proposals.intake) > 1:
             return None
         if len(proposals.unsent) + len(proposals.intake) > 1 and proposals.intake.nbytes > self._max_bytes:
             return None
@@ -184,7 +188,7 @@ class LeaderPath:
 
         The followers are busy with the same write, so this delays little, and saves a message and a sync on each.
         """
-        is_quick = len(self._writes) > 0 and not self._writes.is_slow(now, _MAX_JOIN_WAIT)
+        is_quick = len(self._writes) > 0 and not self._writes.is_slow(now, MAX_STALL)
         return is_quick and self._raft.commit_index < self._raft.log.last_index
 
     def _may_append_joined(self) -> bool:
@@ -208,7 +212,7 @@ class LeaderPath:
         if not raft.confirms_read_of(peer):
             if not self._may_begin_round:
                 return None
-            leadership.reads.add(RemoteRead(peer, number, link))
+            self._reads.add(RemoteRead(peer, number, link))
             self.has_round = True
             return NO_ORDERS
         sends: list[tuple[int, Message]] = []
@@ -221,21 +225,19 @@ class LeaderPath:
 
     def on_reads(self, now: float) -> PathOrders | None:
         """Answers the reads that a majority has confirmed, starts a round for the next ones, and sends due notices."""
-        member = self._member
-        raft = member.raft
-        barriers = member.barriers
+        barriers = self._barriers
         leadership = self._leadership
-        reads = leadership.reads
-        raft.now = now
+        reads = self._reads
+        self._raft.now = now
         if not self._may_begin_round:
             return None
-        sends = self._confirm_reads() if leadership.confirms_reads(raft.voters) else []
+        sends = self._confirm_reads() if leadership.confirms_reads(self._voters) else []
         has_others = reads.wants_round
         barriers.gather(now)
         if barriers.may_ask(now):
             reads.add(barriers.begin_request())
         if reads.wants_round:
-            sends += self._begin_round(now, asks_all=has_others)
+            sends += self._begin_round(now, has_others)
         elif now >= leadership.notice_at:
             sends += self._send_due_notices(now)
         self.has_round = reads.is_in_flight
@@ -244,37 +246,38 @@ class LeaderPath:
     def _send_due_notices(self, now: float) -> list[tuple[int, Message]]:
         """Notifies the members that lack the commit index, or the round that reads wait for."""
         commit = self._raft.commit_index
-        reads = self._leadership.reads
+        reads = self._reads
         wanted = reads.round if reads.is_unsent else 0
         reads.is_unsent = False
         self._leadership.announce(commit)
         lacking = [each for each in self._streamed if each[1].sent_commit < commit or each[1].sent_round < wanted]
         return self._notify(lacking, now)
 
-    def _begin_round(self, now: float, *, asks_all: bool) -> list[tuple[int, Message]]:
+    def _begin_round(self, now: float, asks_all: bool) -> list[tuple[int, Message]]:
         """Asks the quickest voters that make a majority, and the members that lack the commit index.
 
-        The others are asked when the next notice is due, so a voter that hangs delays one round by `LATE_NOTICE`. The
+        The others are asked when the next notice is due, so a voter that hangs delays one round by `MAX_STALL`. The
         reads of other members need `asks_all`, because each of them must learn the commit index.
         """
         raft = self._raft
         leadership = self._leadership
         raft.begin_read_round(leadership)
-        leadership.announce(raft.commit_index)
-        leadership.notice_at = now + LATE_NOTICE
+        commit = raft.commit_index
+        leadership.announce(commit)
+        leadership.notice_at = now + MAX_STALL
         asked = self._streamed
         if not asks_all:
             quickest = sorted(self._voting, key=_lateness)[: self._needed]
-            asked = [each for each in asked if each[1] in quickest or each[1].sent_commit < raft.commit_index]
+            asked = [each for each in asked if each[1] in quickest or each[1].sent_commit < commit]
         sends = self._notify(asked, now)
         return sends if self._needed else sends + self._confirm_reads()
 
     def _confirm_reads(self) -> list[tuple[int, Message]]:
         """Ends the round. Returns the answers for other members."""
         raft = self._raft
-        barriers = self._member.barriers
+        barriers = self._barriers
         sends: list[tuple[int, Message]] = []
-        for token, index in self._leadership.reads.confirm():
+        for token, index in self._reads.confirm():
             if type(token) is RemoteRead:
                 sends.append((token.link, ReadIndexOk(token.number, index)))
             else:

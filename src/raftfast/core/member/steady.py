@@ -1,3 +1,4 @@
+# cython: annotation_typing=False, auto_pickle=False, binding=False
 """The steady path: handles the most common events in a few calls instead of a whole turn.
 
 A path is created at the end of a turn if only commands and reads are in flight, and dropped with the next input of
@@ -59,6 +60,7 @@ class FollowerPath:
 
     def __init__(self, member: Member, to_leader: LinkInfo, from_leader: LinkInfo) -> None:
         self._member = member
+        self._barriers = member.barriers
         self._to_leader = to_leader.link
         self._leader = to_leader
         self._writes = 0
@@ -77,7 +79,7 @@ class FollowerPath:
         """Asks the leader to confirm the reads that wait."""
         if self._leader.is_valkey:
             return None
-        barriers = self._member.barriers
+        barriers = self._barriers
         barriers.gather(now)
         if not barriers.may_ask(now):
             return None, []
@@ -86,7 +88,7 @@ class FollowerPath:
 
     def _on_read_index_ok(self, message: ReadIndexOk, now: float) -> PathOrders | None:
         raft = self._member.raft
-        barriers = self._member.barriers
+        barriers = self._barriers
         self._leader.waits.pop("read", None)
         barriers.on_confirmed(message.number, message.index)
         barriers.serve(raft.last_applied, raft.commit_index)
@@ -119,7 +121,7 @@ class FollowerPath:
         Returns None if there were fewer than `min_writes` since the last call, or if a caller waits on this node, who
         must be answered without delay.
         """
-        if self._writes < min_writes or self._member.proposals.intake.count or not self._member.barriers.is_idle:
+        if self._writes < min_writes or self._member.proposals.intake.count or not self._barriers.is_idle:
             return None
         self._writes = 0
         raft = self._member.raft

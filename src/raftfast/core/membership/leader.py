@@ -10,7 +10,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import takewhile
 
-from raftfast.core.consensus.voters import is_majority
 from raftfast.core.context import Context
 from raftfast.core.metadata.entries import (
     MAX_TERMLESS_BYTES,
@@ -401,7 +400,7 @@ class LeaderWork:
         if request.round is None:
             request.round = leadership.round + 1
             raft.barrier(0, now)  # starts a round; number 0 belongs to no read
-        return is_majority(voters, leadership.peers_that_acked(request.round) | {raft.node_id})
+        return leadership.is_answered(request.round, voters)
 
     def may_still_hear(self, node_id: str | None, now: float) -> bool:
         """Returns whether this leader is too new to judge: it may still hear from the node in question or from a

@@ -1,3 +1,4 @@
+# cython: annotation_typing=False, auto_pickle=False, binding=False
 """Linearizable reads on any member: send READ_INDEX to the leader, then wait until the returned index is applied.
 
 The leader's rounds are in `consensus.reads`. A process never uses a number twice, so a leader's answer never confirms
@@ -26,10 +27,11 @@ class RemoteRead(NamedTuple):
     link: int
 
 
-class _Waiting(NamedTuple):
-    token: Any
-    deadline: float
-    is_forwarded: bool = False
+class _Waiting:
+    def __init__(self, token: Any, deadline: float, is_forwarded: bool) -> None:
+        self.token = token
+        self.deadline = deadline
+        self.is_forwarded = is_forwarded
 
 
 class Barriers:
@@ -54,11 +56,11 @@ class Barriers:
     def gather(self, now: float) -> None:
         """Moves new reads to those that wait to be sent."""
         for reads in self.intake.take_batches():
-            self.waiting.append(_Waiting(reads, now + self._config.proposal_timeout))
+            self.waiting.append(_Waiting(reads, now + self._config.proposal_timeout, False))
 
     def add_forwarded(self, token: Any, now: float) -> None:
         """Adds the read of a client. `token` gets its index once that is committed here: the client applies it."""
-        self.waiting.append(_Waiting(token, now + self._config.proposal_timeout, is_forwarded=True))
+        self.waiting.append(_Waiting(token, now + self._config.proposal_timeout, True))
 
     def may_ask(self, now: float) -> bool:
         """Returns whether to send READ_INDEX now. Only one is outstanding at a time; later reads share the next one."""
