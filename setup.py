@@ -82,7 +82,8 @@ def extensions():
     if has_c:
         return modules
     try:
-        return cythonize(modules, build_dir=TRANSLATED, include_path=[str(PACKAGE.parent)], language_level=3)
+        options = {"build_dir": TRANSLATED, "include_path": [str(PACKAGE.parent)], "language_level": 3}
+        return cythonize(modules, nthreads=os.cpu_count(), **options)
     except Exception as error:
         raise SystemExit(FAILED.format(error)) from error
 
@@ -100,11 +101,16 @@ def project_urls():
     }
 
 
-ext_modules = extensions()
-try:
-    setup(ext_modules=ext_modules, project_urls=project_urls(), options={"build_ext": {"parallel": os.cpu_count()}})
-except SystemExit as error:
-    # If nothing was to be compiled, the error has another cause, and its own text explains it.
-    if not ext_modules or error.code in (None, 0):
-        raise
-    raise SystemExit(FAILED.format(error)) from error
+def main():
+    ext_modules = extensions()
+    try:
+        setup(ext_modules=ext_modules, project_urls=project_urls(), options={"build_ext": {"parallel": os.cpu_count()}})
+    except SystemExit as error:
+        # If nothing was to be compiled, the error has another cause, and its own text explains it.
+        if not ext_modules or error.code in (None, 0):
+            raise
+        raise SystemExit(FAILED.format(error)) from error
+
+
+if __name__ == "__main__":  # the processes that Cython starts may import this file
+    main()

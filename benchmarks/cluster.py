@@ -129,24 +129,24 @@ async def moments(node: Node, count: int) -> list[float]:
     and until the caller had the answer.
     """
     # builds.py runs this file with other releases too, which have other folders
-    from raftfast.runtime.driver import Driver
     from raftfast.runtime.net import Link
 
     seen: dict[str, float] = {}
     clock = time.perf_counter
     send = Link.send
-    apply = Driver._apply
+    driver = node._running().driver
+    apply = driver._apply
 
     def sends(link: Link, message: Message) -> bool:
         is_sent = send(link, message)
         seen["sent"] = clock()
         return is_sent
 
-    def applies(driver: Driver, now: float) -> bool:
+    def applies(now: float) -> bool:
         seen["committed"] = clock()
-        return apply(driver, now)
+        return apply(now)
 
-    with mock.patch.object(Link, "send", sends), mock.patch.object(Driver, "_apply", applies):
+    with mock.patch.object(Link, "send", sends), mock.patch.object(driver, "_apply", applies):
         times = []
         for _ in range(count):
             began = seen["sent"] = clock()  # a node alone sends nothing

@@ -38,6 +38,7 @@ export ASAN_OPTIONS=detect_leaks=0:allocator_may_return_null=1:detect_stack_use_
 export UBSAN_OPTIONS=print_stacktrace=1:halt_on_error=1:log_path=$copy/report
 export PYTHONMALLOC=malloc PYTHONPATH=src PYTHONFAULTHANDLER=1
 "$python" -m pytest -q -p no:cacheprovider -m "not processes" --timeout=600 tests/hot tests/core/consensus \
-  tests/core/member/test_{steady_*,single_reads}.py tests/core/metadata/test_sessions.py tests/core/replication/test_pending.py \
+  tests/core/member/test_{steady_*,single_reads}.py tests/runtime/net/test_channel.py \
+  tests/core/metadata/test_sessions.py tests/core/replication/test_pending.py \
   tests/typed/values/test_{codec_laws,update_sequences}.py tests/typed/state/test_dispatch_twins.py \
   --ignore=tests/hot/test_guard_pages.py --ignore=tests/hot/test_leaks.py "$@" </dev/null

@@ -23,8 +23,8 @@ MODULES = (
     "core.consensus.leading",
     "core.consensus.reads",
     "core.histogram",
+    "core.member.follower_path",
     "core.member.leader_path",
-    "core.member.steady",
     "core.metadata.session_table",
     "core.replication.pending",
     "core.replication.read_barriers",
@@ -33,10 +33,13 @@ MODULES = (
     "hot.log_c",
     "hot.nodesconf_c",
     "hot.wire_c",
+    "runtime.driver",
+    "runtime.net.channel",
+    "runtime.net.cipher",
     "typed.state.dispatch_c",
     "typed.values.codec_c",
 )
-"""The compiled modules. Those in `core` are made from the `.py` file of the same name, and the others are twins."""
+"""The compiled modules. Those that end in `_c` are twins. The others are made from the `.py` file of the same name."""
 
 
 def _path_of(module: str, suffix: str) -> str:
@@ -64,7 +67,7 @@ def _choose() -> bool:
     if not built:
         return False
     if os.environ.get("RAFTFAST_NO_EXTENSIONS", "").lower() not in ("", *FALSE_WORDS):
-        finder = _SourceFinder([module for module in built if module.startswith("core.")])
+        finder = _SourceFinder([module for module in built if not module.endswith("_c")])
         # The hooks of tools stay in front, such as that of `tools/mutations.py`.
         place = sys.meta_path.index(PathFinder) if PathFinder in sys.meta_path else 0
         sys.meta_path.insert(place, finder)

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from client_cluster import on_a_loop, site, until
-from raftfast.runtime.net import cipher
+from patchable import patchable
+from raftfast.runtime.net import cipher, handshake
 
 LIMIT = 100_000
 
@@ -25,7 +26,7 @@ async def test_no_key_of_a_member_or_client_encrypts_much_more_than_the_limit(
         return encrypt(self, data)
 
     monkeypatch.setattr(cipher, "_MAX_BYTES", LIMIT)
-    monkeypatch.setattr(cipher.Cipher, "encrypt", counted)
+    monkeypatch.setattr(patchable(monkeypatch, handshake, "Cipher"), "encrypt", counted)
     async with site(tmp_path, secret="the secret of this test") as s:
         client = await s.client()
         texts = client.dict("texts", str)

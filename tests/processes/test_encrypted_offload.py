@@ -19,7 +19,7 @@ if patch:
     monkey.patch_all(thread=patch == "all", queue=patch == "all")
 import asyncio, threading
 import raftfast
-from raftfast.runtime.net.cipher import Cipher
+from raftfast.runtime.net import handshake
 
 class Counter(raftfast.StateMachine):
     def apply(self, index, command): return None
@@ -27,8 +27,9 @@ class Counter(raftfast.StateMachine):
     def restore(self, pieces): list(pieces)
 
 threads = set()
-encrypt = Cipher.encrypt
-Cipher.encrypt = lambda *arguments: threads.add(threading.current_thread().name) or encrypt(*arguments)
+class Watched(handshake.Cipher):
+    def encrypt(self, data): return threads.add(threading.current_thread().name) or super().encrypt(data)
+handshake.Cipher = Watched
 is_busy = threading.Event()
 
 async def main():

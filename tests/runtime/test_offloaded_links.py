@@ -18,8 +18,10 @@ from pathlib import Path
 import pytest
 
 from node_cluster import CONFIG, PATIENCE, Cluster, cluster_of
+from patchable import patchable
 from raftfast import Node, nodesconf
 from raftfast.runtime.engine import Engine
+from raftfast.runtime.net import handshake
 from raftfast.runtime.net.cipher import Cipher
 from raftfast.runtime.storage import Disk
 from real_nodes import settled
@@ -50,8 +52,9 @@ def links(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
 
     if request.param == "encrypted":
         monkeypatch.setattr(Cluster, "make", partialmethod(Cluster.make, secret="the secret of this test"))
+        subclass = patchable(monkeypatch, handshake, "Cipher")
         for name in ("encrypt", "decrypt", "take_output"):
-            monkeypatch.setattr(Cipher, name, watched(getattr(Cipher, name)))
+            monkeypatch.setattr(subclass, name, watched(getattr(Cipher, name)))
     yield
     assert not wrong
 

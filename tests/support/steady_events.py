@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from raftfast.core.member import FollowerPath, LeaderPath, steady
+from patchable import patchable
+from raftfast.core.member import steady
 
 __all__ = ["count_steady_events"]
 
@@ -26,9 +27,7 @@ def count_steady_events(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
         monkeypatch.setattr(path, name, counted)
 
-    for compiled in (LeaderPath, FollowerPath):
-        path = type(compiled.__name__, (compiled,), {})  # a compiled class can't be patched
-        monkeypatch.setattr(steady, path.__name__, path)
+    for path in (patchable(monkeypatch, steady, "LeaderPath"), patchable(monkeypatch, steady, "FollowerPath")):
         for name in ("on_commands", "on_message", "on_stored"):
             count(path, name)
     return done

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from raftfast import Config
-from raftfast.runtime.driver import Driver
 from raftfast.testing import CALM, Simulation
+from raftfast.testing.process import _Driver
 from steady_events import count_steady_events
 
 
@@ -21,13 +21,13 @@ def test_simulation_uses_the_steady_path_unless_it_is_turned_off(
     monkeypatch.setenv("RAFTFAST_SIM_WHOLE_TURNS", "1" if whole_turns else "")
     steps = count_steady_events(monkeypatch)
     turns = [0]
-    take = Driver._carry_out
+    take = _Driver._carry_out
 
-    def counted_turn(driver: Driver, *args: Any) -> None:
+    def counted_turn(driver: _Driver, *args: Any) -> None:
         turns[0] += 1
         take(driver, *args)
 
-    monkeypatch.setattr(Driver, "_carry_out", counted_turn)
+    monkeypatch.setattr(_Driver, "_carry_out", counted_turn)
     faults = replace(CALM, crash=0.05, cut=0.1)
     for seed in range(4):  # each run draws how busy its clients are
         Simulation(seed, 3, config=Config(node_timeout=1.0), faults=faults, keep=10).run(10.0)

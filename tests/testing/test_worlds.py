@@ -23,7 +23,9 @@ from worlds import (
     SMALL_STEPS,
 )
 
+from patchable import patchable
 from raftfast.config import Config
+from raftfast.core.consensus import elections
 from raftfast.core.consensus.leading import Leadership
 from raftfast.core.consensus.voters import VoterHistory
 from raftfast.core.metadata.session_table import EntryStatus
@@ -70,9 +72,8 @@ def test_simulator_detects_a_missing_rule(
     owner: type, method: str, broken: Callable[..., Any], world: str, first: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`first` is a seed that detects it, which saves time until the simulator changes."""
-    if owner is Leadership:  # a compiled class can't be patched
-        owner = type("Leadership", (Leadership,), {})
-        monkeypatch.setattr("raftfast.core.consensus.elections.Leadership", owner)
+    if owner is Leadership:
+        owner = patchable(monkeypatch, elections, "Leadership")
     monkeypatch.setattr(owner, method, broken)
     with pytest.raises(SimulationFailure, match="BrokenInvariant"):
         run(world, first, *range(40))

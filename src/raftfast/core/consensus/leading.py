@@ -17,7 +17,6 @@ from raftfast.messages import AppendEntries, AppendEntriesAck, TimeoutNow
 
 from .reads import ReadRounds
 from .update import RaftUpdate, Send
-from .voters import is_majority
 
 if TYPE_CHECKING:
     from raftfast.hot import RaftLog
@@ -545,11 +544,11 @@ class Leadership:
 
     def is_answered(self, number: int, voters: Set[str]) -> bool:
         """Returns whether a majority of `voters` has answered this round or a later one. The leader counts too."""
-        answered = {self._node_id}
-        for peer, progress in self.peers.items():
-            if progress.acked_round >= number and not progress.lost_log:
-                answered.add(peer)
-        return is_majority(voters, answered)
+        answered = 0
+        for voter in voters:
+            peer = self.peers.get(voter)
+            answered += voter == self._node_id if peer is None else peer.acked_round >= number and not peer.lost_log
+        return 2 * answered > len(voters)
 
     def confirms_reads(self, voters: Set[str]) -> bool:
         """Returns whether a round of reads runs, and a majority of `voters` has answered it."""

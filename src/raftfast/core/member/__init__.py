@@ -6,10 +6,11 @@ from raftfast.core.origin import Identity, Origin, PeerNames
 from raftfast.core.phase import Phase
 
 from .client import FeedClient
+from .follower_path import ClientPath, FollowerPath
 from .leader_path import LeaderPath
 from .member import Member
 from .path_orders import NO_ORDERS, PathOrders
-from .steady import ClientPath, FollowerPath, Path, steady_path
+from .steady import Path, steady_path
 
 __all__ = [
     "NO_ORDERS",

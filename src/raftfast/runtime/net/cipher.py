@@ -1,3 +1,4 @@
+# cython: annotation_typing=False, auto_pickle=False, binding=False
 """The TLS state of an authenticated connection: encrypts and decrypts its bytes, and does no I/O."""
 
 from __future__ import annotations
@@ -33,8 +34,6 @@ class Cipher:
 
     Only one thread may use it at a time: the event loop, or the disk's thread while the link is offloaded.
     """
-
-    __slots__ = ("_incoming", "_left", "_outgoing", "_tls", "end_reason", "is_offloaded")
 
     def __init__(self, tls: ssl.SSLObject, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> None:
         self._tls = tls

@@ -17,7 +17,7 @@ from raftfast.config import Config
 from raftfast.errors import NodeClosed
 from raftfast.runtime import descriptors
 
-from .channel import ANOTHER_SECRET, CLOSED, Handshake
+from .handshake import ANOTHER_SECRET, CLOSED, Handshake
 from .link import BEFORE_HI, Link, LinkOwner, call_owner, reason_of
 from .names import is_shared, leads_elsewhere_too, look_up
 from .peer_auth import PeerAuth

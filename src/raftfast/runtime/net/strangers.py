@@ -13,7 +13,7 @@ from collections.abc import Callable
 from raftfast.config import Config
 from raftfast.core.connection_eviction import choose_victim, source_of
 
-from .channel import CLOSED, Handshake
+from .handshake import CLOSED, Handshake
 from .link import Link, ip_of
 from .peer_auth import PeerAuth
 from .stats import LinkStats

@@ -1,4 +1,4 @@
-# The C types of steady.py. Each attribute must be listed here.
+# The C types of follower_path.py. Each attribute must be listed here.
 
 from raftfast.core.replication.read_barriers cimport Barriers
 
