@@ -48,7 +48,7 @@ assert nodesconf.format_node_line(nodesconf.parse_node_line(node)) == node
 raftfast.hot.Writer().close()
 kinds = sorted({module.__name__[-2:] for module in (raftfast.hot.log, wire, nodesconf, raftfast.hot.disk)})
 for name in raftfast.extensions.MODULES:
-    if name.startswith("core."):
+    if not name.endswith("_c"):
         assert sys.modules["raftfast." + name].__file__.endswith(".so" if raftfast.COMPILED else ".py"), name
 print(json.dumps([raftfast.COMPILED, kinds, raftfast.__file__]))
 """
