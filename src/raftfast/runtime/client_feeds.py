@@ -227,11 +227,18 @@ class Feeds:
             self._wake(self._due_at)
 
     def send_to_all(self, now: float) -> None:
-        """Sends each client the committed entries that it lacks, unless it will get them with an entry of its own."""
+        """Sends each client the committed entries that it lacks.
+
+        A client that has just proposed gets them with its own entry, or after a pause if that takes longer.
+        """
+        pause = min(_SEND_PAUSE, self._config.trim_keep_time / 4)  # before entries are trimmed
         self._due_at = math.inf
-        sent = [feed.stream.send() for feed in list(self.by_link.values()) if not feed.open_entries]
-        if any(sent):
-            self._send_at = now + min(_SEND_PAUSE, self._config.trim_keep_time / 4)  # before entries are trimmed
+        for feed in list(self.by_link.values()):
+            if feed.proposed_at is not None and now < feed.proposed_at + pause:
+                self._due_at = min(self._due_at, feed.proposed_at + pause)
+                self._wake(self._due_at)
+            elif feed.stream.send():
+                self._send_at = now + pause
 
     def _send_snapshots(self) -> None:
         for stream in [feed.stream for feed in self.by_link.values()]:

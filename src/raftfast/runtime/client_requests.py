@@ -36,8 +36,8 @@ class Caller:
     stream: Stream
     is_closed: bool = False
     waiting_bytes: int = 0
-    open_entries: int = 0
-    """Its entries that are on their way to the log. It is sent all committed entries when one of them ends."""
+    proposed_at: float | None = None
+    """When it first proposed since its last entry was committed."""
     sessions: set[str] = field(default_factory=set)
 
 
@@ -88,19 +88,13 @@ class Requests:
         self._note_session(caller, client_id or "")
         request = _Request(caller, lambda _: None, partial(_reject, caller.link, b"APP " + key))
 
-        def end(outcome: object) -> None:
-            caller.open_entries -= 1
-            if not self._member.closed:
-                caller.stream.send()
-            if isinstance(outcome, Exception):
-                request.set_exception(outcome)
-
         def add(now: float) -> None:
             caller.waiting_bytes -= len(entry)
-            proposals.add_forwarded(key, entry, _Request(caller, end, end), now)
-            caller.open_entries += 1
+            proposals.add_forwarded(key, entry, request, now)
 
         caller.waiting_bytes += len(entry)
+        if caller.proposed_at is None:
+            caller.proposed_at = now
         try:
             if not sequence:
                 add(now)
@@ -132,6 +126,7 @@ class Requests:
             identity = line[:_HEAD_BYTES].split(b" ", 3)[2:3]
             caller = self._by_session.get(b"".join(identity).partition(b":")[0].decode("latin-1"))
             if caller is not None:
+                caller.proposed_at = None
                 caller.stream.send()
 
     # ------------------------------------------------------------------ sessions

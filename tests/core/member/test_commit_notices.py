@@ -6,7 +6,6 @@ import pytest
 
 from client_wiring import cluster_with_client
 from raftfast.core.consensus.leading import LATE_NOTICE
-from raftfast.errors import Rejected
 from raftfast.messages import AppendEntries, Propose
 from wiring import Wiring
 
@@ -119,21 +118,36 @@ def test_client_gets_the_entries_of_others_with_its_own() -> None:
     assert sum(to == "x" for _, to, _ in world.passed) == 1
 
 
-def test_client_whose_command_is_refused_gets_the_entries_of_others_at_once() -> None:
+def test_client_whose_command_hangs_gets_the_entries_of_others_after_a_pause() -> None:
     world = client_with_open_command()
-    proposals = world["c"].member.proposals
-    (proposal,) = proposals.pending
-    proposals.complete(proposal.key, None, Rejected("refused"))
-    world["c"].driver.schedule()
-    world.flow()
-    assert informed(world, b"other") == "abcx"
-
-
-def test_client_whose_command_hangs_gets_the_entries_of_others_when_it_polls() -> None:
-    world = client_with_open_command()
-    world.run(world.config.node_timeout / 2)
+    step(world, 0.01)
     assert informed(world, b"other") == "abcx"
     assert not informed(world, b"own")
+
+
+def test_client_that_has_written_is_fed_while_its_member_pauses_for_a_snapshot() -> None:
+    world = quiet_cluster()
+    world["c"].driver.guard(world["c"].member.begin_pause, world.now)
+    for writer, command in ("x", b"own"), ("a", b"other"):
+        world[writer].propose(command)
+        world.flow()
+        step(world, 0.01)
+        step(world, LATE_NOTICE)
+        assert informed(world, command) == "abx"
+
+
+@pytest.mark.parametrize("trim_keep_time", [0.0, 0.05])
+def test_client_whose_command_hangs_needs_no_snapshot(trim_keep_time: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    world, client = cluster_with_client("c", trim_keep_time=trim_keep_time)
+    world.done(client.propose(b"warm"))
+    monkeypatch.setattr(client.driver, "swap_in", lambda _: pytest.fail("the client has loaded a snapshot"))
+    world.held = lambda sender, to, message: sender.name == "c" and isinstance(message, Propose)
+    own = client.propose(b"own")
+    for _ in range(400):
+        world["a"].propose(b"other")
+        step(world, trim_keep_time / 100 or 0.0001)
+    world.release()
+    world.done(own)
 
 
 def test_timers_of_notices_run_no_other_timer_of_the_member(monkeypatch: pytest.MonkeyPatch) -> None:
