@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftfast import DataPlane
 from raftfast.core.metadata.entries import Failover, NodeInfo, SetReplicaOf, SlotChange
 from raftfast.core.metadata.members import ClusterMember
@@ -182,3 +184,28 @@ def test_lagging_replica_hears_that_its_primary_leads_another_shard() -> None:
     world.heal()
     world.run(2.0)
     assert [(primary.id, primary.shard_id) for primary in followed] == [(old.id, second)]
+
+
+@pytest.mark.parametrize("by_snapshot", [False, True])
+def test_lagging_replica_hears_that_its_primary_was_replaced_and_has_returned(by_snapshot: bool) -> None:
+    """The primary may have other data by then, so a failover must not trust the replica's offset."""
+    world = shard()
+    leader, old, lagging, heir = (world[name] for name in "apqr")
+    data = lagging.member.roles.data_plane = Follower(100)
+    world.isolate("q")
+    for new, replaced in (heir, old), (old, heir):
+        world.done(leader.entry(Failover(new.id, replaced.id, old.shard, leader.member.state.shard_epoch(old.shard))))
+    if by_snapshot:
+        leader.member.raft.log.trim_to(leader.member.raft.last_applied)
+    world.heal()
+    world.run(2.0)
+    assert lagging.member.state == leader.member.state
+    assert data.offset() == 0
+
+
+def test_replica_keeps_its_data_if_another_node_joins_its_shard() -> None:
+    world = shard()
+    data = world["q"].member.roles.data_plane = Follower(100)
+    replicate(world, "a", "p")
+    world.run(1.0)
+    assert data.offset() == 100

@@ -582,6 +582,9 @@ class Member(Context):
     def installed_state(self, state: ClusterState, sessions: Sessions) -> None:
         """Replaces the applied state, and closes the links of nodes that are not in the new one."""
         gone = sorted(self.state.nodes.keys() - state.nodes.keys())  # sorted, so that all processes use the same order
+        shard_id = state.shard_of(self.node_id) or ""
+        if state.shard_epoch(shard_id) != self.state.shard_epoch(shard_id):
+            self.role_index = self.raft.last_applied
         self.state = state
         self.sessions = sessions
         self.shard_change_index = self.raft.last_applied

@@ -17,6 +17,7 @@ from raftfast.core.metadata.entries import (
     AddVoter,
     DelVoter,
     Entry,
+    Failover,
     Level,
     NodeFail,
     NodeForget,
@@ -245,6 +246,8 @@ class Lifecycle:
             self._follow_last_slot(index, entry.target_id, now)
         if isinstance(entry, SetReplicaOf):
             self._on_shard_change(entry.replica_id, index)
+        if isinstance(entry, Failover) and entry.shard_id == context.state.shard_of(context.node_id):
+            context.role_index = index
         if isinstance(entry, SlotChange) and context.claimed_slots and context.phase.is_inside:
             self._claim_slots(now)
         if isinstance(entry, Level):
@@ -286,6 +289,7 @@ class Lifecycle:
         context.repl_offsets = {each: offset for each, offset in context.repl_offsets.items() if each != node_id}
         if node_id == context.node_id:
             context.raft.repl_offset = 0
+            context.role_index = index
 
     def join_if_listed(self, now: float) -> None:
         """Makes this node a member if the state names it. Called after entries were applied or a snapshot installed."""
