@@ -92,6 +92,7 @@ class Host:
         self.ids = (f"{number:04x}{count:032x}{number:04x}" for count in itertools.count())
         self.disk_held = False
         self.install_held = False
+        self.pieces_held = False
         self.offload_after = 1
         self.said: list[str] = []
         self.warnings: list[str] = []
@@ -263,7 +264,7 @@ class Host:
         if self.has_news:
             self.has_news = False
             self.driver.on_offload_progress()
-        for worker, held in (("pieces", False), ("disk", self.disk_held), ("state", self.install_held)):
+        for worker, held in (("pieces", self.pieces_held), ("disk", self.disk_held), ("state", self.install_held)):
             while self.workers[worker] and not held:
                 self.do_job(worker)
                 did = True

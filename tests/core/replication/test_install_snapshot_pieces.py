@@ -90,3 +90,25 @@ def test_refused_snapshot_is_not_sent_again_immediately() -> None:
     assert 5 <= c.member.counters["snapshots_refused"] - before <= 41
     del c.driver.transfers._install
     world.until(lambda: c.member.raft.last_applied == world["a"].member.raft.last_applied)
+
+
+def test_leader_with_a_slow_disk_reads_each_piece_once() -> None:
+    """Each read takes longer than the leader waits for an answer."""
+    world = Wiring(
+        "abc", snapshot_piece_bytes=200, snapshot_inflight=4, trim_keep=0, trim_keep_time=0.0, max_log_bytes=500
+    )
+    world.form("abc")
+    leader = world["a"]
+    world.isolate("c")
+    for _ in range(40):
+        world.done(leader.propose(b"x" * 20))
+    world.passed.clear()
+    leader.pieces_held = True
+    world.heal()
+    for _ in range(100):
+        world.run(0.4)
+        if leader.workers["pieces"]:
+            leader.do_job("pieces")
+    offsets = [message.offset for _, _, message in world.passed if isinstance(message, SnapshotPiece) and message.data]
+    assert len(offsets) == len(set(offsets)) > 4
+    assert world["c"].machine.applied == leader.machine.applied

@@ -52,6 +52,11 @@ class SnapshotTransfer:
     asking: bool = True
     arrivals: deque[tuple[float, int]] = field(default_factory=deque)
     """When the recent pieces were acknowledged, each with its offset."""
+    reading: set[int] = field(default_factory=set)
+    """The offsets of the pieces that this node's disk has not read yet.
+
+    The receiver is not asked meanwhile. Its answer would order them again, and a slow disk would never catch up.
+    """
 
     def answered(self, next_offset: int, now: float) -> None:
         if next_offset > self.source.total or not (self.asking or next_offset > self.wanted):
@@ -145,7 +150,7 @@ class SnapshotSender:
                 context.raft.scale_log_limit(self._tail_factor)
                 context.count("snapshots_sent")
                 context.event("snapshot-sent", peer)
-            elif transfer.must_ask(now, context.config.node_timeout / 4):
+            elif not transfer.reading and transfer.must_ask(now, context.config.node_timeout / 4):
                 self._send_piece(peer, transfer.source, transfer.wanted, b"", now)
         for peer in peers:
             is_waiting = peer in self.running or now < self._not_before.get(peer, 0.0)
@@ -198,6 +203,8 @@ class SnapshotSender:
         transfer = self.running.get(order.peer)
         if transfer is None or transfer.source is not order.source or not context.raft.is_leader:
             return
+        transfer.reading.discard(order.offset)
+        transfer.progressed_at = now
         source = transfer.source
         if context.state_machine is None and len(data) == source.total:
             progress = self._progress(order.peer)
@@ -223,7 +230,9 @@ class SnapshotSender:
             return
         if ack.last_included_index == transfer.source.index:
             transfer.answered(ack.next_offset, self._context.now)
-            self._context.orders.piece_reads += transfer.next_reads(peer, self._context.config, self._context.now)
+            reads = transfer.next_reads(peer, self._context.config, self._context.now)
+            transfer.reading.update(read.offset for read in reads)
+            self._context.orders.piece_reads += reads
 
     def on_receiving(self, peer: str, now: float) -> None:
         """Puts off asking `peer` for its offset, because it reports that our bytes arrive."""
