@@ -51,6 +51,19 @@ def test_member_that_lost_its_log_does_not_count_towards_the_majority() -> None:
     assert made.maybe_commit(voters, 0, 0, 2.0) == 0
 
 
+@pytest.mark.parametrize("size", range(7))
+@pytest.mark.parametrize("lost_log", [False, True])
+def test_round_is_answered_if_a_majority_has_answered_it_or_a_later_one(size: int, lost_log: bool) -> None:
+    made = leading()
+    made.peers[PEERS[0]].lost_log = lost_log
+    voters = frozenset([*PEERS[:2], ME, "f" * 40, *PEERS[2:]][:size])
+    for rounds in itertools.product(range(1, 4), repeat=4):
+        for peer, number in zip(PEERS, rounds, strict=True):
+            made.peers[peer].acked_round = number
+        counted = {ME, *(peer for peer in PEERS[lost_log:] if made.peers[peer].acked_round >= 2)}
+        assert made.is_answered(2, voters) == (2 * len(voters & counted) > size)
+
+
 def test_entries_reach_the_log_and_all_streamed_members() -> None:
     made = leading()
     made.peers[PEERS[0]].is_streamed = True

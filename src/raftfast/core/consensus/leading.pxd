@@ -45,7 +45,7 @@ cdef class Leadership:
     cpdef record_ack(self, Progress peer, ack, double now)
     @cython.locals(peer=Progress, reached=list, index=uint64_t)
     cpdef maybe_commit(self, voters, uint64_t own_durable, uint64_t commit_index, double now)
-    @cython.locals(peer=Progress, answered=Py_ssize_t)
+    @cython.locals(peer=Progress, reached=list)
     cpdef bint is_answered(self, uint64_t number, voters) except -1
     cpdef bint confirms_reads(self, voters) except -1
     cpdef announce(self, commit_index)

@@ -544,11 +544,14 @@ class Leadership:
 
     def is_answered(self, number: int, voters: Set[str]) -> bool:
         """Returns whether a majority of `voters` has answered this round or a later one. The leader counts too."""
-        answered = 0
+        reached = []
         for voter in voters:
             peer = self.peers.get(voter)
-            answered += voter == self._node_id if peer is None else peer.acked_round >= number and not peer.lost_log
-        return 2 * answered > len(voters)
+            if peer is not None:
+                reached.append(0 if peer.lost_log else peer.acked_round)
+            else:
+                reached.append(number if voter == self._node_id else 0)
+        return majority_value(reached, 0) >= number
 
     def confirms_reads(self, voters: Set[str]) -> bool:
         """Returns whether a round of reads runs, and a majority of `voters` has answered it."""
