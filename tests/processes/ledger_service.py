@@ -26,7 +26,7 @@ class Ledger(raftfast.State):
 
 
 def say(*words: object) -> None:
-    print(json.dumps(words), flush=True)
+    print(f"{json.dumps(words)}\n", end="", flush=True)  # one write, so that a kill leaves no half line
 
 
 async def write(node: raftfast.Node[Ledger]) -> None:

@@ -43,7 +43,7 @@ class Journal(raftfast.State):
 
 
 def say(*words: object) -> None:
-    print(*words, flush=True)
+    print(f"{' '.join(map(str, words))}\n", end="", flush=True)  # one write, so that a kill leaves no half line
 
 
 async def write(node: raftfast.Node[Journal]) -> None:

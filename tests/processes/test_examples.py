@@ -45,7 +45,7 @@ class Program:
             self.processes[port] = subprocess.Popen(
                 [sys.executable, *arguments],
                 cwd=self.folder,
-                env={**os.environ, **environment},
+                env={**os.environ, "PYTHONUNBUFFERED": "", **environment},  # else a kill may leave half a line
                 stdout=output,
                 stderr=errors,
             )
