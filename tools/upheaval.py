@@ -44,6 +44,8 @@ from pathlib import Path
 
 from raftfast.cli.node_process import HOST, ProcessFailed, poll, unused_ports
 from raftfast.cli.secret import make_secret
+from raftfast.errors import StorageError
+from raftfast.runtime.storage import CONF_NAME, app_of, inspect
 
 SERVICE = Path(__file__).resolve().parent.parent / "tests" / "processes" / "named_service.py"
 CLIENT = SERVICE.with_name("impatient_client.py")
@@ -173,7 +175,12 @@ class Name:
 
     @property
     def has_folder(self) -> bool:
-        return (self.folder / "nodes.conf").exists()
+        """Whether a start would find all files. After a removal, the file can be back before its app state."""
+        try:
+            app = app_of(inspect(self.folder / CONF_NAME))
+        except StorageError:  # it is missing
+            return False
+        return app is None or (self.folder / app.name).exists()
 
     def start(self) -> None:
         self.asked_to_end = self.paused = False

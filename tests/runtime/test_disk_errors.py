@@ -11,7 +11,6 @@ import errno
 import itertools
 import os
 import random
-from collections import Counter
 from dataclasses import replace
 from pathlib import Path
 
@@ -20,8 +19,10 @@ import pytest
 from failing_disk import CALLS, FAULTS, FailingDisk, failing_disks  # noqa: F401 (a fixture)
 from node_cluster import CONFIG, ELECTIONS, PATIENCE, Journal, cluster_of, error_of, running
 from raftfast import Config, Node, NodeClosed, StorageError
-from raftfast.runtime.storage import Storage
+from raftfast.core.apply_pause import ApplyPause
+from raftfast.runtime.storage import Storage, check_stored, inspect
 from raftfast.runtime.storage.snapshot_files import SnapshotFile
+from raftfast.statemachine import LeveledMachine
 from real_nodes import settled
 
 ROUNDS = 3
@@ -31,13 +32,13 @@ def settings(**more: object) -> Config:
     return replace(CONFIG, rewrite_min_bytes=400, rewrite_factor=0.1, **more)
 
 
-async def life(path: Path, fault: str, fail_at: int) -> tuple[list[bytes], BaseException | None]:
+async def life(path: Path, fault: str, call: str, fail_at: int) -> tuple[list[bytes], BaseException | None]:
     """Runs a node until its disk fails or its rounds are over. Returns what it acknowledged, and its failure."""
     node = Node(path, bus_port=0, state_machine=Journal(), config=settings())
     await node.start()
     answered = [b"before"]
     await node.propose(answered[0])
-    FailingDisk.arm(path, fault, fail_at)
+    FailingDisk.arm(path, fault, fail_at, (call,))
     for number in range(ROUNDS):
         command = b"%d " % number + b"x" * 60
         error = await error_of(node.propose(command))
@@ -68,18 +69,17 @@ async def found(path: Path) -> list[bytes]:
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 def test_no_acknowledged_command_is_lost_whichever_disk_call_fails(run, tmp_path: Path, caplog, fault: str) -> None:
-    tried: Counter[str] = Counter()
+    """Each kind of call is counted by itself, because the threads make their calls in another order in each life."""
 
-    async def main() -> None:
+    async def fail_each(call: str) -> None:
         for fail_at in itertools.count():
-            path = tmp_path / str(fail_at)
+            path = tmp_path / f"{call}-{fail_at}"
             caplog.clear()
-            answered, failure = await life(path, fault, fail_at)
-            call = FailingDisk.failed
-            if not call:
+            answered, failure = await life(path, fault, call, fail_at)
+            if not FailingDisk.failed:
                 assert failure is None
-                break
-            tried[call] += 1
+                assert fail_at or call in ("pread", "ftruncate"), f"the node has made no call of {call}"
+                return
             lines = [record for record in caplog.records if "the node stops" in record.getMessage()]
             if failure is None:
                 assert FailingDisk.is_harmless(), f"{call} failed, and the node went on"
@@ -92,8 +92,10 @@ def test_no_acknowledged_command_is_lost_whichever_disk_call_fails(run, tmp_path
             commands = await found(path)
             assert commands[: len(answered)] == answered, f"{call} failed"
             assert len(commands) <= len(answered) + 1
-        wanted = {"pwrite"} if fault == "short write" else set(CALLS) - {"pread", "ftruncate"}
-        assert wanted <= set(tried)
+
+    async def main() -> None:
+        for call in ("pwrite",) if fault == "short write" else CALLS:
+            await fail_each(call)
 
     run(main())
 
@@ -231,6 +233,36 @@ def test_without_disk_reserve_free_space_is_never_checked(run, tmp_path: Path, r
         async with cluster_of(tmp_path, 1, disk_reserve_bytes=0) as cluster:
             assert await cluster[0].propose(b"taken") == b"1"
         assert room.looks == 0
+
+    run(main())
+
+
+# ---------------------------------------------------------------------- a folder that is removed
+
+
+@pytest.mark.usefixtures("room")
+def test_member_writes_a_removed_folder_again_although_it_is_not_its_turn_to_pause(
+    run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Until then, a crash loses the folder."""
+
+    class Large(Journal, LeveledMachine):
+        def needs_pause(self) -> bool:
+            return True
+
+    async def main() -> None:
+        path = tmp_path / "node"
+        async with Node(path, bus_port=0, state_machine=Large(), config=CONFIG) as node:
+            await node.propose(b"before")
+            monkeypatch.setattr(ApplyPause, "may_begin", lambda *_: False)
+            await settled(node._engine)
+            path.rename(tmp_path / "removed")
+            async with asyncio.timeout(PATIENCE):
+                while not (path / "nodes.conf").exists():
+                    await asyncio.sleep(0.01)
+            await settled(node._engine)
+            check_stored(str(path), inspect(path / "nodes.conf"))
+        assert await found(path) == [b"before"]
 
     run(main())
 

@@ -25,7 +25,7 @@ FAULTS = {"full": errno.ENOSPC, "broken": errno.EIO, "quota": errno.EDQUOT, "sho
 
 
 class FailingDisk(Disk):
-    """Fails one call, counted from `arm`, for the files of one folder.
+    """Fails one call, counted from `arm`, for the files of one folder. Only the given `calls` are counted.
 
     The plan belongs to the class, because each node creates its own disk.
     """
@@ -34,12 +34,14 @@ class FailingDisk(Disk):
     number = 0
     fail_at = -1
     count = 0
+    calls: tuple[str, ...] = ()
     failed = ""
     failed_file = ""
     was_filler = False
 
     @classmethod
-    def arm(cls, folder: Path, fault: str, fail_at: int) -> None:
+    def arm(cls, folder: Path, fault: str, fail_at: int, calls: tuple[str, ...] = CALLS) -> None:
+        cls.calls = calls if FAULTS[fault] else ("pwrite",)
         cls.folder, cls.number, cls.fail_at, cls.count, cls.failed = str(folder), FAULTS[fault], fail_at, 0, ""
 
     @classmethod
@@ -63,9 +65,7 @@ def _failing(call: str):
 
     def method(self, target, *args):
         plan = FailingDisk
-        if plan.fail_at < 0 or not path_of(target).startswith(plan.folder):
-            return working(self, target, *args)
-        if plan.number == 0 and call != "pwrite":
+        if plan.fail_at < 0 or call not in plan.calls or not path_of(target).startswith(plan.folder):
             return working(self, target, *args)
         plan.count += 1
         if plan.count - 1 != plan.fail_at:

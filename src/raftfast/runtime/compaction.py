@@ -213,7 +213,8 @@ class Compaction:
             self._jobs.run("disk", self._storage.reclaim, self._on_reclaimed)
 
     def _on_reclaimed(self, _: None) -> None:
-        self._wants_rewrite = True  # in the next turn
+        self._wants_rewrite = True
+        self.start(moves=False)  # out of turn: a crash would lose the folder, which is worse than a pause
 
     # ------------------------------------------------------------------ the rewrite
 

@@ -48,6 +48,10 @@ class MemoryDisk(Disk):
         assert path == self.path
         return True
 
+    def is_at(self, path: str, fd: int | None = None) -> bool:
+        file = self._files.get(self._name(path))
+        return file is not None and (fd is None or file is self._open[fd])
+
     def is_regular(self, fd: int) -> bool:
         return True
 

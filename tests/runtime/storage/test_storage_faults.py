@@ -294,7 +294,31 @@ def test_storage_goes_on_if_its_folder_is_removed_during_a_rewrite(tmp_path, cal
     assert not storage.is_in_place
     storage.disk = QuickDisk()
     storage.append(None, None, 4, [line(2, "d")])
-    storage.reclaim()
     storage.rewrite(state_of(3, 2), 3)
     storage.close()
     assert facts_of(folder) == (OLD_VOTE, 3, 2, None, (line(2, "d"),))
+
+
+def test_storage_cuts_its_log_after_its_folder_was_removed(tmp_path):
+    """A cut before the newest vote rewrites the file. The node may not have noticed the removal yet."""
+    folder = tmp_path / "node"
+    storage = base(folder, QuickDisk(), vote_behind=True)
+    shutil.rmtree(folder)
+    storage.append(NEW_VOTE, 3, 3, [line(3, "d")])
+    assert not storage.is_in_place, "the app state is still missing"
+    storage.rewrite(state_of(1, 1), 1)
+    storage.close()
+    assert facts_of(folder) == (NEW_VOTE, 1, 1, None, (line(2, "b"), line(3, "d")))
+
+
+def test_rewrite_changes_no_file_of_a_node_that_has_taken_the_removed_folder(tmp_path):
+    folder = tmp_path / "node"
+    storage = base(folder, QuickDisk(), vote_behind=True)
+    shutil.rmtree(folder)
+    other = base(folder, QuickDisk(), vote_behind=False)
+    before = {path: path.read_bytes() for path in folder.iterdir()}
+    with pytest.raises(StorageError, match="is in use by another process"):
+        storage.rewrite(state_of(2, 2), 2)
+    assert {path: path.read_bytes() for path in folder.iterdir()} == before
+    storage.close()
+    other.close()

@@ -463,6 +463,7 @@ class Storage(Folder):
         disk = self.disk
         old = self._conf
         self._is_unchanged = True
+        self.reclaim()  # after a removal the folder may be missing, or belong to another node
         path, fd = open_new(disk, f"{self.path}.tmp-{os.getpid()}-")
         self._next_fd = fd
         try:
