@@ -133,8 +133,8 @@ class FollowerRules(Elections):
         self._old_leader = (leader, self.now)
         self._leader_contact_at = self.now
         self._election_deadline = self.now + self._election_timeout()
-        if confirmation_round is not None:
-            self._leader_round = max(confirmation_round, self._leader_round or 0)
+        if confirmation_round is not None and confirmation_round >= (self._leader_round or 0):
+            self._leader_round = confirmation_round
 
     def on_leader_bytes(self, sender: str, frame_began_at: float) -> None:
         """Starts the election timer again if a long frame of the leader is arriving. Its heartbeats wait behind it.
@@ -153,8 +153,10 @@ class FollowerRules(Elections):
 
         Figure 3.1 takes the commit index up to the last new entry. This takes it up to `end`. **(stricter)**
         """
-        self.verified_index = max(self.verified_index, end)
-        self.commit_index = max(self.commit_index, min(leader_commit, end))
+        if end > self.verified_index:
+            self.verified_index = end
+        if leader_commit > self.commit_index < end:
+            self.commit_index = min(leader_commit, end)
         self._note_leader_commit(leader_commit)
 
     def _note_leader_commit(self, leader_commit: int) -> None:

@@ -11,9 +11,10 @@ from raftfast.core.replication.read_barriers cimport Barriers
 
 cdef class LeaderPath:
     cdef public object has_round, valid_until
-    cdef object _member, _raft, _term, _voters, _streamed, _voting, _needed, _may_begin_round, _work, _proposals
+    cdef object _member, _raft, _term, _voters, _voting, _needed, _may_begin_round, _work, _proposals
     cdef object _max_bytes, _max_joined
     cdef readonly bint is_joining
+    cdef list _streamed, _quickest
     cdef dict _answering, _proposing
     cdef Leadership _leadership
     cdef Durability _writes
@@ -28,6 +29,7 @@ cdef class LeaderPath:
     cdef _commit(self, now)
     cdef bint _is_storing(self, now) except -1
     cdef _on_read_index(self, link, peer, number, now)
+    @cython.locals(progress=Progress, each=tuple, asked=list)
     cdef list _begin_round(self, now, bint asks_all)
     cdef list _confirm_reads(self)
     @cython.locals(progress=Progress)

@@ -63,6 +63,8 @@ class LeaderPath:
         self._voting = [each for info, each in self._streamed if info.node_id in raft.voters]
         self._needed = len(raft.voters) // 2 + (raft.node_id not in raft.voters)
         """How many other voters must answer a round."""
+        self._quickest: list[Progress] = []
+        """The voters that get the rounds of this node's reads. They are chosen again after a notice was due."""
         left_out = [each for peer, each in leadership.peers.items() if peer in raft.voters and not each.is_streamed]
         self._may_begin_round = len(self._voting) >= self._needed and not any(map(Progress.may_heartbeat, left_out))
         self.has_round = leadership.reads.is_in_flight
@@ -124,7 +126,7 @@ class LeaderPath:
         waits.pop("log", None)
         waits.pop("snapshot", None)
         self._leadership.record_ack(peer, message, now)
-        return self._commit(now)
+        return self._commit(now) if peer.match_index > self._raft.commit_index else NO_ORDERS
 
     def on_stored(self, ticket: int, now: float) -> PathOrders | None:
         """Counts this node's own copy, which is durable now."""
@@ -249,6 +251,7 @@ class LeaderPath:
         reads = self._reads
         wanted = reads.round if reads.is_unsent else 0
         reads.is_unsent = False
+        self._quickest = []
         self._leadership.announce(commit)
         lacking = [each for each in self._streamed if each[1].sent_commit < commit or each[1].sent_round < wanted]
         return self._notify(lacking, now)
@@ -265,10 +268,13 @@ class LeaderPath:
         commit = raft.commit_index
         leadership.announce(commit)
         leadership.notice_at = now + MAX_STALL
-        asked = self._streamed
-        if not asks_all:
-            quickest = sorted(self._voting, key=_lateness)[: self._needed]
-            asked = [each for each in asked if each[1] in quickest or each[1].sent_commit < commit]
+        if not self._quickest:
+            self._quickest = sorted(self._voting, key=_lateness)[: self._needed]
+        asked = []
+        for each in self._streamed:
+            progress = each[1]
+            if asks_all or progress in self._quickest or progress.sent_commit < commit:
+                asked.append(each)
         sends = self._notify(asked, now)
         return sends if self._needed else sends + self._confirm_reads()
 
@@ -288,13 +294,15 @@ class LeaderPath:
     def _notify(self, members: list[tuple[LinkInfo, Progress]], now: float) -> list[tuple[int, Message]]:
         """Returns an empty AppendEntries for each of these streamed members, with the round and the commit index."""
         raft = self._raft
-        last = raft.log.last_index
-        message = self._leadership.message(last, raft.log.last_term, raft.commit_index, (), ())
+        log = raft.log
+        last = log.last_index
+        commit = raft.commit_index
+        message = self._leadership.message(last, log.last_term, commit, (), ())
         sends: list[tuple[int, Message]] = []
         for info, progress in members:
             info.waits.setdefault("log", now)
             progress.sent_round = self._leadership.round
-            progress.sent(last, 0, 0, raft.commit_index)
+            progress.sent(last, 0, 0, commit)
             sends.append((info.link, message))
         return sends
 
