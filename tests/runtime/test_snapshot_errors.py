@@ -59,19 +59,20 @@ async def settled(node: Node) -> None:
 def test_receiver_of_a_snapshot_recovers_whichever_disk_call_fails(run, tmp_path: Path, fault: str) -> None:
     tried: Counter[str] = Counter()
 
-    async def one(folder: Path, fail_at: int) -> bool:
-        """Returns whether the newcomer made this call at all."""
+    async def one(folder: Path) -> bool:
+        """Returns whether the newcomer made a call that had not failed before."""
         folder.mkdir()
         async with cluster_of(folder, 0, trim_keep=1, node_timeout=0.6) as cluster:
             leader = await trimmed_leader(cluster)
             (newcomer,) = await cluster.start(1)
-            FailingDisk.arm(Path(newcomer.directory), fault, fail_at)
+            FailingDisk.arm_untried(Path(newcomer.directory), fault, tried)
             await joined(cluster, leader, newcomer)
+            FailingDisk.disarm()
+            await settled(newcomer)  # it may have failed just now
             call = FailingDisk.failed
             if not call:
                 return False
             tried[call] += 1
-            FailingDisk.disarm()
             assert not running(newcomer) or FailingDisk.is_harmless(), f"{call} failed, and the node went on"
             if not running(newcomer):
                 assert isinstance(newcomer.failure, StorageError)
@@ -84,8 +85,8 @@ def test_receiver_of_a_snapshot_recovers_whichever_disk_call_fails(run, tmp_path
             return True
 
     async def main() -> None:
-        for fail_at in itertools.count():
-            if not await one(tmp_path / str(fail_at), fail_at):
+        for number in itertools.count():
+            if not await one(tmp_path / str(number)):
                 break
         assert tried["pwrite"] >= 3
 
@@ -97,19 +98,19 @@ def test_sender_of_a_snapshot_recovers_whichever_disk_call_fails(run, tmp_path: 
     """The only voter ends if its disk fails. After a restart it has all commands, and the newcomer gets them all."""
     tried: Counter[str] = Counter()
 
-    async def one(folder: Path, fail_at: int) -> bool:
+    async def one(folder: Path) -> bool:
         folder.mkdir()
         async with cluster_of(folder, 0, trim_keep=1, node_timeout=0.6) as cluster:
             leader = await trimmed_leader(cluster)
             (newcomer,) = await cluster.start(1)
-            FailingDisk.arm(Path(leader.directory), "broken", fail_at)
+            FailingDisk.arm_untried(Path(leader.directory), "broken", tried)
             await joined(cluster, leader, newcomer)
-            call = FailingDisk.failed
             FailingDisk.disarm()
+            await settled(leader)  # it may have failed just now
+            call = FailingDisk.failed
             if not call:
                 return False
             tried[call] += 1
-            await settled(leader)  # it may have failed just now
             if not running(leader):
                 assert isinstance(leader.failure, StorageError)
                 await leader.close()
@@ -123,8 +124,8 @@ def test_sender_of_a_snapshot_recovers_whichever_disk_call_fails(run, tmp_path: 
             return True
 
     async def main() -> None:
-        for fail_at in range(30):
-            if not await one(tmp_path / str(fail_at), fail_at):
+        for number in range(30):
+            if not await one(tmp_path / str(number)):
                 break
         assert {"pwrite", "pread"} <= set(tried)
 

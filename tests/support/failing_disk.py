@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -35,14 +36,26 @@ class FailingDisk(Disk):
     fail_at = -1
     count = 0
     calls: tuple[str, ...] = ()
+    spared: Counter[str]
     failed = ""
     failed_file = ""
     was_filler = False
 
     @classmethod
     def arm(cls, folder: Path, fault: str, fail_at: int, calls: tuple[str, ...] = CALLS) -> None:
+        cls.spared = Counter()
         cls.calls = calls if FAULTS[fault] else ("pwrite",)
         cls.folder, cls.number, cls.fail_at, cls.count, cls.failed = str(folder), FAULTS[fault], fail_at, 0, ""
+
+    @classmethod
+    def arm_untried(cls, folder: Path, fault: str, tried: Counter[str]) -> None:
+        """Fails the first call that is not among the `tried` first calls of its kind.
+
+        One count for all kinds could skip a call, because the threads make their calls in another order in each run.
+        """
+        cls.arm(folder, fault, -1)
+        cls.spared = tried.copy()
+        cls.fail_at = 0
 
     @classmethod
     def is_harmless(cls) -> bool:
@@ -66,6 +79,9 @@ def _failing(call: str):
     def method(self, target, *args):
         plan = FailingDisk
         if plan.fail_at < 0 or call not in plan.calls or not path_of(target).startswith(plan.folder):
+            return working(self, target, *args)
+        if plan.spared[call] > 0:
+            plan.spared[call] -= 1
             return working(self, target, *args)
         plan.count += 1
         if plan.count - 1 != plan.fail_at:
