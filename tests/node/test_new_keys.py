@@ -27,7 +27,9 @@ async def test_no_key_of_a_member_or_client_encrypts_much_more_than_the_limit(
 
     monkeypatch.setattr(cipher, "_MAX_BYTES", LIMIT)
     monkeypatch.setattr(patchable(monkeypatch, handshake, "Cipher"), "encrypt", counted)
-    async with site(tmp_path, secret="the secret of this test") as s:
+    # A link ends only after a whole write. A follower that was slow to reconnect must not get all it lacks in one.
+    settings = {"max_append_bytes": 3000, "max_inflight": 8}
+    async with site(tmp_path, secret="the secret of this test", settings=settings) as s:
         client = await s.client()
         texts = client.dict("texts", str)
         for number in range(1, 151):

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from client_cluster import Ledger, on_a_loop, site, until
-from node_cluster import PatientConfig
-from raftfast import Node
+from node_cluster import PATIENCE, PatientConfig
+from raftfast import Dropped, Node, Rejected
 from raftfast.cli.view import ClusterReport
 from raftfast.core.replication.feed_messages import FeedPoll
 from raftfast.version import LEVEL
@@ -26,6 +26,16 @@ class FormerConfig(PatientConfig):
 
 def former_client(peers: list[str]) -> Node[Ledger]:
     return Node(mode="client", peers=peers, state=Ledger(), config=FormerConfig(node_timeout=2.0))
+
+
+async def hand_over_to(member: Node[Ledger]) -> None:
+    """Makes a member the leader. With a short T, one slow sync ends a hand-over or begins an election."""
+    async with asyncio.timeout(PATIENCE):
+        while not member.is_leader:
+            try:
+                await member.transfer_leadership()
+            except (Dropped, Rejected):
+                await asyncio.sleep(T / 4)
 
 
 def test_poll_without_a_level_is_from_release_0_3() -> None:
@@ -44,7 +54,8 @@ async def test_level_waits_for_an_older_client_of_a_follower(tmp_path: Path) -> 
                 await member.close()
                 s.members[number] = await s.server(number)
             await until(lambda: client.ready)
-            await next(member for member in s.members if member.node_id not in client.linked).transfer_leadership()
+            others = [member for member in s.members if member.node_id not in client.linked]
+            await hand_over_to(next(member for member in others if not member.is_leader))
             expected = [(f"a client at 127.0.0.1 of {peer}",) for peer in s.peers]
             await until(lambda: all(member.status().level_waits_for in expected for member in s.members))
             await asyncio.sleep(15 * T)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from collections import Counter
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -156,6 +156,16 @@ def test_more_entries_share_a_sync_if_the_load_grows(run, tmp_path: Path, monkey
     run(main())
 
 
+def is_last_descriptor(fd: int) -> bool:
+    """Returns whether no other descriptor of this process has the same file open."""
+    path = path_of(fd)
+    for each in Path("/proc/self/fd").iterdir():
+        with suppress(FileNotFoundError):  # another thread may close it at any moment
+            if each.name != str(fd) and path_of(int(each.name)) == path:
+                return False
+    return True
+
+
 def test_large_state_is_synced_in_parts_and_no_append_waits_while_old_files_are_freed(
     run, tmp_path: Path, monkeypatch
 ) -> None:
@@ -168,9 +178,7 @@ def test_large_state_is_synced_in_parts_and_no_append_waits_while_old_files_are_
             syncs[path_of(fd)] += 1
 
         def close(self, fd: int) -> None:
-            path = path_of(fd)
-            others = [each for each in Path("/proc/self/fd").iterdir() if each.name != str(fd)]
-            if path.endswith("(deleted)") and self.size(fd) > 4 << 20 and path not in map(os.path.realpath, others):
+            if path_of(fd).endswith("(deleted)") and self.size(fd) > 4 << 20 and is_last_descriptor(fd):
                 freeing.set()
                 assert may_free.wait(PATIENCE)
             super().close(fd)

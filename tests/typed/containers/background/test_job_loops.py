@@ -65,9 +65,11 @@ async def test_stop_takes_no_more_jobs_and_waits_as_long_as_it_may(
         client = (blocking.Node if in_threads else Node)(mode="client", peers=s.peers, config=config)
         inner = client._inner if in_threads else client
         begun = []
+        threads = []
         may_end = threading.Event()
 
         def in_a_thread(job: blocking.Job[int]) -> None:
+            threads.append(threading.current_thread())
             begun.append(job.item)
             may_end.wait(PATIENCE)
 
@@ -86,6 +88,8 @@ async def test_stop_takes_no_more_jobs_and_waits_as_long_as_it_may(
             may_end.set()
         await closing
         may_end.set()
+        for thread in threads:  # the node does not wait for it, because a function may hang
+            await asyncio.to_thread(thread.join, PATIENCE)
         assert begun == [1]
         await until(lambda: sorted(jobs) == ([2] if in_time else [1, 2]))
         assert not jobs.failed()

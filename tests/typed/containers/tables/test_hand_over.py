@@ -194,8 +194,11 @@ def test_holder_is_the_first_entry_that_is_not_passed() -> None:
 def test_short_lease_is_renewed_although_a_long_one_began_before_it(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with Node(tmp_path, bus_port=0) as node, node.lock("long", ttl=6000):
+            tables = node._machine.access().tables
+            now = tables.clock()
+            tables.clock = lambda: now  # the entry must not expire if the machine stalls before the renewal
             lease = await node.lock("x", ttl=0.6).acquire()
-            table = node._machine.access().tables.table("lock:x")
+            table = tables.table("lock:x")
             key = lease._key
             await until(lambda: key in table and table[key].rev > lease.token, "it is renewed", lambda: [node])
 
