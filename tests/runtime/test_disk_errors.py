@@ -241,10 +241,8 @@ def test_without_disk_reserve_free_space_is_never_checked(run, tmp_path: Path, r
 
 
 @pytest.mark.usefixtures("room")
-def test_member_writes_a_removed_folder_again_although_it_is_not_its_turn_to_pause(
-    run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Until then, a crash loses the folder."""
+def test_member_writes_a_removed_folder_again_at_once(run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It waits neither for its turn to pause, nor for the delay after a failed compaction. A crash would lose all."""
 
     class Large(Journal, LeveledMachine):
         def needs_pause(self) -> bool:
@@ -255,7 +253,9 @@ def test_member_writes_a_removed_folder_again_although_it_is_not_its_turn_to_pau
         async with Node(path, bus_port=0, state_machine=Large(), config=CONFIG) as node:
             await node.propose(b"before")
             monkeypatch.setattr(ApplyPause, "may_begin", lambda *_: False)
+            monkeypatch.setattr("raftfast.runtime.compaction._MIN_RETRY_DELAY", 2 * PATIENCE)
             await settled(node._engine)
+            node._engine.driver.compaction.postpone(StorageError("it has failed"), node._engine.clock())
             path.rename(tmp_path / "removed")
             async with asyncio.timeout(PATIENCE):
                 while not (path / "nodes.conf").exists():

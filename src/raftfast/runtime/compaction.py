@@ -214,6 +214,7 @@ class Compaction:
 
     def _on_reclaimed(self, _: None) -> None:
         self._wants_rewrite = True
+        self._retry_at = -math.inf  # the removal may be why the last attempt has failed
         self.start(moves=False)  # out of turn: a crash would lose the folder, which is worse than a pause
 
     # ------------------------------------------------------------------ the rewrite

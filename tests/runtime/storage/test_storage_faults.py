@@ -311,6 +311,17 @@ def test_storage_cuts_its_log_after_its_folder_was_removed(tmp_path):
     assert facts_of(folder) == (NEW_VOTE, 1, 1, None, (line(2, "b"), line(3, "d")))
 
 
+def test_rewrite_names_no_new_app_state_file_that_was_removed(tmp_path):
+    storage = base(tmp_path, QuickDisk(), vote_behind=True)
+    app = storage.write_app(2, [b"new"])
+    (tmp_path / app.name).unlink()
+    with pytest.raises(StorageError, match=f"{app.name} was removed"):
+        storage.rewrite(state_of(2, 2, app=app), 2)
+    assert storage.failed is None
+    storage.close()
+    assert facts_of(tmp_path) == (OLD_VOTE, 0, 0, b"old", OLD_LINES)
+
+
 def test_rewrite_changes_no_file_of_a_node_that_has_taken_the_removed_folder(tmp_path):
     folder = tmp_path / "node"
     storage = base(folder, QuickDisk(), vote_behind=True)

@@ -85,7 +85,8 @@ class Storage(Folder):
        is certain to be unchanged.
     2. Terms never go back, a vote never changes within its term, and S never goes back, except with `reset=True`.
     3. The log lines in the file are those of `stored_index + 1` to `last_index`, without a gap.
-    4. The app state file that the durable file names exists, with the length and checksum given there.
+    4. The app state file that the durable file names exists, with the length and checksum given there, unless somebody
+       has removed it since it was first named (`is_in_place`).
 
     **Source:** PROTOCOL 7, 11.
     """
@@ -464,6 +465,8 @@ class Storage(Folder):
         old = self._conf
         self._is_unchanged = True
         self.reclaim()  # after a removal the folder may be missing, or belong to another node
+        if stored.app is not None and stored.app != self.current and not disk.is_at(self.file(stored.app.name)):
+            raise FileNotFoundError(f"{stored.app.name} was removed")
         path, fd = open_new(disk, f"{self.path}.tmp-{os.getpid()}-")
         self._next_fd = fd
         try:
