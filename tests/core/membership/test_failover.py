@@ -209,3 +209,17 @@ def test_replica_keeps_its_data_if_another_node_joins_its_shard() -> None:
     replicate(world, "a", "p")
     world.run(1.0)
     assert data.offset() == 100
+
+
+def test_primary_is_not_told_to_lead_again_after_a_snapshot_in_which_its_shard_has_grown() -> None:
+    world = shard()
+    led: list[ClusterMember] = []
+    world["p"].member.roles.data_plane.lead = led.append  # type: ignore[method-assign]
+    world.isolate("p")
+    replicate(world, "a", "p")
+    raft = world["a"].member.raft
+    raft.log.trim_to(raft.last_applied)
+    world.heal()
+    world.run(2.0)
+    assert world["p"].member.state == world["a"].member.state
+    assert led == []

@@ -48,7 +48,7 @@ class DataPlane:
         """Called when this node is a replica, and again when `primary`, its address or its shard changes.
 
         It is also called if `primary` is the same, but may not have been the primary all the time. Its data may have
-        been replaced then.
+        been replaced then. A node that catches up by a snapshot assumes that after any change of its shard.
 
         Begin a copy only if `primary` leads the shard `primary.shard_id`, and both nodes know the same epoch of that
         shard. This node may hear late that it has been promoted, and its former primary may have other data by then.
@@ -87,8 +87,9 @@ class Roles:
         if mine is None:
             return
         primary = context.state.nodes.get(mine.primary_id or "")
-        place = mine.slot_bits if primary is None else (primary.address.ip, primary.address.port)
-        role = (context.role_index, mine.shard_id, place)  # a role may have changed and come back within one turn
+        # The primary may have been replaced and have come back within one turn, which only `role_index` shows.
+        place = mine.slot_bits if primary is None else (context.role_index, primary.address.ip, primary.address.port)
+        role = (mine.shard_id, place)
         if role != self._notified_role and context.phase.is_inside:
             self._notified_role = role
             if primary is None:
