@@ -161,10 +161,14 @@ def test_tasks_and_jobs_go_on_while_leaders_are_killed_and_workers_are_reloaded(
         poll(lambda: put <= {int(words[1]) for words in notes("job")}, within=PATIENCE, what="each job is done")
         for server in servers.values():
             poll(lambda server=server: server.ask("GET", "/") == 0, within=PATIENCE, what="the server answers")
+        poll(  # it fails in each third second, and the kills may have taken all of those so far
+            lambda: any("the periodic task 'tick' has failed" in server.log() for server in servers.values()),
+            within=PATIENCE,
+            what="a failure of the periodic task is logged",
+        )
         logs = "".join(server.log() for server in servers.values())
         runs = notes("begin", "end")
 
-    assert "the periodic task 'tick' has failed" in logs
     assert "of the queue 'jobs' has failed" in logs
     assert not re.search("the node stops|the server stops|can't run the", logs)
     # Only on an overloaded machine does a living process lose its lock.

@@ -31,8 +31,8 @@ class Program:
     def __init__(self, source: str, folder: Path) -> None:
         self.folder = folder
         self.ports = [str(port) for port in unused_ports(3)]
-        for written, port in zip(("7001", "7002", "7003"), self.ports, strict=True):
-            source = source.replace(written, port)
+        # In one pass, because a port such as 47003 contains the next one to replace.
+        source = re.sub(r"700([123])", lambda found: self.ports[int(found[1]) - 1], source)
         (folder / "program.py").write_text(source)
         make_secret(folder / "cluster.secret")
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -213,7 +213,9 @@ def test_web_service_example_shares_its_users_between_processes(program: Callabl
 
 
 def test_worker_example_does_every_job_though_a_process_is_killed(program: Callable[[str], Program]) -> None:
-    workers = program(EXAMPLES["worker"])
+    # The others finish no job before the second process has, or they may leave it none.
+    wait = 'while port != "7002" and not os.path.getsize("7002.out"): time.sleep(0.01)'
+    workers = program("import os\n" + EXAMPLES["worker"].replace("    print(", f"    {wait}\n    print("))
     first, *others = workers.ports
     names = [f"{number}.png" for number in range(40)]
     workers.start(first, *names)

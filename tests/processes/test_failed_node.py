@@ -31,6 +31,12 @@ def serve(body):
 async def raises():
     await asyncio.sleep(0.05)
     raise ConnectionError
+
+async def skip(seconds):  # moves the loop's clock, so that a deadline can be too long for any stall of the machine
+    loop = asyncio.get_running_loop()
+    clock = loop.time
+    loop.time = lambda: clock() + seconds
+    await asyncio.sleep(0.05)
 """
 
 ENDING = {
@@ -151,8 +157,8 @@ async def main():
         await node.wait_failed()
     await asyncio.sleep(0)
     await node.close()
-    await asyncio.sleep(0.5)
-exiting.CLOSE_SECONDS = 0.4
+    await skip(60)
+exiting.CLOSE_SECONDS = 60
 asyncio.run(main())
 """
     assert outcome(script, tmp_path) == (0, ["cleaned up"])
@@ -161,7 +167,7 @@ asyncio.run(main())
 def test_program_goes_on_if_the_close_of_its_failed_node_takes_long(tmp_path: Path) -> None:
     script = """
 from raftfast.typed.shared import Machine
-Machine.hand_back_jobs = lambda *_: asyncio.sleep(0.6)
+Machine.hand_back_jobs = lambda *_: skip(60)
 async def main():
     node = raftfast.Node(FOLDER)
     await node.start()
@@ -169,7 +175,7 @@ async def main():
     with contextlib.suppress(ZeroDivisionError):
         await node.wait_failed()
     await node.close()
-exiting.CLOSE_SECONDS = 0.4
+exiting.CLOSE_SECONDS = 60
 asyncio.run(main())
 """
     assert outcome(script, tmp_path) == (0, ["cleaned up"])
@@ -198,7 +204,8 @@ async def main():
                 await work()
         except Exception as error:
             print(type(error).__name__)
-    await asyncio.sleep(0.3)
+    await skip(60)
+exiting.CLOSE_SECONDS = 60
 asyncio.run(main())
 """
     assert outcome(script, tmp_path) == (0, ["ConnectionError", "ZeroDivisionError", "cleaned up"])

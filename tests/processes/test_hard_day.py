@@ -95,8 +95,14 @@ def test_no_write_fails_and_no_client_returns_a_wrong_value(
 
     leader = next(member for member in members if member.status()["leads"])
     full = disks[members.index(leader)]
-    (full / "other").write_bytes(bytes(shutil.disk_usage(full).free - RESERVE * 3 // 4))
-    poll(lambda: not leader.status()["leads"], within=PATIENCE, what="the leader hands over")
+
+    def hands_over() -> bool:
+        """Fills the disk again each time: if the log is long already, its compaction ends the first shortage."""
+        with (full / "other").open("ab") as other:
+            other.write(bytes(max(0, shutil.disk_usage(full).free - RESERVE * 3 // 4)))
+        return not leader.status()["leads"]
+
+    poll(hands_over, within=PATIENCE, what="the leader hands over")
     all_write(started, 20)
 
     away = next(member for member in members if member is not leader and not member.status()["leads"])

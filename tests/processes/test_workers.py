@@ -171,9 +171,10 @@ OUTAGE = """
 import multiprocessing, sys, raftfast
 from raftfast import blocking
 
-options = {"peers": [sys.argv[2]], "config": raftfast.Config(node_timeout=0.5)}
+options = {"peers": [sys.argv[2]], "config": raftfast.Config(node_timeout=10.0)}
 
-def attempt(how):
+def attempt(how, node_timeout=10.0):
+    node.config.change_node_timeout(node_timeout)  # short only while the child waits for a member
     try:
         with blocking.timeout(0.05 if how == "in a hurry" else 600):
             return {"read": lambda: tasks.value, "ready": lambda: node.ready}.get(how, tasks.add)()
@@ -187,9 +188,9 @@ with blocking.Node(sys.argv[1], **options):
     tasks.add()
     pool = multiprocessing.get_context("fork").Pool(1)
 with pool:
-    print(*pool.map(attempt, ["in a hurry", "read", "ready"]), sep="\\n")
+    print(*pool.starmap(attempt, [["in a hurry"], ["read", 0.5], ["ready", 0.5]]), sep="\\n")
     with blocking.Node(sys.argv[1], **options):
-        while pool.apply(attempt, ["ready"]) is not True:
+        while pool.apply(attempt, ["ready", 0.5]) is not True:
             pass
         print(*pool.map(attempt, ["read", "add"]))
 """
@@ -217,7 +218,9 @@ node, other = (
 )
 with ThreadPoolExecutor() as threads:
     list(threads.map(blocking.Node.start, (node, other)))
+node._inner.set_node_timeout(10.0)  # a call fails after three of them
 node.counter("n").add()
+node._inner.set_node_timeout(0.3)
 wait, go = os.pipe()
 if os.fork() == 0:
     os.read(wait, 1)
@@ -245,6 +248,7 @@ from raftfast import blocking
 class Visits(blocking.State):
     count: int = 0
 
+sys.setswitchinterval(600)  # before any thread waits for the GIL, so that none has asked for it at the fork
 if sys.argv[2] == "field":
     sys.modules["uwsgi"] = types.SimpleNamespace(worker_id=lambda: 0)
 node = blocking.Node(sys.argv[1], mode="auto", state=Visits())
@@ -252,7 +256,6 @@ node.start()
 names = node.dict("names", str)
 names.set("k", "old")
 uses = {"field": lambda: node.state.count, "read": lambda: names["k"], "call": lambda: names.get("k")}
-sys.setswitchinterval(600)  # so that no other thread has asked for the GIL at the fork
 if ctypes.PyDLL(None).fork() == 0:
     for use in (uses[sys.argv[2]], *uses.values()):
         try:
