@@ -11,6 +11,7 @@ import errno
 import itertools
 import os
 import random
+from collections import Counter
 from dataclasses import replace
 from pathlib import Path
 
@@ -32,13 +33,13 @@ def settings(**more: object) -> Config:
     return replace(CONFIG, rewrite_min_bytes=400, rewrite_factor=0.1, **more)
 
 
-async def life(path: Path, fault: str, call: str, fail_at: int) -> tuple[list[bytes], BaseException | None]:
+async def life(path: Path, fault: str, tried: Counter[str]) -> tuple[list[bytes], BaseException | None]:
     """Runs a node until its disk fails or its rounds are over. Returns what it acknowledged, and its failure."""
     node = Node(path, bus_port=0, state_machine=Journal(), config=settings())
     await node.start()
     answered = [b"before"]
     await node.propose(answered[0])
-    FailingDisk.arm(path, fault, fail_at, (call,))
+    FailingDisk.arm_untried(path, fault, tried)
     for number in range(ROUNDS):
         command = b"%d " % number + b"x" * 60
         error = await error_of(node.propose(command))
@@ -69,17 +70,18 @@ async def found(path: Path) -> list[bytes]:
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 def test_no_acknowledged_command_is_lost_whichever_disk_call_fails(run, tmp_path: Path, caplog, fault: str) -> None:
-    """Each kind of call is counted by itself, because the threads make their calls in another order in each life."""
+    tried: Counter[str] = Counter()
 
-    async def fail_each(call: str) -> None:
-        for fail_at in itertools.count():
-            path = tmp_path / f"{call}-{fail_at}"
+    async def main() -> None:
+        for number in itertools.count():
+            path = tmp_path / str(number)
             caplog.clear()
-            answered, failure = await life(path, fault, call, fail_at)
-            if not FailingDisk.failed:
+            answered, failure = await life(path, fault, tried)
+            call = FailingDisk.failed
+            if not call:
                 assert failure is None
-                assert fail_at or call in ("pread", "ftruncate"), f"the node has made no call of {call}"
-                return
+                break
+            tried[call] += 1
             lines = [record for record in caplog.records if "the node stops" in record.getMessage()]
             if failure is None:
                 assert FailingDisk.is_harmless(), f"{call} failed, and the node went on"
@@ -92,10 +94,8 @@ def test_no_acknowledged_command_is_lost_whichever_disk_call_fails(run, tmp_path
             commands = await found(path)
             assert commands[: len(answered)] == answered, f"{call} failed"
             assert len(commands) <= len(answered) + 1
-
-    async def main() -> None:
-        for call in ("pwrite",) if fault == "short write" else CALLS:
-            await fail_each(call)
+        wanted = {"pwrite"} if fault == "short write" else set(CALLS) - {"pread", "ftruncate"}
+        assert wanted <= set(tried)
 
     run(main())
 

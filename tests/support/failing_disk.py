@@ -26,7 +26,7 @@ FAULTS = {"full": errno.ENOSPC, "broken": errno.EIO, "quota": errno.EDQUOT, "sho
 
 
 class FailingDisk(Disk):
-    """Fails one call, counted from `arm`, for the files of one folder. Only the given `calls` are counted.
+    """Fails one call, counted from `arm`, for the files of one folder.
 
     The plan belongs to the class, because each node creates its own disk.
     """
@@ -35,16 +35,14 @@ class FailingDisk(Disk):
     number = 0
     fail_at = -1
     count = 0
-    calls: tuple[str, ...] = ()
     spared: Counter[str]
     failed = ""
     failed_file = ""
     was_filler = False
 
     @classmethod
-    def arm(cls, folder: Path, fault: str, fail_at: int, calls: tuple[str, ...] = CALLS) -> None:
+    def arm(cls, folder: Path, fault: str, fail_at: int) -> None:
         cls.spared = Counter()
-        cls.calls = calls if FAULTS[fault] else ("pwrite",)
         cls.folder, cls.number, cls.fail_at, cls.count, cls.failed = str(folder), FAULTS[fault], fail_at, 0, ""
 
     @classmethod
@@ -78,7 +76,9 @@ def _failing(call: str):
 
     def method(self, target, *args):
         plan = FailingDisk
-        if plan.fail_at < 0 or call not in plan.calls or not path_of(target).startswith(plan.folder):
+        if plan.fail_at < 0 or not path_of(target).startswith(plan.folder):
+            return working(self, target, *args)
+        if plan.number == 0 and call != "pwrite":
             return working(self, target, *args)
         if plan.spared[call] > 0:
             plan.spared[call] -= 1
