@@ -79,6 +79,8 @@ class Roles:
         self._stored_slots = self._seen_slots = context.open_slots
         self.paused_at: int | None = None
         """The offset at which the primary paused its writes, after `ask_for_pause`."""
+        self._asked_in = 0
+        """The `role_index` with which the last request for a pause was sent."""
 
     def notify_data_plane(self) -> None:
         """Tells the data plane if its role has changed. Called once per turn."""
@@ -151,13 +153,16 @@ class Roles:
     def ask_for_pause(self, now: float) -> bool:
         """Asks this replica's primary to pause its writes; `paused_at` is set when it answers.
 
-        Returns False if there is no link to the primary.
+        Returns False if there is no link to the primary, or if the link still owes an answer from before a failover.
+        The primary has ended that pause, and may accept writes again.
         """
-        info = self._links.outbound.get(self._context.state.primary_of(self._context.node_id) or "")
+        context = self._context
+        info = self._links.outbound.get(context.state.primary_of(context.node_id) or "")
         self.paused_at = None
         if info is not None and "pause" not in info.waits:  # a second answer could be taken for that of a later request
+            self._asked_in = context.role_index
             self._links.send(info, FailoverPrepare(), now)
-        return info is not None
+        return info is not None and self._asked_in == context.role_index
 
     def on_failover_prepare(self, info: LinkInfo) -> None:
         """Pauses writes for a replica that is about to take over, and tells it the final offset."""
