@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from node_cluster import Cluster, cluster_of, error_of, meet
+from node_cluster import PATIENCE, Cluster, cluster_of, error_of, meet
 from raftfast import ClusterMember, DataPlane, Dropped, Node, Rejected
+from raftfast.core.metadata.entries import Failover
+from raftfast.node.cluster_calls import _Call, _wait_for_writes
 from raftfast.records import OpenSlots
 
 
@@ -74,6 +76,26 @@ def test_failover_waits_until_the_replica_has_all_data_of_the_primary(run, tmp_p
             await other.replicate(None)
             assert other.cluster.is_primary(other.node_id)
             assert len(other.cluster.shards) == 2
+
+    run(main())
+
+
+def test_each_failover_call_gets_an_answer_of_its_own(run, tmp_path: Path) -> None:
+    """The pause that an earlier call has asked for may end before the entry of this one is due."""
+
+    async def main() -> None:
+        async with shard(tmp_path) as (_, (primary, replica, _), (ahead, _, _)):
+            await replica.replicate(primary.node_id)
+            pauses: list[float] = []
+            ahead.pause_writes = pauses.append
+            engine = replica._engine
+            call = _Call(engine)
+            mine = call.known(replica.node_id)
+            entry = Failover(mine.id, primary.node_id, mine.shard_id, call.epoch_of(mine.id))
+            assert engine.member.roles.ask_for_pause(engine.clock())
+            engine.schedule()
+            await _wait_for_writes(call, entry, engine.clock() + PATIENCE)
+            assert len(pauses) == 2
 
     run(main())
 

@@ -86,7 +86,7 @@ class Context:
         self.shard_change_index = origin.last_applied
         """The newest entry that may have moved a member to another shard. Only offsets from after it count."""
         self.role_index = 0
-        """The newest entry that may have given this node another primary."""
+        """The newest entry that may have moved this node to another shard, or was a failover in its shard."""
         self.installing = False
         """Whether a snapshot is being installed. Nothing is applied meanwhile."""
         self.pause = ApplyPause(config)

@@ -407,7 +407,16 @@ async def _wait_for_writes(call: _Call, entry: Failover, deadline: float) -> Non
     """
     member = call.member
     roles = member.roles
-    before = roles.data_plane.offset()
+
+    async def wait_until(condition: Callable[[], bool]) -> None:
+        while member.state.shard_epoch(entry.shard_id) == entry.shard_epoch:
+            if condition():
+                return
+            if call.loop.time() > deadline:
+                raise Dropped("manual failover timed out")
+            await asyncio.sleep(_POLL_INTERVAL)
+            call.check_node()
+        raise Conflict("the shard has changed during the failover")
 
     def has_all_writes() -> bool:
         # A primary may restart with less data. A higher offset of this replica then belongs to the old stream, and the
@@ -415,13 +424,9 @@ async def _wait_for_writes(call: _Call, entry: Failover, deadline: float) -> Non
         offset = roles.data_plane.offset()
         return roles.paused_at is not None and (offset == roles.paused_at or before <= roles.paused_at < offset)
 
+    await wait_until(lambda: not roles.awaits_pause)
+    before = roles.data_plane.offset()
     if not roles.ask_for_pause(call.loop.time()):
         raise Dropped("no link to primary")
     call.schedule()
-    while not has_all_writes():
-        if member.state.shard_epoch(entry.shard_id) != entry.shard_epoch:
-            raise Conflict("the shard has changed during the failover")
-        if call.loop.time() > deadline:
-            raise Dropped("manual failover timed out")
-        await asyncio.sleep(_POLL_INTERVAL)
-        call.check_node()
+    await wait_until(has_all_writes)

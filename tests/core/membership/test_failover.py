@@ -7,7 +7,7 @@ import pytest
 from raftfast import DataPlane
 from raftfast.core.metadata.entries import Failover, NodeInfo, SetReplicaOf, SlotChange
 from raftfast.core.metadata.members import ClusterMember
-from raftfast.messages import AppendEntries, FailoverPaused, Message, ReplOffsets
+from raftfast.messages import AppendEntries, Message
 from wiring import Host, Wiring
 
 
@@ -223,24 +223,3 @@ def test_primary_is_not_told_to_lead_again_after_a_snapshot_in_which_its_shard_h
     world.run(2.0)
     assert world["p"].member.state == world["a"].member.state
     assert led == []
-
-
-def test_replica_trusts_no_pause_from_before_its_primary_was_replaced_and_returned() -> None:
-    """The primary accepts writes again, which a failover on the strength of the late answer would lose."""
-    world = shard()
-    leader, old, asker, heir = (world[name] for name in "apqr")
-    roles = asker.member.roles
-    world.held = lambda sender, to, message: sender is old and isinstance(message, FailoverPaused | ReplOffsets)
-    assert roles.ask_for_pause(world.now)
-    world.until(lambda: world.is_kept(FailoverPaused, "q"))
-    assert roles.ask_for_pause(world.now), "a second call shares the answer"
-    for new, replaced in (heir, old), (old, heir):
-        world.done(leader.entry(Failover(new.id, replaced.id, old.shard, leader.member.state.shard_epoch(old.shard))))
-    world.until(lambda: asker.member.state == leader.member.state)
-    assert world.is_kept(FailoverPaused, "q")
-    assert not roles.ask_for_pause(world.now)
-    world.release()
-    world.flow()
-    assert roles.ask_for_pause(world.now)
-    assert roles.paused_at is None
-    world.until(lambda: roles.paused_at is not None)

@@ -79,8 +79,6 @@ class Roles:
         self._stored_slots = self._seen_slots = context.open_slots
         self.paused_at: int | None = None
         """The offset at which the primary paused its writes, after `ask_for_pause`."""
-        self._asked_in = 0
-        """The `role_index` with which the last request for a pause was sent."""
 
     def notify_data_plane(self) -> None:
         """Tells the data plane if its role has changed. Called once per turn."""
@@ -97,9 +95,10 @@ class Roles:
             if primary is None:
                 context.open_slots = context.open_slots.of_owner(mine.slot_bits)
                 self.data_plane.lead(mine)
+                if self._pause is not None:  # while it lagged, it may have promised the pause for this time as primary
+                    self.data_plane.pause_writes(max(self._pause.until - context.now, context.config.node_timeout / 2))
             else:
                 context.open_slots = OpenSlots()
-                self._pause = None
                 self.data_plane.follow(primary)
         context.raft.repl_offset = self.data_plane.offset()
 
@@ -150,19 +149,21 @@ class Roles:
 
     # ------------------------------------------------------------------ failover without data loss
 
+    @property
+    def awaits_pause(self) -> bool:
+        """Whether the primary still owes the answer to a request. No later caller may use it: that pause may end."""
+        info = self._links.outbound.get(self._context.state.primary_of(self._context.node_id) or "")
+        return info is not None and "pause" in info.waits
+
     def ask_for_pause(self, now: float) -> bool:
         """Asks this replica's primary to pause its writes; `paused_at` is set when it answers.
 
-        Returns False if there is no link to the primary, or if the link still owes an answer from before a failover.
-        The primary has ended that pause, and may accept writes again.
+        Returns False if there is no link to the primary, or while `awaits_pause`.
         """
-        context = self._context
-        info = self._links.outbound.get(context.state.primary_of(context.node_id) or "")
+        primary_id = self._context.state.primary_of(self._context.node_id) or ""
         self.paused_at = None
-        if info is not None and "pause" not in info.waits:  # a second answer could be taken for that of a later request
-            self._asked_in = context.role_index
-            self._links.send(info, FailoverPrepare(), now)
-        return info is not None and self._asked_in == context.role_index
+        self._pause = None  # this node has caught up as a replica, so no failover relies on its own pause
+        return not self.awaits_pause and self._links.send_to(primary_id, FailoverPrepare(), now)
 
     def on_failover_prepare(self, info: LinkInfo) -> None:
         """Pauses writes for a replica that is about to take over, and tells it the final offset."""
@@ -192,7 +193,8 @@ class Roles:
                 self._changes.add_marker(partial(self._on_marker, pause), now)
             if now >= pause.until - timeout / 4:
                 pause.until = now + timeout / 2
-                self.data_plane.pause_writes(timeout / 2)
+                if self._context.state.primary_of(self._context.node_id) is None:
+                    self.data_plane.pause_writes(timeout / 2)
 
     def _on_marker(self, pause: _WritePause, error: Exception | None) -> None:
         pause.is_marking = False

@@ -62,7 +62,7 @@ TRAFFIC: Mapping[type[m.Message], TrafficRule] = {
     m.TransferLeader: TrafficRule("_on_transfer_leader", "in"),
     m.FailoverPrepare: TrafficRule("_on_failover_prepare", "in", asks="pause"),
     m.FailoverPaused: TrafficRule("_on_failover_paused", "out", answers=("pause",)),
-    m.ReplOffsets: TrafficRule("_on_repl_offsets", "any", answers=("pause",)),
+    m.ReplOffsets: TrafficRule("_on_repl_offsets", "any"),
     m.Publish: TrafficRule("_on_publish", "in"),
     m.Module: TrafficRule("_on_module", "any"),
 }
