@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from random import Random
 from threading import get_ident
 from types import SimpleNamespace
@@ -136,6 +137,18 @@ def test_long_lines_have_the_bytes_of_the_codec_for_all_characters(impl: str) ->
     codec = Form(tuple[str, str, int, str, float]).codec
     lines = dispatch.item_lines("\0" * 9, items, Form(float).codec, 1 << 30)
     assert lines == b"".join(codec.encode(row, 1) + b"\n" for row in rows)
+
+
+def test_copy_of_a_table_stays_as_it_was_and_the_collector_skips_a_compiled_one(impl: str) -> None:
+    dispatch = load_twin(impl, "dispatch")
+    items = [dispatch.Item(rev, "text") for rev in range(3)]
+    for table in {}, Fifo():
+        table.update(zip("abc", items, strict=True))
+        del table["b"]
+        keys, values = dispatch.keys_and_values(table)
+        table.clear()
+        assert (keys, values) == (["a", "c"], items[::2])
+        assert gc.is_tracked(keys) == gc.is_tracked(values) == gc.is_tracked(items[0])
 
 
 def test_keys_move_in_order_and_lose_their_time_to_live(impl: str) -> None:

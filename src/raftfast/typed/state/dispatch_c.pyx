@@ -8,6 +8,7 @@ handle what is rare, and make all errors.
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.dict cimport PyDict_Keys, PyDict_Values
 from cpython.pythread cimport PyThread_get_thread_ident
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memchr, memcmp, strlen
@@ -27,6 +28,7 @@ __all__ = [
     "Spec",
     "TableSet",
     "item_lines",
+    "keys_and_values",
     "rev_sum",
     "set_command",
 ]
@@ -435,3 +437,17 @@ def set_command(str name not None, str key not None, str text not None):
     finally:
         if begin != short_text:
             PyMem_Free(begin)
+
+
+cdef extern from "Python.h":
+    void PyObject_GC_UnTrack(void *value) noexcept
+
+
+def keys_and_values(table not None):
+    """Returns a copy of the keys of a table, and one of its values, which must not refer to the copies."""
+    # The garbage collector would visit each element of a new list in each generation, and block as long as the copy.
+    keys = PyDict_Keys(table)
+    PyObject_GC_UnTrack(<void *>keys)
+    values = PyDict_Values(table)
+    PyObject_GC_UnTrack(<void *>values)
+    return keys, values

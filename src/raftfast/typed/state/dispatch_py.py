@@ -25,6 +25,7 @@ __all__ = [
     "Spec",
     "TableSet",
     "item_lines",
+    "keys_and_values",
     "rev_sum",
     "set_command",
 ]
@@ -328,6 +329,11 @@ class TableSet:
     def _notify(self, name: str, key: str) -> None:
         if name in self._watchers:
             self._watchers[name].changed(key)
+
+
+def keys_and_values(table: dict[str, Any]) -> tuple[list[str], list[Any]]:
+    """Returns a copy of the keys of a table, and one of its values, which must not refer to the copies."""
+    return list(table), list(table.values())
 
 
 def item_lines(name: str, items: Iterable[tuple[str, Item]], seconds: Any, size: int) -> bytes:

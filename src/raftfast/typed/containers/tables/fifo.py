@@ -10,6 +10,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Generic, TypeVar
 
+from raftfast.typed.state import dispatch
+
 __all__ = ["Fifo", "in_order"]
 
 _V = TypeVar("_V")
@@ -66,8 +68,7 @@ class _Copy(Generic[_V]):
     __slots__ = ("_front", "_keys", "_values")
 
     def __init__(self, table: dict[str, _V]) -> None:
-        self._keys = list(table)
-        self._values = list(table.values())
+        self._keys, self._values = dispatch.keys_and_values(table)
         front = list(table.front) if isinstance(table, Fifo) else ()
         self._front = {key: value for key in front if (value := table.get(key)) is not None}
 
