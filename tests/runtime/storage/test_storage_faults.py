@@ -294,6 +294,7 @@ def test_storage_goes_on_if_its_folder_is_removed_during_a_rewrite(tmp_path, cal
     assert not storage.is_in_place
     storage.disk = QuickDisk()
     storage.append(None, None, 4, [line(2, "d")])
+    storage.reclaim()
     storage.rewrite(state_of(3, 2), 3)
     storage.close()
     assert facts_of(folder) == (OLD_VOTE, 3, 2, None, (line(2, "d"),))
@@ -328,8 +329,10 @@ def test_rewrite_changes_no_file_of_a_node_that_has_taken_the_removed_folder(tmp
     shutil.rmtree(folder)
     other = base(folder, QuickDisk(), vote_behind=False)
     before = {path: path.read_bytes() for path in folder.iterdir()}
-    with pytest.raises(StorageError, match="is in use by another process"):
+    with pytest.raises(StorageError, match="the folder was removed"):
         storage.rewrite(state_of(2, 2), 2)
+    with pytest.raises(StorageError, match="is in use by another process"):
+        storage.append(NEW_VOTE, 3, 3, [line(3, "d")])
     assert {path: path.read_bytes() for path in folder.iterdir()} == before
     storage.close()
     other.close()

@@ -20,7 +20,7 @@ from raftfast.records import AppFile, HardState, NodesConf, StoredState
 
 from .conffile import head_of, log_texts, next_hard_state, parse, refusal_of, rewritten_hard_state, salt_of, stored_in
 from .disk import Disk, check_written, error_at, open_new, read_exactly, write_all
-from .folder import CONF_NAME, Folder, check_app, refuse_if_copied, refuse_if_lost
+from .folder import CONF_NAME, LOCK_NAME, Folder, check_app, refuse_if_copied, refuse_if_lost
 from .log_file import ConfFile
 from .snapshot_files import IncomingSnapshot, SnapshotFile
 
@@ -406,6 +406,7 @@ class Storage(Folder):
         if conf.start_of(index) >= conf.vote_end:
             conf.cut(index)
             return False
+        self.reclaim()  # a compaction can wait until the removal of the folder is noticed, but a cut can't
         self._replace(self._stored, hard, range(conf.first_index, index), (text,))
         return True
 
@@ -464,7 +465,8 @@ class Storage(Folder):
         disk = self.disk
         old = self._conf
         self._is_unchanged = True
-        self.reclaim()  # after a removal the folder may be missing, or belong to another node
+        if not (disk.is_at(self.path, self._fd) or disk.is_at(self.file(LOCK_NAME), self._lock_fd)):
+            raise FileNotFoundError("the folder was removed")  # until `reclaim`, it may belong to another node
         if stored.app is not None and stored.app != self.current and not disk.is_at(self.file(stored.app.name)):
             raise FileNotFoundError(f"{stored.app.name} was removed")
         path, fd = open_new(disk, f"{self.path}.tmp-{os.getpid()}-")
