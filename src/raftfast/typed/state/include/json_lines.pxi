@@ -20,6 +20,11 @@ cdef struct Chars:
     int kind
 
 
+cdef struct Spelling:  # eight bytes, which are copied as one word
+    char text[7]
+    unsigned char size
+
+
 cdef struct Row:
     Chars key
     Chars text
@@ -52,31 +57,54 @@ cdef char* put_number(char* out, int64_t number) noexcept nogil:
     return put(out, digits + at, 20 - at)
 
 
-cdef char* put_chars(char* out, Chars chars) noexcept nogil:
-    """Writes the inside of a JSON string in UTF-8, with surrogates as they are."""
-    cdef Py_ssize_t at
-    cdef uint32_t code
+cdef char* put_char(char* out, uint32_t code) noexcept nogil:
+    """Writes a character of a JSON string in UTF-8, and a surrogate as it is."""
     cdef int more
-    for at in range(chars.length):
-        code = PyUnicode_READ(chars.kind, chars.data, at)
-        if code >= 0x80:
-            more = 1 if code < 0x800 else 2 if code < 0x10000 else 3
-            out[0] = <char>((0xFF80 >> more) | (code >> 6 * more))
-            while more:
-                more -= 1
-                out += 1
-                out[0] = <char>(0x80 | ((code >> 6 * more) & 0x3F))
-        elif code >= 0x20:
-            if code == 34 or code == 92:
-                out = put(out, "\\", 1)
-            out[0] = <char>code
-        elif 8 <= code <= 13 and code != 11:
+    if code >= 0x80:
+        more = 1 if code < 0x800 else 2 if code < 0x10000 else 3
+        out[0] = <char>((0xFF80 >> more) | (code >> 6 * more))
+        while more:
+            more -= 1
+            out += 1
+            out[0] = <char>(0x80 | ((code >> 6 * more) & 0x3F))
+    elif code >= 0x20:
+        if code == 34 or code == 92:
             out = put(out, "\\", 1)
-            out[0] = (<const char*>"btn fr")[code - 8]
-        else:
-            out = put(out, <const char*>"\\u000" if code < 16 else <const char*>"\\u001", 5)
-            out[0] = (<const char*>"0123456789abcdef")[code & 15]
-        out += 1
+        out[0] = <char>code
+    elif 8 <= code <= 13 and code != 11:
+        out = put(out, "\\", 1)
+        out[0] = (<const char*>"btn fr")[code - 8]
+    else:
+        out = put(out, <const char*>"\\u000" if code < 16 else <const char*>"\\u001", 5)
+        out[0] = (<const char*>"0123456789abcdef")[code & 15]
+    return out + 1
+
+
+cdef Spelling SPELLINGS[256]
+
+
+cdef void fill_spellings() noexcept:
+    cdef uint32_t code
+    for code in range(256):
+        SPELLINGS[code].size = put_char(SPELLINGS[code].text, code) - SPELLINGS[code].text
+
+
+fill_spellings()
+
+
+cdef char* put_chars(char* out, Chars chars) noexcept nogil:
+    """Writes the inside of a JSON string. Needs `MAX_CHAR_BYTES` for each character, and two bytes more."""
+    cdef Py_ssize_t at
+    cdef const Spelling* spelling
+    if chars.kind != 1:
+        for at in range(chars.length):
+            out = put_char(out, PyUnicode_READ(chars.kind, chars.data, at))
+        return out
+    # A stored value has a quote every few characters, and a branch for each would often be mispredicted.
+    for at in range(chars.length):
+        spelling = &SPELLINGS[(<const unsigned char*>chars.data)[at]]
+        memcpy(out, spelling, sizeof(Spelling))
+        out += spelling.size
     return out
 
 
