@@ -46,6 +46,9 @@ _MIN_RETAINED_BYTES = 4 << 20
 _MIN_SENT_STATE = 4 << 20
 """Bytes of a stored state from which the log after it is kept in memory. A smaller snapshot is quickly made again."""
 
+_MIN_STATE_FOR_TURNS = 16 << 20
+"""Bytes of a state from which members compact one after the other, so that a majority is not slow at the same time."""
+
 _MAX_GUESSED_GROWTH = 4 << 20
 """Bytes by which a state of unknown size is assumed to have grown at most since it was stored."""
 
@@ -109,7 +112,7 @@ class Compaction:
         self._was_in_vain = False
         """Whether the present shortage has outlasted a compaction."""
         self._waiting_since: float | None = None
-        """Since when a compaction has waited for its turn to pause."""
+        """Since when a compaction has waited for its turn."""
         self._stored_app_bytes = self._app_bytes()
         """Size of the state machine's state when it was last stored or restored."""
 
@@ -124,7 +127,7 @@ class Compaction:
             self._fill_ahead()
 
     def tick(self) -> None:
-        """Starts a compaction that has waited for its turn to pause, or that is due by the time of applying."""
+        """Starts a compaction that has waited for its turn, or that is due by the time of applying."""
         if self._waiting_since is not None or self._replay_is_long():
             self.start_if_due()
 
@@ -139,14 +142,13 @@ class Compaction:
             self._waiting_since = None
 
     def _start_in_turn(self, *, moves: bool = True) -> None:
-        """Compacts, unless that needs a pause and it is not this member's turn. The next tick tries again."""
+        """Compacts, unless callers would notice it and it is not this member's turn. The next tick tries again."""
         member = self._member
-        machine = member.state_machine
         now = self._world.clock()
-        if self._waiting_since is None and isinstance(machine, LeveledMachine):
+        if self._waiting_since is None:
             if member.installing:
                 return
-            self._waiting_since = now if machine.needs_pause() else None
+            self._waiting_since = now if self._needs_turn() else None
         if self._waiting_since is not None:
             is_turn = member.pause.may_begin(member.node_id, member.state.nodes, self._waiting_since, now)
             # During another state job, the pause would also last until the worker has ended that job.
@@ -154,6 +156,13 @@ class Compaction:
                 return
         self._waiting_since = None
         self.start(moves=moves)
+
+    def _needs_turn(self) -> bool:
+        """Returns whether a compaction needs a pause, or has a large state and can wait."""
+        machine = self._member.state_machine
+        if isinstance(machine, LeveledMachine) and machine.needs_pause():
+            return True
+        return self._estimate_snapshot_bytes() >= _MIN_STATE_FOR_TURNS and not self._disk_needs_it()
 
     def _file_has_grown(self) -> bool:
         """Returns whether a rewrite frees enough space for what it writes: the state and the unapplied log lines.
