@@ -11,6 +11,7 @@ import errno
 import itertools
 import os
 import random
+import shutil
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
@@ -19,7 +20,7 @@ import pytest
 
 from failing_disk import CALLS, FAULTS, FailingDisk, failing_disks  # noqa: F401 (a fixture)
 from node_cluster import CONFIG, ELECTIONS, PATIENCE, Journal, cluster_of, error_of, running
-from raftfast import Config, Node, NodeClosed, StorageError
+from raftfast import Config, DataPlane, Node, NodeClosed, StorageError
 from raftfast.core.apply_pause import ApplyPause
 from raftfast.runtime.storage import Storage, check_stored, inspect
 from raftfast.runtime.storage.snapshot_files import SnapshotFile
@@ -263,6 +264,23 @@ def test_member_writes_a_removed_folder_again_at_once(run, tmp_path: Path, monke
             await settled(node._engine)
             check_stored(str(path), inspect(path / "nodes.conf"))
         assert await found(path) == [b"before"]
+
+    run(main())
+
+
+def test_lone_node_stores_a_change_before_it_has_noticed_that_its_folder_is_gone(run, tmp_path: Path) -> None:
+    """It has no log yet, so each change rewrites its file."""
+
+    async def main() -> None:
+        path = tmp_path / "node"
+        config = replace(CONFIG, disk_reserve_bytes=0)  # the disk is never checked
+        async with Node(path, bus_port=0, config=config, state_machine=None, data_plane=DataPlane()) as node:
+            await node.add_slots([0])
+            await settled(node._engine)
+            shutil.rmtree(path)
+            await node.add_slots([1])
+        async with Node(path, bus_port=0, config=config, state_machine=None, data_plane=DataPlane()) as node:
+            assert node.cluster.slots_of(node.node_id) == ((0, 1),)
 
     run(main())
 

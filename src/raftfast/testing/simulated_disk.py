@@ -155,6 +155,9 @@ class SimulatedDisk:
     def is_in_place(self) -> bool:
         return True
 
+    def reclaim(self) -> None:
+        """Does nothing: nobody removes the folder of a running node."""
+
     def free_bytes(self) -> int:
         return _UNLIMITED_BYTES if self.space_left is None else max(self.space_left, 0)
 
