@@ -11,6 +11,7 @@ import pytest
 
 from node_cluster import PATIENCE, Cluster, cluster_of, error_of, meet
 from raftfast import ClusterMember, DataPlane, Dropped, Node, Rejected
+from raftfast.core.membership.roles import WritePause
 from raftfast.core.metadata.entries import Failover
 from raftfast.node.cluster_calls import _Call, _wait_for_writes
 from raftfast.records import OpenSlots
@@ -131,6 +132,62 @@ def test_failover_waits_for_a_new_copy_if_the_primary_has_restarted_with_less_da
             stale.at = 5
             await waiting
             assert replica.cluster.slots_of(replica.node_id) == ((0, 9),)
+
+    run(main())
+
+
+def test_failover_does_not_take_the_answer_to_another_call_for_the_old_stream(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with shard(tmp_path) as (cluster, (primary, replica, _), (restarted, stale, _)):
+            await replica.replicate(primary.node_id)
+            replica.set_node_timeout(30)
+            roles = replica._engine.member.roles
+            restarted.at = 110
+            stale.at = 90
+            first = asyncio.create_task(replica.failover())
+            await cluster.until(lambda: roles.paused_at == 110, "the first call is answered")
+            stale.at = 100
+            restarted.at = 95
+            second = asyncio.create_task(replica.failover())
+            await cluster.until(lambda: roles.paused_at == 95, "the second call is answered")
+            done, _ = await asyncio.wait([first, second], timeout=0.3)
+            assert not done
+            stale.at = 95
+            await asyncio.gather(first, second)
+
+    run(main())
+
+
+def test_former_primary_that_fails_back_accepts_writes_at_once(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with shard(tmp_path) as (cluster, (former, heir, _), (data, _, _)):
+            await heir.replicate(former.node_id)
+            former.set_node_timeout(30)
+            await heir.failover()
+            await cluster.until(lambda: not former.cluster.is_primary(former.node_id), "it follows")
+            data.paused.clear()
+            await former.failover()
+            await cluster.until(lambda: data.told[-1] == ((0, 9),), "it leads")
+            assert not data.paused.is_set()
+
+    run(main())
+
+
+def test_failback_keeps_a_pause_that_was_promised_during_its_read(run, tmp_path: Path, monkeypatch) -> None:
+    """A node that lags may have been promoted and asked, and still see itself as a replica after that read."""
+    wait_for_commits = _Call._wait_for_commits
+
+    async def promise_meanwhile(call: _Call) -> None:
+        call.member.roles.pause = WritePause(call.loop.time() + 60)
+        await wait_for_commits(call)
+
+    async def main() -> None:
+        async with shard(tmp_path) as (cluster, (primary, replica, _), (_, data, _)):
+            await replica.replicate(primary.node_id)
+            monkeypatch.setattr(_Call, "_wait_for_commits", promise_meanwhile)
+            await replica.failover()
+            await cluster.until(lambda: data.told[-1] == ((0, 9),), "it leads")
+            assert data.paused.is_set()
 
     run(main())
 

@@ -144,6 +144,7 @@ class ValkeyCluster:
         call = _Call(self._running())
         member = call.member
         first_primary = member.state.primary_of(member.node_id)
+        earlier_pause = member.roles.pause
 
         async def attempt() -> None:
             nonlocal first_primary
@@ -153,6 +154,7 @@ class ValkeyCluster:
                 raise Rejected("no primary to fail over")
             if mine.primary_id is None:
                 return  # the leader has chosen this node meanwhile
+            member.roles.end_pause(earlier_pause)  # a read after that promise has shown this node as a replica
             entry = Failover(mine.id, mine.primary_id, mine.shard_id, call.epoch_of(mine.id))
             if force and mine.primary_id == first_primary:
                 await call.propose(entry)
@@ -418,15 +420,8 @@ async def _wait_for_writes(call: _Call, entry: Failover, deadline: float) -> Non
             call.check_node()
         raise Conflict("the shard has changed during the failover")
 
-    def has_all_writes() -> bool:
-        # A primary may restart with less data. A higher offset of this replica then belongs to the old stream, and the
-        # replica must copy the data again.
-        offset = roles.data_plane.offset()
-        return roles.paused_at is not None and (offset == roles.paused_at or before <= roles.paused_at < offset)
-
     await wait_until(lambda: not roles.awaits_pause)
-    before = roles.data_plane.offset()
     if not roles.ask_for_pause(call.loop.time()):
         raise Dropped("no link to primary")
     call.schedule()
-    await wait_until(has_all_writes)
+    await wait_until(lambda: roles.has_all_writes)

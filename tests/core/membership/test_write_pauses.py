@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from test_failover import Data, owner, shard
 
-from raftfast.core.metadata.entries import Failover
+from raftfast.core.metadata.entries import Failover, NodeInfo
 from raftfast.core.metadata.members import ClusterMember
-from raftfast.messages import AppendEntries, FailoverPaused, FailoverPrepare, ReplOffsets
+from raftfast.messages import AppendEntries, FailoverPaused, FailoverPrepare, Module, Propose, ReplOffsets
 from wiring import Host, Wiring
 
 
@@ -44,6 +44,13 @@ def fail_over(world: Wiring, new: Host, old: Host) -> None:
     state = world.leader.member.state
     shard_id = state.nodes[old.id].shard_id
     world.done(world.leader.entry(Failover(new.id, old.id, shard_id, state.shard_epoch(shard_id))))
+
+
+def deliver_one(world: Wiring, to: Host) -> None:
+    """Passes on the leader's first message that is held back, on its present link and in a turn of its own."""
+    inbound = (end for end in world.ends.values() if end.host is to and end.key is None)
+    to.came(next(end for end in inbound if world.peer_of(end).name == "a"), world.kept.popleft()[1])
+    world.flow()
 
 
 def ask_for_pause(world: Wiring, name: str) -> None:
@@ -92,10 +99,8 @@ def test_lagging_primary_keeps_its_pause_while_it_hears_that_it_was_replaced_and
     world.until(lambda: asker.member.state == leader.member.state)
     ask_for_pause(world, "q")
     roles_seen = set()
-    while world.kept:  # one message in each turn
-        link, message = world.kept.popleft()
-        primary.came(world.ends[world.ends[link].other], message)
-        world.flow()
+    while world.kept:
+        deliver_one(world, primary)
         roles_seen.add(server.leads)
     assert roles_seen == {False, True}
     assert primary.member.state == leader.member.state
@@ -105,12 +110,27 @@ def test_lagging_primary_keeps_its_pause_while_it_hears_that_it_was_replaced_and
     assert not server.accepts_writes
 
 
-def test_former_primary_that_fails_back_accepts_writes_at_once() -> None:
+def test_marker_of_an_earlier_pause_does_not_end_a_new_one() -> None:
     world, server = served_shard()
+    leader, primary, asker = (world[name] for name in "apq")
+    for host in asker, world["r"]:  # otherwise the leader would replace the primary while that lags
+        world.done(host.entry(NodeInfo(host.id, host.member.identity.info_text, True)))
+    ask_for_pause(world, "q")  # no FAILOVER follows
+    world.held = lambda sender, to, message: sender is primary and isinstance(message, Module | Propose)
+    world.until(lambda: world.is_kept(Propose, "a"))
+    world.release()
+    world.held = lambda sender, to, message: to is primary and isinstance(message, AppendEntries)
+    world.run(0.3)
+    marker = leader.member.raft.commit_index
+    assert marker == primary.member.raft.log.last_index + 1
+    world.run(3.5)  # the primary gives that marker up
     ask_for_pause(world, "q")
-    fail_over(world, world["q"], world["p"])
-    world.until(lambda: not server.leads and world["q"].member.state == world["p"].member.state)
-    ask_for_pause(world, "p")
-    fail_over(world, world["p"], world["q"])
-    world.until(lambda: server.leads)
-    assert server.accepts_writes
+    entry = Failover(asker.id, primary.id, primary.shard, asker.member.state.shard_epoch(primary.shard))
+    world.done(asker.entry(entry))
+    world.run(2.8)
+    while primary.member.raft.last_applied < marker:
+        deliver_one(world, primary)
+    world.run(0.6)
+    assert owner(world) is asker
+    assert server.leads, "it has not heard of the failover"
+    assert not server.accepts_writes

@@ -15,6 +15,7 @@ from raftfast.core.context import Context
 from raftfast.core.metadata.members import ClusterMember
 from raftfast.core.replication.cluster_changes import PendingChanges
 from raftfast.core.replication.links import LinkInfo, Links
+from raftfast.core.replication.read_barriers import Barriers
 from raftfast.messages import FailoverPaused, FailoverPrepare, ReplOffsets
 from raftfast.records import OpenSlots
 
@@ -56,20 +57,34 @@ class DataPlane:
 
 
 @dataclass(slots=True, eq=False)
-class _WritePause:
-    """A pause of this primary's writes: when it ends, and whether the marker that may end it is under way."""
+class WritePause:
+    """A pause of this primary's writes. It ends after a read and then a marker, and is the future of that read."""
 
     until: float
-    is_marking: bool = False
+    has_read: bool = False
+    is_waiting: bool = False
+    """Whether the read or the marker is under way."""
+
+    def done(self) -> bool:
+        return False
+
+    def set_result(self, _: int) -> None:
+        self.has_read = True
+        self.is_waiting = False
+
+    def set_exception(self, _: Exception) -> None:
+        self.is_waiting = False  # no leader has answered in time, so the next tick asks again
 
 
 class Roles:
     """The connection between a member and its data plane."""
 
-    def __init__(self, context: Context, links: Links, changes: PendingChanges) -> None:
+    def __init__(self, context: Context, links: Links, changes: PendingChanges, barriers: Barriers) -> None:
         self._context = context
         self._changes = changes
-        self._pause: _WritePause | None = None
+        self._barriers = barriers
+        self.pause: WritePause | None = None
+        """The newest pause that this node has promised, while a failover may rely on it."""
         self._links = links
         self.data_plane = DataPlane()
         self._notified_role: object = None
@@ -79,6 +94,8 @@ class Roles:
         self._stored_slots = self._seen_slots = context.open_slots
         self.paused_at: int | None = None
         """The offset at which the primary paused its writes, after `ask_for_pause`."""
+        self._asked_at = 0
+        """This replica's own offset at the last `ask_for_pause`."""
 
     def notify_data_plane(self) -> None:
         """Tells the data plane if its role has changed. Called once per turn."""
@@ -95,8 +112,8 @@ class Roles:
             if primary is None:
                 context.open_slots = context.open_slots.of_owner(mine.slot_bits)
                 self.data_plane.lead(mine)
-                if self._pause is not None:  # while it lagged, it may have promised the pause for this time as primary
-                    self.data_plane.pause_writes(max(self._pause.until - context.now, context.config.node_timeout / 2))
+                if self.pause is not None:  # while it lagged, it may have promised the pause for this time as primary
+                    self.data_plane.pause_writes(max(self.pause.until - context.now, context.config.node_timeout / 2))
             else:
                 context.open_slots = OpenSlots()
                 self.data_plane.follow(primary)
@@ -110,8 +127,8 @@ class Roles:
         Thousands of slots may be migrated one by one, so not each change is stored.
         """
         context = self._context
-        if self._pause is not None:
-            self._extend_pause(self._pause, now)
+        if self.pause is not None:
+            self._extend_pause(self.pause, now)
         stays = context.open_slots == self._seen_slots
         self._seen_slots = context.open_slots
         if stays and context.open_slots != self._stored_slots:
@@ -162,44 +179,62 @@ class Roles:
         """
         primary_id = self._context.state.primary_of(self._context.node_id) or ""
         self.paused_at = None
-        self._pause = None  # this node has caught up as a replica, so no failover relies on its own pause
+        self._asked_at = self.data_plane.offset()
         return not self.awaits_pause and self._links.send_to(primary_id, FailoverPrepare(), now)
+
+    @property
+    def has_all_writes(self) -> bool:
+        """Whether the primary has answered `ask_for_pause`, and this replica has reached its offset."""
+        # A primary may restart with less data. A higher offset of this replica then belongs to the old stream, and the
+        # replica must copy the data again.
+        offset = self.data_plane.offset()
+        return self.paused_at is not None and (offset == self.paused_at or self._asked_at <= self.paused_at < offset)
+
+    def end_pause(self, pause: WritePause | None) -> None:
+        """Ends a pause on which no failover relies any more. A newer one stays."""
+        if self.pause is pause:
+            self.pause = None
 
     def on_failover_prepare(self, info: LinkInfo) -> None:
         """Pauses writes for a replica that is about to take over, and tells it the final offset."""
         context = self._context
         if context.state.primary_of(info.node_id or "") == context.node_id:
-            self._pause = _WritePause(context.now + 2 * context.config.node_timeout)
+            self.pause = WritePause(context.now + 2 * context.config.node_timeout)
             self.data_plane.pause_writes(2 * context.config.node_timeout)
             offset = self.data_plane.offset()
             self._links.send(info, FailoverPaused(offset), context.now)
             self._links.send(info, ReplOffsets(((context.node_id, offset),)), context.now)  # for raftfast 0.1
 
-    def _extend_pause(self, pause: _WritePause, now: float) -> None:
+    def _extend_pause(self, pause: WritePause, now: float) -> None:
         """Keeps writes paused until the replica's FAILOVER can't take effect any more (PROTOCOL 10). **(stricter)**
 
         The replica sends it within T, but a slow link or an election may delay it for any time. So this node puts a
-        marker into the log. The FAILOVER is applied before the marker, or the leader refuses it.
+        marker into the log. The FAILOVER is applied before the marker, or the leader refuses it. A read comes first,
+        because an old marker has the same bytes, and a node that lags would take it for the new one.
 
         A forgotten node never learns the outcome, so its pause lasts until it is reset.
         """
         timeout = self._context.config.node_timeout
         phase = self._context.phase
         if phase.is_outside:
-            self._pause = None
+            self.pause = None
         elif now >= pause.until - timeout / 2:
-            if phase.is_inside and not pause.is_marking and self._changes.may_mark:
-                pause.is_marking = True
-                self._changes.add_marker(partial(self._on_marker, pause), now)
+            if phase.is_inside and not pause.is_waiting and self._changes.may_mark:
+                pause.is_waiting = True
+                if pause.has_read:
+                    self._changes.add_marker(partial(self._on_marker, pause), now)
+                else:
+                    self._barriers.add_forwarded(pause, now)
+                    self._context.orders.busy = True
             if now >= pause.until - timeout / 4:
                 pause.until = now + timeout / 2
                 if self._context.state.primary_of(self._context.node_id) is None:
                     self.data_plane.pause_writes(timeout / 2)
 
-    def _on_marker(self, pause: _WritePause, error: Exception | None) -> None:
-        pause.is_marking = False
-        if error is None and self._pause is pause:
-            self._pause = None
+    def _on_marker(self, pause: WritePause, error: Exception | None) -> None:
+        pause.is_waiting = False
+        if error is None:
+            self.end_pause(pause)
 
     def on_paused(self, info: LinkInfo, offset: int | None) -> None:
         """Takes the primary's answer to `ask_for_pause`."""

@@ -59,7 +59,7 @@ class Barriers:
             self.waiting.append(_Waiting(reads, now + self._config.proposal_timeout, False))
 
     def add_forwarded(self, token: Any, now: float) -> None:
-        """Adds the read of a client. `token` gets its index once that is committed here: the client applies it."""
+        """Adds a read that needs no applying here, as a client's. `token` gets its index once that is committed."""
         self.waiting.append(_Waiting(token, now + self._config.proposal_timeout, True))
 
     def may_ask(self, now: float) -> bool:
