@@ -70,7 +70,7 @@ class StateMachine(ABC):
         """Returns about how many bytes `snapshot` would give now, or None if that is not known without much work.
 
         If it is implemented, the node also stores the state again after it has shrunk, which frees disk space. Called
-        on the event loop about once a second.
+        often, on the event loop.
         """
         return None
 

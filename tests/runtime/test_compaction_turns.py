@@ -5,17 +5,25 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import pairwise
 
+import pytest
+
+from raftfast.core.metadata.entries import DelVoter, NodeForget
+from raftfast.runtime import procedures
+from raftfast.statemachine import LeveledMachine
 from wiring import Commands, Wiring
 
 HEARTBEAT = 0.1
 LARGE = 100 << 20
 
 
-def gaps_between_compactions(state_bytes: int, free_bytes: int | None = None) -> list[float]:
-    """Makes one compaction due on each of three members. Returns the seconds between their starts."""
+def formed(state_bytes: int, *, pauses: bool = False) -> tuple[Wiring, list[float]]:
+    """Returns three members, and a list that gets the time of each later snapshot."""
     began: list[float] = []
 
-    class Sized(Commands):
+    class Sized(Commands, LeveledMachine):
+        def needs_pause(self) -> bool:
+            return pauses
+
         def snapshot_bytes(self) -> int:
             return state_bytes
 
@@ -26,12 +34,18 @@ def gaps_between_compactions(state_bytes: int, free_bytes: int | None = None) ->
     world = Wiring("abc", machine=Sized, rewrite_min_bytes=20_000)
     world.form("abc")
     world.run(2.0)
-    for host in world.hosts.values():
-        host.driver.disk.space.free = free_bytes
     began.clear()
+    return world, began
+
+
+def gaps_between_compactions(state_bytes: int, free_bytes: int | None = None) -> list[float]:
+    """Makes one compaction due on each member, and then sets the free space. Returns the seconds between the starts."""
+    world, began = formed(state_bytes)
     world.done(world["a"].propose(b"x" * 30_000))
     world.run(HEARTBEAT)
     world.done(world["a"].propose(b"x" * 25_000))  # a member decides after a write, by what it has applied
+    for host in world.hosts.values():
+        host.driver.disk.space.free = free_bytes
     world.until(lambda: len(began) >= 3)
     return [later - earlier for earlier, later in pairwise(began[:3])]
 
@@ -44,5 +58,26 @@ def test_small_states_do_not_wait() -> None:
     assert max(gaps_between_compactions(1 << 20)) < HEARTBEAT
 
 
-def test_large_states_do_not_wait_if_the_log_is_about_to_fill_the_disk() -> None:
-    assert max(gaps_between_compactions(LARGE, free_bytes=130_000)) < HEARTBEAT
+def test_large_states_stop_waiting_if_the_log_is_about_to_fill_the_disk() -> None:
+    assert sum(gaps_between_compactions(LARGE, free_bytes=130_000)) < 2 * HEARTBEAT
+
+
+@pytest.mark.parametrize("pauses", [False, True])
+def test_large_member_stores_that_it_was_forgotten(pauses: bool) -> None:
+    """Without a pause it does so at once. Otherwise a graceful stop does it, although nothing was applied."""
+    world, _ = formed(LARGE, pauses=pauses)
+    leader, host = world["a"], world["c"]
+    host.compact()
+    world.run(0.3)
+    world.isolate("c")
+    world.done(leader.entry(DelVoter(host.id)))
+    world.done(leader.entry(NodeForget(host.id, leader.member.state.shard_epoch(host.shard))))
+    world.heal()
+    world.until(lambda: any("was forgotten" in line for line in host.said))
+    world.flow()
+    phase = host.member.phase
+    for _ in procedures.end(host.driver) if pauses else ():
+        world.flow()
+    host.crash()
+    host.start()
+    assert host.member.phase == phase

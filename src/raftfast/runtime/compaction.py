@@ -113,6 +113,8 @@ class Compaction:
         """Whether the present shortage has outlasted a compaction."""
         self._waiting_since: float | None = None
         """Since when a compaction has waited for its turn."""
+        self._needs_pause = False
+        """Whether the compaction that waits needs a pause. Asked once, because the answer takes work."""
         self._stored_app_bytes = self._app_bytes()
         """Size of the state machine's state when it was last stored or restored."""
 
@@ -122,7 +124,7 @@ class Compaction:
         """Starts a rewrite that the member has ordered, now or earlier, or that its level needs."""
         self._wants_rewrite = self._wants_rewrite or wants_rewrite
         if self._wants_rewrite:
-            self._start_in_turn(moves=False)
+            self._start_in_turn()
         elif not self._storage.is_filled and self._is_filled_at(self._member.state.level):
             self._fill_ahead()
 
@@ -141,28 +143,26 @@ class Compaction:
         elif not self._wants_rewrite:
             self._waiting_since = None
 
-    def _start_in_turn(self, *, moves: bool = True) -> None:
+    def _start_in_turn(self) -> None:
         """Compacts, unless callers would notice it and it is not this member's turn. The next tick tries again."""
         member = self._member
+        machine = member.state_machine
         now = self._world.clock()
         if self._waiting_since is None:
             if member.installing:
                 return
-            self._waiting_since = now if self._needs_turn() else None
-        if self._waiting_since is not None:
+            self._waiting_since = now
+            self._needs_pause = isinstance(machine, LeveledMachine) and machine.needs_pause()
+        if self._needs_pause or (self._estimate_snapshot_bytes() >= _MIN_STATE_FOR_TURNS and not self._is_urgent()):
             is_turn = member.pause.may_begin(member.node_id, member.state.nodes, self._waiting_since, now)
             # During another state job, the pause would also last until the worker has ended that job.
             if self._jobs.states_running or not is_turn:
                 return
         self._waiting_since = None
-        self.start(moves=moves)
+        self.start()
 
-    def _needs_turn(self) -> bool:
-        """Returns whether a compaction needs a pause, or has a large state and can wait."""
-        machine = self._member.state_machine
-        if isinstance(machine, LeveledMachine) and machine.needs_pause():
-            return True
-        return self._estimate_snapshot_bytes() >= _MIN_STATE_FOR_TURNS and not self._disk_needs_it()
+    def _is_urgent(self) -> bool:
+        return self._wants_rewrite or self._disk_needs_it()
 
     def _file_has_grown(self) -> bool:
         """Returns whether a rewrite frees enough space for what it writes: the state and the unapplied log lines.
@@ -224,16 +224,16 @@ class Compaction:
     def _on_reclaimed(self, _: None) -> None:
         self._wants_rewrite = True
         self._retry_at = -math.inf  # the removal may be why the last attempt has failed
-        self.start(moves=False)  # out of turn: a crash would lose the folder, which is worse than a pause
+        self.start()  # out of turn: a crash would lose the folder, which is worse than a pause
 
     # ------------------------------------------------------------------ the rewrite
 
     def start(self, *, moves: bool = True) -> bool:
         """Moves the stored state up to the last applied entry: writes the app state, then rewrites the file atomically.
 
-        Returns whether this has started. With `moves=False` it also starts if the index stays the same, because other
-        data of the node has changed. It does not start if the disk has no space for it: a node with a long log is
-        better than one that fails.
+        Returns whether this has started. With `moves=False`, or after the member has ordered a rewrite, it also starts
+        if the index stays the same. It does not start if the disk has no space for it: a node with a long log is better
+        than one that fails.
 
         No newer state can overtake this one. A snapshot is installed by the same worker, later, and a reset waits for
         the worker.
@@ -241,6 +241,7 @@ class Compaction:
         member = self._member
         reset_count = member.raft.reset_count
         ready = not member.phase.is_outside and not member.installing
+        moves = moves and not self._wants_rewrite
         began = self._world.clock()
         max_bytes = self._max_state_bytes()
         ready = ready and began >= self._retry_at and max_bytes > 0
