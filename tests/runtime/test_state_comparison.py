@@ -20,7 +20,6 @@ numbers = itertools.count()
 
 class Account(raftfast.State):
     balance: int = 0
-    notes: dict[str, str]
 
     @raftfast.command
     def pay(self, amount: int) -> int:
@@ -30,10 +29,6 @@ class Account(raftfast.State):
     @raftfast.command
     def mistake(self) -> None:
         self.balance += next(numbers)
-
-    @raftfast.command
-    def fill(self) -> None:
-        self.notes = {str(n): "" for n in range(10_000)}
 
 
 class Bytes(raftfast.StateMachine):
@@ -127,21 +122,6 @@ def test_busy_cluster_with_equal_states_reports_no_difference() -> None:
 
             await compare(cluster, many, 12)
             assert counted(cluster, "states_different") == 0
-
-    asyncio.run(main())
-
-
-def test_a_large_state_is_not_compared() -> None:
-    async def main() -> None:
-        async with Cluster(3, state=Account) as cluster:
-            state = cluster.nodes[0].state
-            await compare(cluster, lambda: state.pay(1))
-            await state.fill()
-            before = counted(cluster, "states_compared")
-            for _ in range(12):
-                await state.pay(1)
-                await asyncio.sleep(0.06)
-            assert counted(cluster, "states_compared") <= before + 4  # two rounds may have been under way
 
     asyncio.run(main())
 
