@@ -222,6 +222,24 @@ def test_single_node_keeps_its_id_slots_and_name_after_a_restart(run, tmp_path: 
     run(main())
 
 
+def test_crashed_node_goes_on_announcing_the_labels_that_only_its_log_has(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with cluster_of(tmp_path, 1) as cluster:
+            await cluster[0].announce(hostname="old.example", availability_zone="old", client_ipv4="10.0.0.1")
+            await cluster[0].close()
+            await cluster.start(0)
+            await cluster[0].announce(hostname="between.example")
+            await cluster[0].announce(hostname="new.example", availability_zone="new", client_ipv4="")
+            announced = cluster[0].cluster.nodes[cluster[0].node_id].address
+            await cluster.kill(0)
+            await cluster.start(0)
+            await cluster[0].barrier()
+            await cluster[0].announce()  # proposes the address that the node announces now, if the state has another
+            assert cluster[0].cluster.nodes[cluster[0].node_id].address == announced
+
+    run(main())
+
+
 # ---------------------------------------------------------------------- joiners
 
 

@@ -5,15 +5,17 @@ This file converts values. The file itself was already read.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from typing import cast
 
-from raftfast.errors import EntryError, StorageError
+from raftfast.errors import EntryError, ParseError, StorageError
 from raftfast.hot import nodesconf
 from raftfast.records import Address, HardState, NodeRecord, NodesConf, OpenSlots
 from raftfast.version import since
 
 from .consensus import Standing
-from .metadata.entries import NodeJoin, parse_entry
+from .metadata.entries import NodeInfo, NodeJoin, parse_entry
 from .metadata.members import canonical_address
 from .metadata.state import ClusterState
 
@@ -123,11 +125,12 @@ class Origin:
         shard_id = myself.aux.get("shard-id")
         if shard_id is None:
             raise StorageError("nodes.conf: this node's line has no shard-id")
+        last = _logged_address(conf, myself.id) or myself
         if not address.hostname:
-            address = replace(address, hostname=myself.hostname)
+            address = replace(address, hostname=last.hostname)
         if not address.ip:
-            address = replace(address, ip=myself.ip)
-        kept = {name: value for name, value in myself.aux.items() if name in _KEPT}
+            address = replace(address, ip=last.ip)
+        kept = {name: value for name, value in last.aux.items() if name in _KEPT}
         address = replace(address, aux={**kept, **address.aux})
         identity = Identity(myself.id, shard_id, canonical_address(address)[0])
         hard_state = HardState(number.get("currentTerm", 0), text.get("votedFor"))
@@ -160,6 +163,17 @@ class Origin:
             myself.slots if standing is Standing.JOINER else (),
             open_slots=OpenSlots(myself.migrating, myself.importing),
         )
+
+
+def _logged_address(conf: NodesConf, node_id: str) -> Address | None:
+    """Returns the address in a node's last NODE_INFO of the log, which is newer than its node line."""
+    prefix = b"NODE_INFO %b " % node_id.encode()
+    for _, _, line in reversed(conf.entries):
+        at = line.find(b" ") + 1
+        if line.startswith(prefix, at):
+            with suppress(EntryError, ParseError):  # such an entry has no effect
+                return canonical_address(nodesconf.parse_address(cast(NodeInfo, parse_entry(line[at:])).address))[0]
+    return None
 
 
 def _only_keeps_the_id(myself: NodeRecord, conf: NodesConf) -> bool:
