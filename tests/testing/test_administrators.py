@@ -21,8 +21,8 @@ from raftfast.testing.oracles import BrokenInvariant
 SLOTS, SHARDS, MEMBERS, ALL = range(4)
 
 
-def seeds_of(topic: int) -> list[int]:
-    return [seed for seed in range(400) if seed // 2 % 4 == topic]
+def seeds_of(topic: int, first: int = 0) -> list[int]:
+    return [seed for seed in range(first, 400) if seed // 2 % 4 == topic]
 
 
 @pytest.mark.slow
@@ -133,19 +133,19 @@ def pause_only_once(call: Any, *args: Any, wait: Callable[..., Any] = cluster_ca
 
 
 BROKEN = {
-    "no barrier": (cluster_calls._Call, "_wait_for_commits", do_not_wait, SLOTS, "never held then"),
-    "no second pause": (cluster_calls, "_wait_for_writes", pause_only_once, SHARDS, r"lost \d+ writes"),
-    "no longer pause": (Roles, "_extend_pause", lambda roles, pause, now: None, SHARDS, r"lost \d+ writes"),
+    "no barrier": (cluster_calls._Call, "_wait_for_commits", do_not_wait, SLOTS, 0, "never held then"),
+    "no second pause": (cluster_calls, "_wait_for_writes", pause_only_once, SHARDS, 0, r"lost \d+ writes"),
+    "no longer pause": (Roles, "_extend_pause", lambda roles, pause, now: None, SHARDS, 90, r"lost \d+ writes"),
 }
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", BROKEN)
 def test_simulator_detects_a_broken_rule_of_changes(monkeypatch: pytest.MonkeyPatch, rule: str) -> None:
-    where, name, broken, topic, reason = BROKEN[rule]
+    where, name, broken, topic, first, reason = BROKEN[rule]
 
     def run_some() -> None:
-        for seed in seeds_of(topic):
+        for seed in seeds_of(topic, first):  # the runs before `first` have no such case
             print(f"seed {seed}")
             Administrators(seed).run()
 
