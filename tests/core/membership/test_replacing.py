@@ -50,6 +50,23 @@ def test_lost_voter_is_removed_before_its_replacement_becomes_a_voter(name: str)
     assert all(host.machine.applied == [b"x"] for host in world.hosts.values())
 
 
+def test_replacement_that_moves_before_it_knows_its_name_keeps_that_name() -> None:
+    """Without the name it would become a fourth voter beside its former self, and the next loss would stop all."""
+    world = begun()
+    leader, host = world["a"], world["c"]
+    former = host.id
+    host.given("abc")
+    world.held = lambda sender, to, message: to is host and (sender is host or isinstance(message, AppendEntries))
+    come_back_empty(world, "c")
+    world.until(lambda: host.id in leader.member.state.nodes)
+    host.crash()
+    host.move("10.0.0.103")
+    host.start()
+    world.until(lambda: leader.member.state.nodes[host.id].address.ip == "10.0.0.103")
+    assert not host.member.name
+    assert leader.member.state.nodes[host.id].name == leader.member.state.nodes[former].name
+
+
 def test_lost_voter_is_replaced_before_the_next_one_is_removed() -> None:
     """At most one voter is missing at any time."""
     world = cluster_of("abcde")

@@ -203,6 +203,8 @@ class Peers:
         if (announced.ip, announced.port, announced.cport) == (stored.ip, stored.port, stored.cport):
             info.announced = None  # a later address in the state is newer than this greeting
             return None
+        if known.name and not announced.name:  # it was invited under that name, and has not learned it yet
+            announced = announced.named(known.name)
         return NodeInfo(known.id, nodesconf.format_address(announced), known.nofailover)
 
     # ------------------------------------------------------------------ targets
