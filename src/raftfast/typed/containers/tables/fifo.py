@@ -59,7 +59,7 @@ def in_order(table: dict[str, _V]) -> Iterable[tuple[str, _V]]:
 
     Does not raise if another thread changes the table during the call, but the result may then be wrong.
 
-    **Cost**: the call copies the references to all keys and values, about 20 ms for a million.
+    **Cost**: the call copies the references to all keys and values, 30 to 90 ms for a million.
     """
     return _Copy(table)
 
