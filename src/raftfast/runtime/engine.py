@@ -22,6 +22,7 @@ from raftfast.errors import NodeClosed, RaftError, StorageError, TimedOut
 from raftfast.hot import Offload, batch, wire
 from raftfast.messages import AppendEntries, Publish
 
+from .busy_poll import BusyPoll
 from .client_driver import ClientDriver
 from .driver import Driver
 from .facts import NodeFacts
@@ -86,6 +87,7 @@ class Engine(NodeFacts):
         self._on_appended: Done
         self._offloaded: Link | None = None
         """The leader's link, while the writer's thread has it."""
+        self._busy_poll = BusyPoll(self.soon, lambda: self.member.barriers.is_idle)
         self.auth = auth
         self.pubsub = PubSub(self._pubsub_links)
         self._drive(opened)
@@ -110,7 +112,11 @@ class Engine(NodeFacts):
         self.driver.feeds.on_publish = self._on_publish
         new_future = batch.future_factory(self.loop)
         self.member.proposals.intake.serve(new_future, self.driver.request_turn)
-        self.member.barriers.intake.serve(new_future, self.driver.request_reads)
+        self.member.barriers.intake.serve(new_future, self._on_reads)
+
+    def _on_reads(self) -> None:
+        self.driver.request_reads()
+        self._busy_poll.on_request()
 
     def fail(self, error: BaseException) -> None:
         self.driver.fail(error)

@@ -1,0 +1,70 @@
+"""The event loop stays awake for a read only briefly, and only while that pays."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from pathlib import Path
+
+from node_cluster import CONFIG
+from raftfast import Node
+from raftfast.runtime.busy_poll import MAX_POLL_SECONDS, MAX_SKIPS, BusyPoll
+
+PASS_SECONDS = MAX_POLL_SECONDS / 10.5
+
+
+class Loop:
+    """An event loop with a clock of its own, which only runs the poll."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.answer_at = math.inf
+        self.ready: list[Callable[[], None]] = []
+        self.poll = BusyPoll(self.ready.append, lambda: self.now >= self.answer_at, lambda: self.now)
+
+    def passes(self, delay: float, on_pass: Callable[[], None] = lambda: None) -> int:
+        """Makes a request whose answer takes `delay` seconds. Returns for how many passes the loop stays awake."""
+        self.answer_at = self.now + delay
+        self.poll.on_request()
+        for count in range(1000):
+            if not self.ready:
+                return count
+            on_pass()
+            self.now += PASS_SECONDS
+            self.ready.pop()()
+        raise AssertionError("the poll does not end")
+
+
+def test_each_poll_ends_with_its_answer() -> None:
+    loop = Loop()
+    assert [loop.passes(2.5 * PASS_SECONDS) for _ in range(5)] == [3] * 5
+
+
+def test_further_requests_neither_add_a_poll_nor_make_it_longer() -> None:
+    loop = Loop()
+    assert loop.passes(math.inf, loop.poll.on_request) == 11
+
+
+def test_slow_answers_are_polled_for_ever_more_seldom_until_one_is_quick() -> None:
+    loop = Loop()
+    polled = [number for number in range(4096) if loop.passes(math.inf)]
+    assert polled == [0, 2, 6, 14, 30, 62, 126, 254, 510, 1022, 2046, 3070, 4094]
+    quick = [loop.passes(0.0) for _ in range(MAX_SKIPS + 2)]
+    assert quick[-4:] == [0, 1, 1, 1]
+    assert [loop.passes(math.inf) for _ in range(3)] == [11, 0, 11]
+
+
+def test_node_polls_for_a_read_until_it_is_answered(tmp_path: Path) -> None:
+    async def read() -> None:
+        async with Node(tmp_path, bus_port=0, config=CONFIG) as node:
+            engine = node._running()
+            poll = engine._busy_poll
+            poll._clock = lambda: 0.0  # only the answer can end the poll
+            answer = engine.member.barriers.intake.submit(b"")
+            assert poll._deadline is not None
+            assert not poll._is_answered()
+            await answer
+            assert poll._deadline is None
+
+    asyncio.run(read())
