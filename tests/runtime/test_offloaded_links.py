@@ -80,15 +80,17 @@ async def loaded(folder: Path) -> AsyncIterator[tuple[Cluster, Node]]:
     await cluster.form(3)
     leader = await cluster.leader()
 
+    is_loading = True
+
     async def send() -> None:
-        while True:
+        while is_loading:
             await leader.submit(b"x" * 50)
 
     clients = [asyncio.create_task(send()) for _ in range(4)]
     try:
         yield cluster, (await cluster.followers())[0]
-        for client in clients:
-            client.cancel()
+        is_loading = False  # the command of a cancelled client could arrive while the files are compared
+        await asyncio.wait(clients)
         await cluster.converge()
         await compare_files([node._engine for node in cluster.live if node._engine is not None])
     finally:
