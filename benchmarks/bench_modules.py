@@ -74,10 +74,10 @@ def test_snapshot(benchmark: Any, verb: str, name: str, ttl: float, twin: str) -
     seconds = Form(float, twin=codec).codec
     decode = Form(list[tuple[str, str, int, str, float]], twin=codec).decode
     record = Form(User).write(User(name, "ann0000001@example.org", 30, 0.5, True))
-    table = {f"user:{n:07}": dispatch.Item(n, record, ttl) for n in range(10_000)}
+    items = [dispatch.Item(n, record, ttl, key=f"user:{n:07}") for n in range(10_000)]
 
     def write() -> bytes:
-        return dispatch.item_lines("dict:users", table.items(), seconds, 1 << 30)
+        return dispatch.item_lines("dict:users", items, seconds, 1 << 30)
 
     def restore(lines: bytes) -> Any:
         rows = dispatch.TableSet(Lifetimes(0.0), {}, dict, "queue:", "lock:")
@@ -87,7 +87,7 @@ def test_snapshot(benchmark: Any, verb: str, name: str, ttl: float, twin: str) -
     benchmark.group = f"{verb} a snapshot: 10,000 keys{', ttl, UTF-8' if ttl else ''}"
     benchmark.name = twin
     result = benchmark(write) if verb == "write" else benchmark(restore, write()[:-1])
-    assert (restore(result[:-1]) if verb == "write" else result).keys() == table.keys()
+    assert (restore(result[:-1]) if verb == "write" else result).keys() == {item.key for item in items}
 
 
 @pytest.mark.parametrize("group", [DECODE, ENCODE])

@@ -327,7 +327,7 @@ def dispatch(data: bytes) -> None:
         same(_contents(router.tables._rows), _contents(plain._rows))
         equal(*changed)
     for name, table in router.tables._rows.tables.items():
-        lines = both((dispatch_c, dispatch_py), "item_lines", name, table.items(), SECONDS, 1 << 30)
+        lines = both((dispatch_c, dispatch_py), "item_lines", name, table.values(), SECONDS, 1 << 30)
         rows = [(name, key, item.rev, item.text, item.ttl) for key, item in table.items()]
         equal(lines, b"".join(ROWS.codec.encode([row], 2)[1:-1] + b"\n" for row in rows))
         _load_lines(lines[:-1])
@@ -341,7 +341,7 @@ def _load_lines(lines: bytes) -> None:
 
     def place() -> None:
         for name, key, rev, text, ttl in ROWS.decode(b"[%b]" % lines.replace(b"\n", b",")):
-            placed.place(name, key, dispatch_c.Item(rev, text, ttl, 5.0 + ttl if ttl else 0.0))
+            placed.place(name, key, rev, text, ttl, 5.0 + ttl if ttl else 0.0)
 
     if same(_result(loaded.load, lines, ROWS.decode, 5.0), _result(place)) is None:
         same(_contents(loaded), _contents(placed))

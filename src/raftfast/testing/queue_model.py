@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from raftfast.typed.containers.tables.fifo import in_order
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES, Router
 
@@ -50,7 +49,7 @@ class _Queue:
                 self.taken[key] = item.rev, _pause(held[key].text.partition(" ")[0]) if held[key].text else None
             else:
                 self.abandoned.append(key)
-        self.due = [key for key, _ in in_order(tables.table(f"queue:{name}"))]
+        self.due = [item.key for item in tables.copy_of(f"queue:{name}")]
         self.later = {key: item.ttl for key, item in tables.table(f"later:{name}").items()}
         self.failed = list(tables.table(f"failed:{name}"))
         self.attempts.update({key: int(item.text.split()[0]) for key, item in tables.table(f"attempts:{name}").items()})

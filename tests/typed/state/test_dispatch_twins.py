@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import operator
 from random import Random
 from threading import get_ident
 from types import SimpleNamespace
@@ -13,7 +14,7 @@ import pytest
 from raftfast.typed.containers.tables.expiry import Lifetimes
 from raftfast.typed.containers.tables.fifo import Fifo
 from raftfast.typed.values.encoding import Form
-from twins import load_twin
+from twins import IMPLEMENTATIONS, load_twin
 
 
 def new_dispatcher(impl: str, function: Any, longest: float = 60) -> Any:
@@ -121,7 +122,7 @@ def test_tables_agree_with_a_model_after_random_writes(impl: str) -> None:
         table = rows.tables.get(name, {})
         expected = [(*at, *item) for at, item in model.items() if at[0] == name]
         assert dispatch.rev_sum(table.values()) == sum(each[2] for each in expected)
-        items = iter(table.items())
+        items = iter(table.values())
         lines = list(iter(lambda name=name, items=items: dispatch.item_lines(name, items, seconds, 1), b""))
         assert lines == [f"{row.write(each)}\n".encode() for each in expected]
         loaded = dispatch.TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
@@ -133,22 +134,35 @@ def test_long_lines_have_the_bytes_of_the_codec_for_all_characters(impl: str) ->
     dispatch = load_twin(impl, "dispatch")
     texts = ["".join(map(chr, range(0, stop, 1 + stop // 30_000))) for stop in (0x80, 0x100, 0x10000, 0x110000)]
     rows = [("\0" * 9, text, -(2**63), text, ttl) for text in texts for ttl in (5, 5.0, 0.0, 1 / 3)]
-    items = [(key, dispatch.Item(rev, text, ttl)) for _, key, rev, text, ttl in rows]
+    items = [dispatch.Item(rev, text, ttl, key=key) for _, key, rev, text, ttl in rows]
     codec = Form(tuple[str, str, int, str, float]).codec
     lines = dispatch.item_lines("\0" * 9, items, Form(float).codec, 1 << 30)
     assert lines == b"".join(codec.encode(row, 1) + b"\n" for row in rows)
 
 
-def test_copy_of_a_table_stays_as_it_was_and_the_collector_skips_a_compiled_one(impl: str) -> None:
-    dispatch = load_twin(impl, "dispatch")
-    items = [dispatch.Item(rev, "text") for rev in range(3)]
-    for table in {}, Fifo():
-        table.update(zip("abc", items, strict=True))
-        del table["b"]
-        keys, values = dispatch.keys_and_values(table)
-        table.clear()
-        assert (keys, values) == (["a", "c"], items[::2])
-        assert gc.is_tracked(keys) == gc.is_tracked(values) == gc.is_tracked(items[0])
+@pytest.mark.parametrize("name", ["dict:a", "queue:a"])
+def test_pages_stay_as_they_were_while_a_large_table_grows_and_shrinks(impl: str, name: str) -> None:
+    rows = load_twin(impl, "dispatch").TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
+    rng = Random(1)
+    copies = []
+    for rev, deleted_share in enumerate([0.0] * 10 + [0.5] * 40 + [1.0] * 30 + [0.1] * 10, 1):
+        keys = [str(rng.randrange(8000)) for _ in range(rng.choice((1, 300, 3000)))]
+        rows.write(name, {key: None if rng.random() < deleted_share else key for key in keys}, rev, 0.0, 0.0)
+        copies.append((rows.pages(name), list(rows.tables.get(name, {}).items())))
+    for pages, items in copies:
+        assert [(item.key, item) for page in pages for item in page if item is not None] == items
+        assert sum(map(len, pages)) <= 3 * len(items) + 256
+
+
+@pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="the pure twin copies the whole table")
+def test_compiled_table_copies_only_the_pages_that_change_and_the_collector_skips_them() -> None:
+    rows = load_twin("c", "dispatch").TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
+    rows.write("dict:a", dict.fromkeys(map(str, range(10_000)), ""), 1, 0.0, 0.0)
+    before = rows.pages("dict:a")
+    rows.write("dict:a", {"0": "changed", "5000": None, "new": ""}, 2, 0.0, 0.0)
+    after = rows.pages("dict:a")
+    assert (len(after), sum(map(operator.is_not, before, after))) == (40, 3)
+    assert not any(map(gc.is_tracked, after))
 
 
 def test_keys_move_in_order_and_lose_their_time_to_live(impl: str) -> None:

@@ -8,10 +8,9 @@ handle what is rare, and make all errors.
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from cpython.dict cimport PyDict_Keys, PyDict_Values
 from cpython.pythread cimport PyThread_get_thread_ident
 from libc.stdint cimport int64_t, uint32_t, uint64_t
-from libc.string cimport memchr, memcmp, strlen
+from libc.string cimport memchr, memcmp, memset, strlen
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from raftfast.typed.values.shapes import Refused, Unreadable
@@ -28,7 +27,6 @@ __all__ = [
     "Spec",
     "TableSet",
     "item_lines",
-    "keys_and_values",
     "rev_sum",
     "set_command",
 ]
@@ -222,7 +220,7 @@ cdef class Dispatcher:
 
 
 @cython.final
-@cython.no_gc  # it refers only to a string and a number
+@cython.no_gc  # it refers only to strings and a number
 cdef class Item:
     """A value as text, with its revision: the number of the command that wrote it. It never changes.
 
@@ -234,8 +232,11 @@ cdef class Item:
     cdef readonly str text
     cdef readonly object ttl
     cdef readonly double end
+    cdef readonly str key
+    cdef Py_ssize_t slot
 
-    def __init__(self, int64_t rev, str text not None, ttl=0.0, double end=0.0):
+    def __init__(self, int64_t rev, str text not None, ttl=0.0, double end=0.0, str key not None=""):
+        self.key = key
         self.rev = rev
         self.text = text
         self.ttl = ttl
@@ -254,6 +255,9 @@ cdef inline Item new_item(int64_t rev, str text, object ttl, double end):
     return item
 
 
+include "include/pages.pxi"
+
+
 @cython.final
 cdef class TableSet:
     """Tables by name, each with items by key. A table exists while it has a key: there may be one for each user."""
@@ -269,6 +273,7 @@ cdef class TableSet:
     cdef str _lock_prefix
     cdef object _on_lock_passed
     cdef dict _steps
+    cdef dict _pages
 
     def __init__(
         self, lifetimes, dict watchers not None, queue_type, str queue_prefix not None, str lock_prefix not None,
@@ -283,17 +288,19 @@ cdef class TableSet:
         self.tables = {}
         self.lifetimes = lifetimes
         self._steps = lifetimes.steps
+        self._pages = {}
         self._watchers = watchers
         self._queue_type = queue_type
         self._queue_prefix = queue_prefix
         self._lock_prefix = lock_prefix
         self._on_lock_passed = on_lock_passed
 
-    def place(self, str name not None, str key not None, Item item not None):
+    def place(self, str name not None, str key not None, int64_t rev, str text not None, ttl, double end):
         """Sets an item and starts its time to live. Watchers are not notified."""
-        self._place(name, key, item)
+        self._place(name, key, new_item(rev, text, ttl, end))
 
     cdef int _place(self, str name, str key, Item item) except -1:
+        """The item must be a new one, because it gets its key and its slot here."""
         cdef Item before
         table = self.tables.get(name)
         if table is None:
@@ -301,7 +308,16 @@ cdef class TableSet:
             self.tables[name] = table
             self.queues += type(table) is not dict
         before = (<dict>table).get(key) if type(table) is dict else table.get(key)
+        item.key = key if before is None else before.key  # the dict keeps its first string too
         table[key] = item
+        cdef Pages pages = self._pages.get(name)
+        if pages is None:
+            self._make_pages(name, table)
+        elif before is None:
+            pages.append(item)
+        else:
+            item.slot = before.slot
+            pages.set(item.slot, item)
         self.nbytes += len(item.text) + (len(name) + len(key) if before is None else -len(before.text))
         if before is None or not (before.ttl and item.ttl and before.end == item.end):
             if before is not None and before.ttl:
@@ -312,9 +328,9 @@ cdef class TableSet:
             self.newest_waiting = item.rev
         return 0
 
-    def put(self, str name not None, str key not None, Item item not None):
+    def put(self, str name not None, str key not None, int64_t rev, str text not None, ttl, double end):
         """Does `place`, and notifies the watchers."""
-        self._put(name, key, item)
+        self._put(name, key, new_item(rev, text, ttl, end))
 
     cdef int _put(self, str name, str key, Item item) except -1:
         self._place(name, key, item)
@@ -333,6 +349,12 @@ cdef class TableSet:
         cdef Item item = (<dict>table).pop(key) if type(table) is dict else table.remove(key)
         if item is None:
             raise TypeError("a table must hold items")
+        cdef Pages pages = self._pages.get(name)
+        if pages is not None:
+            pages.set(item.slot, None)
+            if pages.slots > MAX_SLOTS_PER_ITEM * len(table):
+                del self._pages[name]
+                self._make_pages(name, table)
         self.nbytes -= len(name) + len(key) + len(item.text)
         if item.ttl:
             self._end_lifetime(name, key, item.end)
@@ -386,6 +408,19 @@ cdef class TableSet:
             for name, key, rev, text, ttl in decode(b"[" + lines.replace(b"\n", b",") + b"]"):
                 self._place(name, key, new_item(rev, text, ttl, now + ttl if ttl else 0.0))
 
+    def pages(self, str name not None):
+        """Returns the items of a table in the order of its dict, in lists that may also have None.
+
+        Later changes have no effect on the lists, and the caller must not change them.
+        """
+        cdef Pages pages = self._pages.get(name)
+        return [untracked(list(self.tables.get(name, {}).values()))] if pages is None else pages.share()
+
+    cdef int _make_pages(self, str name, table) except -1:
+        if len(table) >= MIN_PAGED_ITEMS:
+            self._pages[name] = Pages(table)
+        return 0
+
     cdef int _begin_lifetime(self, str name, str key, end) except -1:
         step = end // _STEP
         cdef dict keys = self._steps.get(step)
@@ -437,17 +472,3 @@ def set_command(str name not None, str key not None, str text not None):
     finally:
         if begin != short_text:
             PyMem_Free(begin)
-
-
-cdef extern from "Python.h":
-    void PyObject_GC_UnTrack(void *value) noexcept
-
-
-def keys_and_values(table not None):
-    """Returns a copy of the keys of a table, and one of its values, which must not refer to the copies."""
-    # The garbage collector would visit each element of a new list in each generation, and block as long as the copy.
-    keys = PyDict_Keys(table)
-    PyObject_GC_UnTrack(<void *>keys)
-    values = PyDict_Values(table)
-    PyObject_GC_UnTrack(<void *>values)
-    return keys, values

@@ -25,7 +25,6 @@ __all__ = [
     "Spec",
     "TableSet",
     "item_lines",
-    "keys_and_values",
     "rev_sum",
     "set_command",
 ]
@@ -205,9 +204,10 @@ class Item:
     The garbage collector does not visit compiled items.
     """
 
-    __slots__ = ("end", "rev", "text", "ttl")
+    __slots__ = ("end", "key", "rev", "text", "ttl")
 
-    def __init__(self, rev: int, text: str, ttl: float = 0.0, end: float = 0.0) -> None:
+    def __init__(self, rev: int, text: str, ttl: float = 0.0, end: float = 0.0, key: str = "") -> None:
+        self.key = key
         self.rev = rev
         self.text = text
         self.ttl = ttl
@@ -248,13 +248,14 @@ class TableSet:
         self._lock_prefix = lock_prefix
         self._on_lock_passed = on_lock_passed
 
-    def place(self, name: str, key: str, item: Item) -> None:
+    def place(self, name: str, key: str, rev: int, text: str, ttl: float, end: float) -> None:
         """Sets an item and starts its time to live. Watchers are not notified."""
         table = self.tables.get(name)
         if table is None:
             table = self.tables[name] = self._queue_type() if name.startswith(self._queue_prefix) else {}
             self.queues += type(table) is not dict
         before = table.get(key)
+        item = Item(rev, text, ttl, end, key if before is None else before.key)  # the dict keeps its first string too
         table[key] = item
         self.nbytes += len(item.text) + (len(name) + len(key) if before is None else -len(before.text))
         if before is None or not (before.ttl and item.ttl and before.end == item.end):
@@ -265,9 +266,9 @@ class TableSet:
         if (item.ttl or type(table) is not dict) and item.rev > self.newest_waiting:
             self.newest_waiting = item.rev
 
-    def put(self, name: str, key: str, item: Item) -> None:
+    def put(self, name: str, key: str, rev: int, text: str, ttl: float, end: float) -> None:
         """Does `place`, and notifies the watchers."""
-        self.place(name, key, item)
+        self.place(name, key, rev, text, ttl, end)
         self._notify(name, key)
 
     def drop(self, name: str, key: str) -> None:
@@ -299,14 +300,14 @@ class TableSet:
         for key in keys:
             text = self.tables[source][key].text
             self.drop(source, key)
-            self.put(target, key, Item(rev, text))
+            self.put(target, key, rev, text, 0.0, 0.0)
 
     def write(self, name: str, changes: dict[str, str | None], rev: int, ttl: float, end: float) -> int:
         """Sets texts, and deletes the keys whose text is None. Returns `rev`, or 0 if nothing has changed."""
         result = 0
         for key, text in changes.items():
             if text is not None:
-                self.put(name, key, Item(rev, text, ttl, end))
+                self.put(name, key, rev, text, ttl, end)
                 result = rev
             elif self.discard(name, key):
                 result = rev
@@ -318,7 +319,14 @@ class TableSet:
         `decode` reads a JSON array of rows, and raises the errors.
         """
         for name, key, rev, text, ttl in decode(b"[%b]" % lines.replace(b"\n", b",")):
-            self.place(name, key, Item(rev, text, ttl, now + ttl if ttl else 0.0))
+            self.place(name, key, rev, text, ttl, now + ttl if ttl else 0.0)
+
+    def pages(self, name: str) -> list[list[Item | None]]:
+        """Returns the items of a table in the order of its dict, in lists that may also have None.
+
+        Later changes have no effect on the lists, and the caller must not change them.
+        """
+        return [list(self.tables.get(name, {}).values())]
 
     def _end_lifetime(self, name: str, key: str, end: float) -> None:
         keys = self._steps[end // STEP]
@@ -331,19 +339,14 @@ class TableSet:
             self._watchers[name].changed(key)
 
 
-def keys_and_values(table: dict[str, Any]) -> tuple[list[str], list[Any]]:
-    """Returns a copy of the keys of a table, and one of its values, which must not refer to the copies."""
-    return list(table), list(table.values())
-
-
-def item_lines(name: str, items: Iterable[tuple[str, Item]], seconds: Any, size: int) -> bytes:
+def item_lines(name: str, items: Iterable[Item], seconds: Any, size: int) -> bytes:
     """Returns lines of a table in a snapshot: about `size` characters. The `Codec` `seconds` writes times to live."""
     head = _quoted(name)
     lines = []
-    for key, item in items:
+    for item in items:
         ttl = seconds.write(item.ttl, 1)
-        lines.append(f"[{head},{_quoted(key)},{item.rev},{_quoted(item.text)},{ttl}]\n")
-        size -= len(name) + len(key) + len(item.text) + _ROW_BYTES
+        lines.append(f"[{head},{_quoted(item.key)},{item.rev},{_quoted(item.text)},{ttl}]\n")
+        size -= len(name) + len(item.key) + len(item.text) + _ROW_BYTES
         if size <= 0:
             break
     return "".join(lines).encode("utf-8", "surrogatepass")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from raftfast.typed.containers.tables import fifo
-from raftfast.typed.containers.tables.fifo import Fifo, in_order
+from raftfast.typed.containers.tables.fifo import Fifo, TableCopy
 from raftfast.typed.containers.tables.job_moves import names_of
 from raftfast.typed.containers.tables.job_tables import JobTables
 
@@ -19,23 +19,26 @@ from raftfast.typed.containers.tables.job_tables import JobTables
 def test_fifo_keeps_the_order_of_an_ordered_dict(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fifo, "_FRONT_KEYS", 3)
     rng = Random(1)
-    table = Fifo[int]()
+    rows = JobTables()._rows
     model = OrderedDict[str, int]()
     for step in range(3000):
-        copy = in_order(table)
+        copy = TableCopy(rows, "queue:q")
+        table = rows.tables.get("queue:q", Fifo())
         before = list(model.items())
         key = str(rng.randrange(12))
         if key not in model or rng.random() < 0.1:
-            table[key] = model[key] = step
+            rows.write("queue:q", {key: ""}, step, 0.0, 0.0)
+            model[key] = step
         elif rng.random() < 0.3:
             table.move_to_front(key)
             model.move_to_end(key, last=False)
         else:
             assert table.first() == next(iter(model))
             key = rng.choice((key, table.first()))
-            assert table.remove(key) == model.pop(key)
-        assert list(copy) == before
-        assert list(table.ordered_keys()) == list(model)
+            rows.drop("queue:q", key)
+            del model[key]
+        assert [(item.key, item.rev) for item in copy] == before
+        assert list(rows.tables.get("queue:q", table).ordered_keys()) == list(model)
 
 
 class Site:

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from raftfast.typed.containers.tables.fifo import in_order
 from raftfast.typed.containers.tables.job_tables import JobTables
 
 
@@ -26,7 +25,7 @@ class Queue:
         return json.loads(self.tables.apply(self.index, f"{verb} {json.dumps(args)}".encode()) or "null")
 
     def texts(self, table: str) -> str:
-        return "".join(item.text for _, item in in_order(self.tables.table(f"{table}:q")))
+        return "".join(item.text for item in self.tables.copy_of(f"{table}:q"))
 
     def get(self, ticket: str, count: int, *received: str) -> str:
         return "".join(job[1] for job in self.apply("hand_out_jobs", "q", ticket, self.tables.fence, count, received))

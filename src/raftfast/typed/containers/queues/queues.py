@@ -22,7 +22,6 @@ from raftfast.typed.containers.background.work import BackgroundWork
 from raftfast.typed.containers.base import TableAccess, Typed
 from raftfast.typed.containers.job_puts import checked_key, require_handles
 from raftfast.typed.containers.leases import Held
-from raftfast.typed.containers.tables.fifo import in_order
 from raftfast.typed.containers.tables.job_moves import lease_text
 from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.typed.containers.tables.retries import FIRST, LAST, MAX_PAUSE, PAUSE, RetryPolicy
@@ -221,10 +220,11 @@ class SharedQueue(Typed[T]):
         tables = self._local_tables
         names = self._names
         items, attempts = tables.between_commands(
-            lambda: (in_order(tables.table(names.failed)), tables.table(names.attempts).copy())
+            lambda: (tables.copy_of(names.failed), tables.table(names.attempts).copy())
         )
         return [
-            FailedJob(int(key), *tables.read_attempts(attempts.get(key)), item.text, self._read) for key, item in items
+            FailedJob(int(item.key), *tables.read_attempts(attempts.get(item.key)), item.text, self._read)
+            for item in items
         ]
 
     async def retry(self, id: int) -> bool:
@@ -261,10 +261,10 @@ class SharedQueue(Typed[T]):
         tables = self._local_tables
         names = self._names
         copies = tables.between_commands(
-            lambda: [in_order(tables.table(name)) for name in (names.held, names.taken, names.queue, names.later)]
+            lambda: [tables.copy_of(name) for name in (names.held, names.taken, names.queue, names.later)]
         )
-        held = dict(copies[0])
-        return iter([self._read(item.text) for key, item in chain(*copies[1:]) if key not in held])
+        held = {item.key for item in copies[0]}
+        return iter([self._read(item.text) for item in chain(*copies[1:]) if item.key not in held])
 
     def __len__(self) -> int:
         tables = self._local_tables

@@ -6,13 +6,13 @@ An OrderedDict can do both. But copying or growing one with a million keys block
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import chain, islice
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from raftfast.typed.state import dispatch
 
-__all__ = ["Fifo", "in_order"]
+__all__ = ["Fifo", "TableCopy"]
 
 _V = TypeVar("_V")
 
@@ -54,25 +54,21 @@ class Fifo(dict[str, _V]):
         return chain(self.front, (key for key in self if key not in self.front))
 
 
-def in_order(table: dict[str, _V]) -> Iterable[tuple[str, _V]]:
-    """Returns the items of a Fifo or a dict in order, as they are now. Later changes have no effect on the result.
+class TableCopy:
+    """The items of a Fifo or a dict in order, as they are now. Later changes have no effect on it.
 
-    Does not raise if another thread changes the table during the call, but the result may then be wrong.
-
-    **Cost**: the call copies the references to all keys and values, 30 to 90 ms for a million.
+    Making it does not raise if another thread changes the table meanwhile, but it may then be wrong.
     """
-    return _Copy(table)
 
+    __slots__ = ("_front", "_pages")
 
-class _Copy(Generic[_V]):
-    __slots__ = ("_front", "_keys", "_values")
-
-    def __init__(self, table: dict[str, _V]) -> None:
-        self._keys, self._values = dispatch.keys_and_values(table)
+    def __init__(self, rows: dispatch.TableSet, name: str) -> None:
+        table = rows.tables.get(name, {})
+        self._pages = rows.pages(name)
         front = list(table.front) if isinstance(table, Fifo) else ()
-        self._front = {key: value for key in front if (value := table.get(key)) is not None}
+        self._front = {key: item for key in front if (item := table.get(key)) is not None}
 
-    def __iter__(self) -> Iterator[tuple[str, _V]]:
-        items = zip(self._keys, self._values, strict=False)
+    def __iter__(self) -> Iterator[dispatch.Item]:
+        items = filter(None, chain.from_iterable(self._pages))
         front = self._front
-        return chain(front.items(), (item for item in items if item[0] not in front)) if front else items
+        return chain(front.values(), (item for item in items if item.key not in front)) if front else items

@@ -22,7 +22,7 @@ from raftfast.typed.values.freeing import clear_in_steps
 from raftfast.typed.values.pieces import PIECE_BYTES, PieceWriter
 
 from .expiry import Lifetimes, sweep
-from .fifo import Fifo, in_order
+from .fifo import Fifo, TableCopy
 from .watchers import Listener, Watcher, Watchers
 
 __all__ = ["Item", "Tables", "Write"]
@@ -68,6 +68,10 @@ class Tables(State):
         """Returns a table for reading; an empty one if it does not exist."""
         return self._tables.get(name) or {}
 
+    def copy_of(self, name: str) -> TableCopy:
+        """Returns the items of a table in order, as they are now. In the compiled build this is quick at any size."""
+        return TableCopy(self._rows, name)
+
     def names(self) -> list[str]:
         """Returns the names of the tables that have a key."""
         return list(self._tables)
@@ -107,7 +111,7 @@ class Tables(State):
                     left = max(0.0, item.ttl - age(item.rev))
                     end = self.clock() + left
                     if end < item.end:
-                        self._rows.place(name, key, Item(item.rev, item.text, item.ttl, end))
+                        self._rows.place(name, key, item.rev, item.text, item.ttl, end)
             yield True
 
     # ------------------------------------------------------------------ commands
@@ -170,7 +174,7 @@ class Tables(State):
         item = self.table(name).get(key)
         if item is None:
             return False
-        self._rows.place(name, key, Item(self._inner.index, item.text, item.ttl, self.clock() + item.ttl))
+        self._rows.place(name, key, self._inner.index, item.text, item.ttl, self.clock() + item.ttl)
         return True
 
     @command
@@ -209,7 +213,7 @@ class Tables(State):
         else:
             timer = before if before.ttl else self._timer(name, key)
         if timer is not None:
-            self._rows.place(dispatch.TIMERS + name, key, Item(timer.rev, str(rev), timer.ttl, timer.end))
+            self._rows.place(dispatch.TIMERS + name, key, timer.rev, str(rev), timer.ttl, timer.end)
         self._put(name, key, text)
         return total
 
@@ -252,7 +256,7 @@ class Tables(State):
     def _put(self, name: str, key: str, text: str, ttl: float = 0.0) -> int:
         """Sets a text and returns its revision, the index of the command that is being applied."""
         rev = self._inner.index
-        self._rows.put(name, key, Item(rev, text, ttl, self.clock() + ttl if ttl else 0.0))
+        self._rows.put(name, key, rev, text, ttl, self.clock() + ttl if ttl else 0.0)
         return rev
 
     def _drop(self, name: str, key: str) -> None:
@@ -317,11 +321,8 @@ class Tables(State):
         return self._rows.nbytes
 
     def snapshot(self) -> Iterable[bytes]:
-        """Returns one line per key. The result can be iterated several times.
-
-        **Cost**: copies each table first, without its texts.
-        """
-        return _Lines({name: in_order(table) for name, table in self._tables.items()})
+        """Returns one line per key. The result can be iterated several times."""
+        return _Lines({name: self.copy_of(name) for name in self._tables})
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Replaces the tables by those of a snapshot. Raises ValueError and keeps the old tables if it is not one."""
@@ -373,7 +374,7 @@ class _NewRows(Replacement):
 class _Lines:
     """The snapshot of copied tables. Each iteration writes it again, in pieces."""
 
-    def __init__(self, tables: dict[str, Iterable[tuple[str, Item]]]) -> None:
+    def __init__(self, tables: dict[str, TableCopy]) -> None:
         self._tables = tables
 
     def __iter__(self) -> Iterator[bytes]:

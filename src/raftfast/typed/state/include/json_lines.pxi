@@ -123,24 +123,23 @@ cdef char* put_rows(char* out, Chars name, const Row* rows, Py_ssize_t count) no
 def item_lines(str name not None, items, seconds, Py_ssize_t size):
     """Returns lines of a table in a snapshot: about `size` characters. The `Codec` `seconds` writes times to live."""
     cdef list held = []
-    cdef str key
     cdef Item item
     cdef bytes ttl_text = None
     cdef Py_ssize_t count = 0, length = 0, ttl_bytes = 0, at
     ttl = None
-    for key, item in items:
-        if key is None or item is None or item.text is None:
+    for item in items:
+        if item is None or item.key is None or item.text is None:
             raise TypeError("a table must hold strings and items")
         if ttl_text is None or not (item.ttl is ttl or (item.ttl and type(item.ttl) is type(ttl) and item.ttl == ttl)):
             ttl = item.ttl
             ttl_text = seconds.encode(ttl, 1)
-        held.append(key)
+        held.append(item.key)
         held.append(item.text)
         held.append(item)
         held.append(ttl_text)
         count += 1
         ttl_bytes += len(ttl_text)
-        length += len(name) + len(key) + len(item.text)
+        length += len(name) + len(item.key) + len(item.text)
         if length + count * ROW_BYTES >= size:
             break
     cdef Row* rows = <Row*>PyMem_Malloc(count * (sizeof(Row) + 2 * ROW_BYTES) + MAX_CHAR_BYTES * length + ttl_bytes)
