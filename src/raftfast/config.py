@@ -75,7 +75,8 @@ class Config:
     max_log_bytes: int = 256 << 20
     """Maximum bytes of log entries in memory.
 
-    Beyond this the log is trimmed even if a member still needs the entries.
+    Beyond this the log is trimmed even if a member still needs the entries. Only a leader that sends a snapshot
+    keeps more, so that the receiver can go on from it: twice as much, and up to 64 times if that was too little.
     """
 
     max_frame: int = 16 << 20

@@ -159,6 +159,50 @@ def test_transfer_starts_again_with_the_newest_snapshot_after_a_lost_link() -> N
     world.until(lambda: c.member.raft.last_applied == a.member.raft.last_applied)
 
 
+def write(world: Wiring, nbytes: int) -> None:
+    for _ in range(nbytes // 250):
+        world.done(world["a"].propose(b"x" * 200))
+
+
+def is_transfer_enough(world: Wiring, nbytes: int) -> bool:
+    """Commits about `nbytes` during the next transfer to `c`, and one more entry while `c` gets these.
+
+    Returns whether the leader's log then still has all that `c` lacks.
+    """
+    a, c = world["a"].member, world["c"].member
+    world.held = lambda sender, to, message: isinstance(message, SnapshotPiece)
+    world.until(lambda: world.is_kept(SnapshotPiece, "c"))
+    write(world, nbytes)
+    world.release()
+    world.held = lambda sender, to, message: to.member is c and bool(getattr(message, "lines", ()))
+    world.until(lambda: not a.snapshot_sender.running)
+    write(world, 250)
+    world.run(0.1)
+    is_enough = a.raft.log.boundary_index <= c.raft.log.last_index
+    world.release()
+    return is_enough
+
+
+def test_longer_log_stays_until_the_receiver_has_it_and_the_limit_then_returns() -> None:
+    world = Wiring("abc", **LIMITS | {"max_log_bytes": 2000, "max_append_bytes": 300, "max_inflight": 1})
+    left_behind(world, 200)
+    world.heal()
+    assert [is_transfer_enough(world, 3000) for _ in range(2)] == [False, True]
+    world.run(1.0)
+    world.isolate("c")
+    write(world, 3000)
+    assert 1500 < world["a"].member.raft.log.nbytes <= 2000
+
+
+def test_entries_between_an_older_snapshot_and_its_transfer_leave_room_for_later_ones() -> None:
+    world = Wiring("abc", **LIMITS | {"max_log_bytes": 2000, "trim_keep": 100})
+    left_behind(world, 200)
+    world["a"].compact()
+    write(world, 1500)
+    world.heal()
+    assert is_transfer_enough(world, 1500)
+
+
 def test_leader_deletes_a_snapshot_that_no_transfer_can_use() -> None:
     """Otherwise its file, as large as the whole state, would stay until the next snapshot is needed."""
     world = Wiring("abc", **LIMITS)

@@ -32,7 +32,7 @@ class Trimming:
         self.max_bytes = config.max_log_bytes
         """Above this size applied entries are trimmed even if a member needs them.
 
-        It exceeds `max_log_bytes` while a snapshot transfer takes longer than the log's tail covers.
+        It exceeds `max_log_bytes` while a member needs the entries after a snapshot.
         """
         self.stored_index = 0
         self.stored_tail_bytes = 0

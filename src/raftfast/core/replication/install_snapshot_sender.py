@@ -135,6 +135,9 @@ class SnapshotSender:
         boundary = context.raft.log.boundary_index
         self._snapshots.release_unused(now)
         if leadership is None or not (peers or self.running):
+            # Not when a transfer ends, because its receiver still needs the entries after the snapshot then.
+            if self._tail_factor > 1 and context.raft.log.nbytes <= context.config.max_log_bytes:
+                self._scale_tail(1)
             return
         for peer, transfer in list(self.running.items()):
             progress = leadership.peers.get(peer)
@@ -143,11 +146,8 @@ class SnapshotSender:
             elif progress.state is not ProgressState.SNAPSHOT or progress.match_index >= transfer.source.index:
                 # wait before trying again, in case the snapshot was not new enough
                 self._end(peer, now + context.config.node_timeout)
-                # A transfer that ends below the boundary was useless. Keep twice as many entries after the next
-                # snapshot.
-                enough = transfer.source.index >= boundary
-                self._tail_factor = 1 if enough else min(2 * self._tail_factor, _MAX_TAIL_FACTOR)
-                context.raft.scale_log_limit(self._tail_factor)
+                if transfer.source.index < boundary:  # the transfer was useless
+                    self._scale_tail(min(2 * self._tail_factor, _MAX_TAIL_FACTOR))
                 context.count("snapshots_sent")
                 context.event("snapshot-sent", peer)
             elif not transfer.reading and transfer.must_ask(now, context.config.node_timeout / 4):
@@ -168,11 +168,18 @@ class SnapshotSender:
         transfer = self.running[peer] = SnapshotTransfer(source, now)
         source.kept_until = math.inf  # so that the transfer can resume after any interruption
         leadership.on_snapshot_began(peer, source.index)
+        if source.index < context.raft.last_applied:  # the entries after it may fill the log already
+            self._scale_tail(max(2, self._tail_factor))
         if context.state_machine is None and source.total <= context.config.max_frame - _FRAME_MARGIN:
             transfer.answered(source.total, now)  # in Valkey's form, because it fits in one frame
             context.orders.piece_reads.append(PieceRead(peer, source, 0, source.total))
         else:
             self._send_piece(peer, source, 0, b"", now)  # an empty piece asks the receiver where to start
+
+    def _scale_tail(self, factor: int) -> None:
+        """Lets the log after a snapshot take `factor` times `max_log_bytes`."""
+        self._tail_factor = factor
+        self._context.raft.scale_log_limit(factor)
 
     def _end(self, peer: str, not_before: float = 0.0) -> None:
         """Ends the transfer to `peer`. The next one starts no earlier than `not_before`."""
