@@ -165,6 +165,25 @@ def test_compiled_table_copies_only_the_pages_that_change_and_the_collector_skip
     assert not any(map(gc.is_tracked, after))
 
 
+def test_pages_are_whole_if_the_table_grows_during_a_collection_that_their_copy_causes(impl: str) -> None:
+    """A finalizer may give the GIL to the thread that applies commands."""
+    rows = load_twin(impl, "dispatch").TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
+    keys = list(map(str, range(20_000)))
+    rows.write("queue:a", dict.fromkeys(keys[:4096], ""), 1, 0.0, 0.0)
+    more = [dict.fromkeys(keys[4096:], "")]
+    pages = rows.pages
+    thresholds = gc.get_threshold()
+    unused = [[] for _ in range(200)]  # a list that Python reuses would cause no collection
+    gc.callbacks.append(lambda *_: more and rows.write("queue:a", more.pop(), 2, 0.0, 0.0))
+    try:
+        gc.set_threshold(1)
+        copy = pages("queue:a")
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.callbacks.pop()
+    assert [item.key for page in copy for item in page if item is not None] in (keys, keys[:4096]), len(unused)
+
+
 def test_keys_move_in_order_and_lose_their_time_to_live(impl: str) -> None:
     rows = load_twin(impl, "dispatch").TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
     rows.write("queue:a", {"x": "1", "y": "2", "z": "3"}, 1, 5.0, 5.0)

@@ -41,6 +41,21 @@ def test_fifo_keeps_the_order_of_an_ordered_dict(monkeypatch: pytest.MonkeyPatch
         assert list(rows.tables.get("queue:q", table).ordered_keys()) == list(model)
 
 
+def test_snapshot_of_a_long_queue_has_the_order_of_its_moment() -> None:
+    tables = JobTables()
+    for index in range(1, 5001):
+        tables.apply(index, JobTables.push.encode("queue:q", "job"))
+    tables.apply(5001, JobTables.take.encode("queue:q"))
+    tables.apply(5002, JobTables.give_back.encode("queue:q", "1", "again"))
+    snapshot = tables.snapshot()
+    for index in range(5003, 9003):
+        tables.apply(index, JobTables.take.encode("queue:q"))
+    restored = JobTables()
+    restored.restore(snapshot)
+    assert [item.key for item in restored.copy_of("queue:q")] == [str(key) for key in range(1, 5001)]
+    assert [item.key for item in tables.copy_of("queue:q")] == [str(key) for key in range(4001, 5001)]
+
+
 class Site:
     """The tables of one member. `log` has the commands of its cluster, and `time[0]` is the real time."""
 

@@ -9,7 +9,7 @@ cdef extern from "Python.h":
 cdef enum:
     PAGE_ITEMS = 256
     MIN_PAGED_ITEMS = 2048  # a smaller table is copied quickly, and there may be one for each user
-    MAX_SLOTS_PER_ITEM = 3  # with more empty slots, the pages are made again
+    MAX_SLOTS_PER_ITEM = 3  # with more empty slots, the pages are made again, which is quicker than a resize of the dict
 
 
 cdef inline list untracked(list page):
@@ -52,6 +52,6 @@ cdef class Pages:
 
     cdef list share(self):
         """Returns the pages, which never change from now on."""
-        cdef list pages = self.pages[:]
+        cdef list pages = self.pages.copy()  # Cython's slice is not safe if another thread adds a page meanwhile
         memset(<char*>self.is_shared, True, len(self.is_shared))
         return pages
