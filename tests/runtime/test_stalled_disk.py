@@ -117,3 +117,22 @@ def test_event_loop_goes_on_while_a_compaction_hangs(run, tmp_path, hang: Hang, 
             await cluster.converge()
 
     run(main())
+
+
+def test_announce_returns_only_when_the_own_disk_has_the_labels(run, tmp_path, hang: Hang) -> None:
+    """Otherwise a crash would bring back the former labels, and the node would announce these again."""
+
+    async def main() -> None:
+        async with cluster_of(tmp_path, 3, node_timeout=2.0) as cluster, AsyncExitStack() as closing:
+            leader, (follower, _) = await cluster.leader(), await cluster.followers()
+            await cluster.converge()
+            closing.callback(hang.release)
+            hang.begin([follower], "fdatasync", "nodes.conf")
+            announcing = asyncio.create_task(follower.announce(hostname="new.example"))
+            await cluster.until(lambda: follower.cluster.nodes[follower.node_id].address.hostname, "it is applied")
+            await turns_on(cluster, follower, leader, follower)
+            assert not announcing.done()
+            hang.release()
+            await announcing
+
+    run(main())

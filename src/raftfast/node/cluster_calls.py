@@ -25,7 +25,7 @@ from raftfast.core.metadata.entries import (
     SlotChange,
 )
 from raftfast.core.metadata.members import ClusterMember, ranges_of
-from raftfast.errors import ClusterReset, Conflict, Dropped, NotLinearizable, RaftError, Rejected
+from raftfast.errors import ClusterReset, Conflict, Dropped, NotLinearizable, RaftError, Rejected, UnknownOutcome
 from raftfast.runtime.engine import Engine
 
 from .arguments import check_length, checked_labels, checked_text, labelled, labels_of, slot_bits
@@ -209,6 +209,7 @@ class ValkeyCluster:
                 if not error.may_take_effect:  # the change failed for good, so announce the old labels again
                     set_labels({label: before[label] for label in labels})
                 raise
+            await call.wait_until_stored()  # a restart takes the labels from this node's own disk
 
         member.refuse_if_unable()
         if member.node_id in member.state.nodes:
@@ -354,6 +355,17 @@ class _Call:
         self.schedule()
         await future
         self._has_changed = True
+
+    async def wait_until_stored(self) -> None:
+        """Waits until this node's disk has what the node has applied. The others may have been quicker."""
+        raft = self.member.raft
+        applied = raft.last_applied
+        deadline = self.loop.time() + self.member.config.proposal_timeout
+        while raft.durable_index < applied:
+            if self.loop.time() >= deadline:
+                raise UnknownOutcome("this node's disk has not stored the change in time, so a crash may undo it")
+            await self._turn()
+            self.check_node()
 
     def check_node(self) -> None:
         """Raises an error if the node was closed, forgotten or reset since the call began."""
