@@ -183,19 +183,84 @@ def is_transfer_enough(world: Wiring, nbytes: int) -> bool:
     return is_enough
 
 
-def test_longer_log_stays_until_the_receiver_has_it_and_the_limit_then_returns() -> None:
-    world = Wiring("abc", **LIMITS | {"max_log_bytes": 2000, "max_append_bytes": 300, "max_inflight": 1})
+def short_log(names: str = "abc", **knobs: int) -> Wiring:
+    return Wiring(names, **LIMITS | {"max_log_bytes": 2000, "max_append_bytes": 300, "max_inflight": 1} | knobs)
+
+
+def log_limit(world: Wiring) -> int:
+    return world["a"].member.raft._trimming.max_bytes
+
+
+@pytest.mark.parametrize("cuts", [False, True], ids=["stable link", "link is cut between transfers"])
+def test_log_limit_doubles_until_a_transfer_is_enough(*, cuts: bool) -> None:
+    world = short_log()
     left_behind(world, 200)
+    for is_enough in (False, False, True):
+        world.heal()
+        assert is_transfer_enough(world, 6000) is is_enough
+        if cuts:
+            world.isolate("c")
+            world.run(0.2)
+
+
+def test_longer_log_stays_while_the_receiver_lacks_it_and_the_limit_then_returns() -> None:
+    world = short_log(trim_keep=100)  # `trim_keep` keeps the log itself above the setting
+    c = left_behind(world, 200)
     world.heal()
     assert [is_transfer_enough(world, 3000) for _ in range(2)] == [False, True]
-    world.run(1.0)
-    world.isolate("c")
+    c.disk_held = True
+    world.run(6.0)
+    assert log_limit(world) == 4000
+    c.disk_held = False
+    world.until(lambda: c.machine.applied == world["a"].machine.applied)
+    world.run(0.5)
+    assert log_limit(world) == 2000
+
+
+def test_log_limit_of_a_former_leader_returns() -> None:
+    world = short_log()
+    left_behind(world, 200)
+    world.heal()
+    assert not is_transfer_enough(world, 3000)
+    assert log_limit(world) == 4000
+    world.isolate("a")
+    world.run(8.0)
+    assert log_limit(world) == 2000
+
+
+def test_log_limit_doubles_if_the_log_passes_a_snapshot_that_is_being_written() -> None:
+    world = short_log()
+    a, c = world["a"], left_behind(world, 200)
+    snapshots = a.member.outgoing_snapshots
+    a.install_held = True
+    world.heal()
+    for _ in range(2):
+        world.until(lambda: snapshots.building is not None)
+        write(world, 3000)
+        a.do_job("state")
+        world.run(0.2)
+    world.until(lambda: c.machine.applied == a.machine.applied)
+
+
+def test_log_limit_doubles_once_for_all_receivers_of_a_snapshot() -> None:
+    world = short_log("abcde")
+    world.form("abcde")
+    sender = world["a"].member.snapshot_sender
+    world.run(5.0)
+    for name in "de":
+        world.isolate(name)
+    write(world, 8000)
+    world.heal()
+    world.held = lambda sender, to, message: isinstance(message, SnapshotPiece)
+    world.until(lambda: len(sender.running) == 2)
     write(world, 3000)
-    assert 1500 < world["a"].member.raft.log.nbytes <= 2000
+    world.release()
+    world.until(lambda: not sender.running)
+    assert log_limit(world) == 4000
 
 
 def test_entries_between_an_older_snapshot_and_its_transfer_leave_room_for_later_ones() -> None:
-    world = Wiring("abc", **LIMITS | {"max_log_bytes": 2000, "trim_keep": 100})
+    world = short_log(trim_keep=100)
     left_behind(world, 200)
     world["a"].compact()
     write(world, 1500)

@@ -24,6 +24,9 @@ __all__ = ["SnapshotSender", "SnapshotTransfer"]
 
 _MAX_TAIL_FACTOR = 64
 
+_KEEP_FACTOR_TIMEOUTS = 4
+"""Node timeouts for which a raised limit of the log outlasts the need for a snapshot. A link may be down meanwhile."""
+
 _MIN_WINDOW_BYTES = 32 << 10
 """Bytes that may be in flight before anything is known about the link. 1 Mbit/s carries them in a quarter second."""
 
@@ -108,6 +111,8 @@ class SnapshotSender:
         self._not_before: dict[str, float] = {}
         """When the next transfer to a member may start."""
         self._tail_factor = 1
+        self._needed_at = -math.inf
+        """When a member last needed a snapshot."""
 
     def percent_sent(self, peer: str) -> int | None:
         """Returns how much of a snapshot the member has received from this leader, or None if it gets none."""
@@ -132,13 +137,14 @@ class SnapshotSender:
         If there is no snapshot that names the peer, it orders a new one.
         """
         context = self._context
-        boundary = context.raft.log.boundary_index
+        if peers and self._snapshots.newest is not None:  # the log may have passed it while it was written
+            self._lengthen_tail_after(self._snapshots.newest)
         self._snapshots.release_unused(now)
         if leadership is None or not (peers or self.running):
-            # Not when a transfer ends, because its receiver still needs the entries after the snapshot then.
-            if self._tail_factor > 1 and context.raft.log.nbytes <= context.config.max_log_bytes:
+            if self._tail_factor > 1 and not self._needs_long_tail(leadership, now):
                 self._scale_tail(1)
             return
+        self._needed_at = now
         for peer, transfer in list(self.running.items()):
             progress = leadership.peers.get(peer)
             if progress is None:
@@ -146,8 +152,7 @@ class SnapshotSender:
             elif progress.state is not ProgressState.SNAPSHOT or progress.match_index >= transfer.source.index:
                 # wait before trying again, in case the snapshot was not new enough
                 self._end(peer, now + context.config.node_timeout)
-                if transfer.source.index < boundary:  # the transfer was useless
-                    self._scale_tail(min(2 * self._tail_factor, _MAX_TAIL_FACTOR))
+                self._lengthen_tail_after(transfer.source)
                 context.count("snapshots_sent")
                 context.event("snapshot-sent", peer)
             elif not transfer.reading and transfer.must_ask(now, context.config.node_timeout / 4):
@@ -175,11 +180,6 @@ class SnapshotSender:
             context.orders.piece_reads.append(PieceRead(peer, source, 0, source.total))
         else:
             self._send_piece(peer, source, 0, b"", now)  # an empty piece asks the receiver where to start
-
-    def _scale_tail(self, factor: int) -> None:
-        """Lets the log after a snapshot take `factor` times `max_log_bytes`."""
-        self._tail_factor = factor
-        self._context.raft.scale_log_limit(factor)
 
     def _end(self, peer: str, not_before: float = 0.0) -> None:
         """Ends the transfer to `peer`. The next one starts no earlier than `not_before`."""
@@ -260,3 +260,24 @@ class SnapshotSender:
                 if self._refused is transfer.source:  # a snapshot of the state in memory may fare better
                     self._snapshots.give_up(transfer.source, "a member refuses its snapshot", self._context.now)
                 self._refused = transfer.source
+
+    # ------------------------------------------------------------------ the log after a snapshot
+
+    def _lengthen_tail_after(self, snapshot: OutgoingSnapshot) -> None:
+        """Doubles the limit of the log if the entries after `snapshot` are gone, once for all its receivers."""
+        if snapshot.index < self._context.raft.log.boundary_index and not snapshot.was_too_old:
+            snapshot.was_too_old = True
+            self._scale_tail(min(2 * self._tail_factor, _MAX_TAIL_FACTOR))
+
+    def _needs_long_tail(self, leadership: Leadership | None, now: float) -> bool:
+        """Returns whether a member has just needed a snapshot, or still lacks more than about `max_log_bytes`."""
+        config = self._context.config
+        log = self._context.raft.log
+        if now < self._needed_at + _KEEP_FACTOR_TIMEOUTS * config.node_timeout:
+            return True
+        lacking = 0 if leadership is None else log.last_index - leadership.min_needed_index(now)
+        return lacking * log.nbytes > len(log) * config.max_log_bytes
+
+    def _scale_tail(self, factor: int) -> None:
+        self._tail_factor = factor
+        self._context.raft.scale_log_limit(factor)
