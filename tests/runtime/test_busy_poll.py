@@ -7,7 +7,9 @@ import math
 from collections.abc import Callable
 from pathlib import Path
 
-from node_cluster import CONFIG
+import pytest
+
+from node_cluster import cluster_of
 from raftfast import Node
 from raftfast.runtime.busy_poll import MAX_POLL_SECONDS, MAX_SKIPS, BusyPoll
 
@@ -55,16 +57,41 @@ def test_slow_answers_are_polled_for_ever_more_seldom_until_one_is_quick() -> No
     assert [loop.passes(math.inf) for _ in range(3)] == [11, 0, 11]
 
 
-def test_node_polls_for_a_read_until_it_is_answered(tmp_path: Path) -> None:
-    async def read() -> None:
-        async with Node(tmp_path, bus_port=0, config=CONFIG) as node:
-            engine = node._running()
-            poll = engine._busy_poll
-            poll._clock = lambda: 0.0  # only the answer can end the poll
-            answer = engine.member.barriers.intake.submit(b"")
-            assert poll._deadline is not None
-            assert not poll._is_answered()
-            await answer
-            assert poll._deadline is None
+def test_answer_that_is_noticed_late_counts_as_slow() -> None:
+    def lose_the_core() -> None:
+        loop.now += MAX_POLL_SECONDS
 
-    asyncio.run(read())
+    loop = Loop()
+    assert [loop.passes(0.0, lose_the_core) for _ in range(3)] == [1, 0, 1]
+
+
+async def polls(node: Node) -> bool:
+    """Makes a read. Returns whether it has begun a poll, which must end with the answer."""
+    engine = node._running()
+    poll = engine._busy_poll
+    poll._clock = lambda: 0.0
+    poll._skips = 0
+    answer = engine.member.barriers.intake.submit(b"")
+    is_polling = poll._is_polling
+    assert not poll._is_answered()
+    await answer
+    await asyncio.sleep(0)
+    assert not poll._is_polling
+    return is_polling
+
+
+@pytest.mark.parametrize(("members", "is_remote", "expected"), [(3, False, True), (3, True, False), (1, False, False)])
+def test_node_polls_only_for_members_on_its_machine(
+    run, tmp_path: Path, members: int, *, is_remote: bool, expected: bool
+) -> None:
+    async def main() -> None:
+        async with cluster_of(tmp_path, members) as cluster:
+            for node in cluster.live:
+                await node.barrier()
+                if is_remote:
+                    link = next(link for link in node._running().links.values() if link.key)
+                    link.local_ip = "192.0.2.1"
+                    node._running().greeted(link.key)
+                assert await polls(node) is expected
+
+    run(main())

@@ -1,16 +1,18 @@
 """Keeps the event loop awake for the moment in which the answer to a read usually arrives.
 
-If the members are near each other, waking the caller's core takes a quarter of the time of a read.
+If all members are on one machine, waking the caller's core takes more than a quarter of the time of a read, and about
+as much processor time as the poll. Over a network, the poll would take longer and save no more.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from time import perf_counter
 
 __all__ = ["BusyPoll"]
 
-MAX_POLL_SECONDS = 250e-6
+MAX_POLL_SECONDS = 500e-6
 """How long one poll may keep the event loop from sleeping."""
 
 MAX_SKIPS = 1023
@@ -21,7 +23,7 @@ class BusyPoll:
     """Has a callback ready in each pass of the event loop, so that the loop checks its sockets without sleeping.
 
     Other callbacks and tasks run as usual. Each poll in a row that is in vain doubles the number of requests that go
-    without one. So distant members and a busy machine cost almost no processor time.
+    without one. So it costs almost nothing on a busy machine.
     """
 
     def __init__(
@@ -33,7 +35,8 @@ class BusyPoll:
         self._soon = soon
         self._is_answered = is_answered
         self._clock = clock
-        self._deadline: float | None = None
+        self._is_polling = False
+        self._deadline = 0.0
         self._backoff = 0
         self._skips = 0
 
@@ -41,17 +44,19 @@ class BusyPoll:
         """Polls until `is_answered` returns true, unless a poll is running or the last ones were in vain."""
         if self._skips:
             self._skips -= 1
-        elif self._deadline is None:
+        elif not self._is_polling:
+            self._is_polling = True
             self._deadline = self._clock() + MAX_POLL_SECONDS
             self._soon(self._poll)
 
     def _poll(self) -> None:
-        if self._is_answered():
+        if self._clock() >= self._deadline:  # also with an answer, because another process may have kept the core
+            self._backoff = min(2 * self._backoff + 1, MAX_SKIPS)
+        elif self._is_answered():
             self._backoff = 0
-        elif self._deadline is not None and self._clock() < self._deadline:
+        else:
+            os.sched_yield()  # the member that answers may wait for this core
             self._soon(self._poll)
             return
-        else:
-            self._backoff = min(2 * self._backoff + 1, MAX_SKIPS)
         self._skips = self._backoff
-        self._deadline = None
+        self._is_polling = False

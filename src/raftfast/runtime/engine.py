@@ -88,6 +88,8 @@ class Engine(NodeFacts):
         self._offloaded: Link | None = None
         """The leader's link, while the writer's thread has it."""
         self._busy_poll = BusyPoll(self.soon, lambda: self.member.barriers.is_idle)
+        self._has_local_peers = False
+        """Whether this node has links to members, and all of these are on its own machine."""
         self.auth = auth
         self.pubsub = PubSub(self._pubsub_links)
         self._drive(opened)
@@ -107,7 +109,6 @@ class Engine(NodeFacts):
         self.links = cast(dict[int, Link], self.driver.links)
         self.dialer = Dialer(self.driver, self.member.config, rng=self._rng, auth=self.auth)
         self.dial = self.dialer.want
-        self.greeted = self.dialer.succeeded
         self.member.on_publish = self._on_publish
         self.driver.feeds.on_publish = self._on_publish
         new_future = batch.future_factory(self.loop)
@@ -116,7 +117,8 @@ class Engine(NodeFacts):
 
     def _on_reads(self) -> None:
         self.driver.request_reads()
-        self._busy_poll.on_request()
+        if self._has_local_peers:
+            self._busy_poll.on_request()
 
     def fail(self, error: BaseException) -> None:
         self.driver.fail(error)
@@ -166,6 +168,10 @@ class Engine(NodeFacts):
                     cast(Link, link).offer(frames, (message,))
 
     # ------------------------------------------------------------------ `World`
+
+    def greeted(self, key: str) -> None:
+        self.dialer.succeeded(key)
+        self._has_local_peers = all(link.peer_ip == link.local_ip for link in self.links.values() if link.key)
 
     def append(self, first_index: int, lines: Sequence[bytes], done: Done) -> None:
         self._on_appended = done
