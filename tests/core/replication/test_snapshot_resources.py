@@ -259,6 +259,19 @@ def test_log_limit_doubles_once_for_all_receivers_of_a_snapshot() -> None:
     assert log_limit(world) == 4000
 
 
+def test_member_that_refuses_each_snapshot_does_not_raise_the_log_limit_further() -> None:
+    world = short_log(snapshot_piece_bytes=1 << 16)
+    c = left_behind(world, 200)
+    refused = c.member.snapshot_receiver.on_refused
+    c.driver.transfers._install = lambda name, app: refused(name, "its disk is full")  # type: ignore[method-assign]
+    world.heal()
+    for _ in range(60):
+        write(world, 1500)
+        world.run(0.1)
+    assert c.member.counters["snapshots_refused"] > 5
+    assert log_limit(world) <= 4000
+
+
 def test_entries_between_an_older_snapshot_and_its_transfer_leave_room_for_later_ones() -> None:
     world = short_log(trim_keep=100)
     left_behind(world, 200)

@@ -137,8 +137,10 @@ class SnapshotSender:
         If there is no snapshot that names the peer, it orders a new one.
         """
         context = self._context
-        if peers and self._snapshots.newest is not None:  # the log may have passed it while it was written
-            self._lengthen_tail_after(self._snapshots.newest)
+        newest = self._snapshots.newest
+        # The log may have passed it while it was written. If it was sent and refused, a longer log would not help.
+        if peers and newest is not None and not newest.was_offered:
+            self._lengthen_tail_after(newest)
         self._snapshots.release_unused(now)
         if leadership is None or not (peers or self.running):
             if self._tail_factor > 1 and not self._needs_long_tail(leadership, now):
@@ -171,6 +173,7 @@ class SnapshotSender:
     def _begin(self, leadership: Leadership, peer: str, source: OutgoingSnapshot, now: float) -> None:
         context = self._context
         transfer = self.running[peer] = SnapshotTransfer(source, now)
+        source.was_offered = True
         source.kept_until = math.inf  # so that the transfer can resume after any interruption
         leadership.on_snapshot_began(peer, source.index)
         if source.index < context.raft.last_applied:  # the entries after it may fill the log already

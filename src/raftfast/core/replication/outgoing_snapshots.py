@@ -40,6 +40,8 @@ class OutgoingSnapshot:
     stored: AppFile | None = None
     kept_until: float = math.inf
     has_failed: bool = False
+    was_offered: bool = False
+    """Whether a transfer of it to a member has begun."""
     was_too_old: bool = False
     """Whether it was of no use to a member, because the log no longer had the entries after it."""
 
