@@ -181,6 +181,9 @@ class ValkeyCluster:
 
         None keeps a label, and an empty text removes it. With `nofailover`, this node never replaces its primary by
         itself. Raises ConfigError for an invalid label; nothing has changed then.
+
+        A member returns once its own disk has the labels, and raises UnknownOutcome if that disk hangs. A node that is
+        still joining returns at once, and stores them when it has joined.
         """
         call = _Call(self._running())
         given = {
