@@ -89,7 +89,7 @@ class Engine(NodeFacts):
         """The leader's link, while the writer's thread has it."""
         self._busy_poll = BusyPoll(self.soon, lambda: self.member.barriers.is_idle)
         self._has_local_peers = False
-        """Whether this node has links to members, and all of these are on its own machine."""
+        """Whether this node is one of several members, which are all on its machine."""
         self.auth = auth
         self.pubsub = PubSub(self._pubsub_links)
         self._drive(opened)
@@ -171,7 +171,8 @@ class Engine(NodeFacts):
 
     def greeted(self, key: str) -> None:
         self.dialer.succeeded(key)
-        self._has_local_peers = all(link.peer_ip == link.local_ip for link in self.links.values() if link.key)
+        if not self.is_client:  # a client dials only some members
+            self._has_local_peers = all(link.peer_ip == link.local_ip for link in self.links.values() if link.key)
 
     def append(self, first_index: int, lines: Sequence[bytes], done: Done) -> None:
         self._on_appended = done
