@@ -16,14 +16,14 @@ MAX_POLL_SECONDS = 500e-6
 """How long one poll may keep the event loop from sleeping."""
 
 MAX_SKIPS = 1023
-"""Requests that may go without a poll after one that was in vain."""
+"""Requests that may go without a poll after one has timed out."""
 
 
 class BusyPoll:
     """Has a callback ready in each pass of the event loop, so that the loop checks its sockets without sleeping.
 
-    Other callbacks and tasks run as usual. Each poll in a row that is in vain doubles the number of requests that go
-    without one. So it costs almost nothing on a busy machine.
+    Other callbacks and tasks run as usual. If a poll times out, the next requests go without one. Their number doubles
+    with each timeout in a row, so polling costs almost nothing on a busy machine.
     """
 
     def __init__(
@@ -41,7 +41,7 @@ class BusyPoll:
         self._skips = 0
 
     def on_request(self) -> None:
-        """Polls until `is_answered` returns true, unless a poll is running or the last ones were in vain."""
+        """Polls until `is_answered` returns true, unless a poll is running or the last one has timed out."""
         if self._skips:
             self._skips -= 1
         elif not self._is_polling:
