@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from node_cluster import CONFIG, error_of
 from raftfast import Config, Job, LeaseLost, Node, NodeClosed, State
 from raftfast.testing import Cluster
+from raftfast.typed.containers.queues.compat import ReleasedJobs
+from raftfast.typed.containers.queues.fetches import Fetch
 from raftfast.typed.containers.queues.queues import SharedQueue
 
 
@@ -159,6 +163,52 @@ def test_get_finds_the_job_of_a_dead_worker(run, tmp_path: Path, config: Config)
             await jobs.claim(0.2)  # nothing refers to the job, so it is not renewed
             assert await jobs.get() == "a"
             assert not jobs
+
+    run(main())
+
+
+@pytest.mark.parametrize("ask", [SharedQueue.get, taken])
+def test_late_answer_to_one_worker_makes_the_next_worker_skip_no_job(
+    run, tmp_path: Path, config: Config, monkeypatch: pytest.MonkeyPatch, ask: Callable[..., Coroutine[Any, Any, str]]
+) -> None:
+    owner, name = (ReleasedJobs, "claim") if config.max_level == 2 else (Fetch, "run")
+    fetch = getattr(owner, name)
+    is_fetched = asyncio.Event()
+    may_answer = asyncio.Event()
+
+    async def answer_first_fetch_late(*args: object) -> object:
+        jobs = await fetch(*args)
+        if not is_fetched.is_set():
+            is_fetched.set()
+            await may_answer.wait()
+        return jobs
+
+    monkeypatch.setattr(owner, name, answer_first_fetch_late)
+
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
+            jobs = node.queue("jobs", str)
+            for item in "abcd":
+                await jobs.put(item)
+            first = asyncio.create_task(ask(jobs))
+            await is_fetched.wait()
+            second = await ask(jobs)
+            may_answer.set()
+            assert (await first, second, list(jobs)) == ("a", "b", ["c", "d"])
+
+    run(main())
+
+
+def test_workers_that_ask_in_separate_commands_get_successive_jobs(run, tmp_path: Path, config: Config) -> None:
+    """Workers with different arguments share no command. None of the commands may be spent on a job of another."""
+
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
+            jobs = node.queue("jobs", str)
+            for item in "abcd":
+                await jobs.put(item)
+            claimed = await asyncio.gather(*(jobs.claim(ttl) for ttl in (60, 61, 62)))
+            assert ([job.item for job in claimed], list(jobs)) == (["a", "b", "c"], ["d"])
 
     run(main())
 

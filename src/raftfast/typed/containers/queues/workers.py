@@ -215,19 +215,19 @@ class Workers(Watcher):
         if is_trial:
             self._tables.trial = fetch
         self._fetching[fetch] = waiters
-        fetch.task = self._loop.create_task(self._serve(fetch, waiters, self._asked))
+        fetch.task = self._loop.create_task(self._serve(fetch, waiters))
         self._asked += len(waiters)
         return len(waiters)
 
     # ------------------------------------------------------------------ commands
 
-    async def _serve(self, fetch: Fetch, waiters: list[_Waiter], ahead: int) -> None:
-        """Gives each waiter a job, or puts it back at the front of the line. Other commands ask for `ahead` jobs."""
+    async def _serve(self, fetch: Fetch, waiters: list[_Waiter]) -> None:
+        """Gives each waiter a job, or puts it back at the front of the line."""
         received = self._take_received() if fetch.policy is None and self._delivering else []
         began = self._loop.time()
         try:
             if (released := self.released) is not None:
-                jobs = self._readable(ahead + len(waiters))[ahead:]
+                jobs = self._choose(fetch, len(waiters))
                 offers = [Offer(fetch, *job) for job in await released.claim(jobs, fetch.policy and fetch.policy.ttl)]
             else:
                 offers = await fetch.run(len(waiters), received)
@@ -254,6 +254,15 @@ class Workers(Watcher):
             self.give_back(offers[served:])
         if self._waiting:
             self._schedule()
+
+    def _choose(self, fetch: Fetch, count: int) -> list[tuple[str, str]]:
+        """Returns the first due jobs that no other command of this process asks for. Only levels 1 and 2 choose.
+
+        The jobs of the other commands may have left the queue already, so skipping their number would skip due ones.
+        """
+        asked = {key for other in self._fetching for _, key in other.chosen}
+        fetch.chosen = [job for job in self._readable(len(asked) + count) if job[1] not in asked][:count]
+        return fetch.chosen
 
     def _on_fetch_failed(self, fetch: Fetch, received: list[str], error: Exception) -> None:
         if received:
