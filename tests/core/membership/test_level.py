@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -199,6 +200,28 @@ def test_a_cluster_founded_by_names_begins_at_the_common_level(config: Config, l
     world.until(lambda: all(host.member.raft.standing is Standing.MEMBER for host in world.hosts.values()))
     world.done(world["b"].propose(b"x"))
     assert levels(world) == [level] * 3
+
+
+def test_new_cluster_does_not_wait_although_it_has_trimmed_its_log() -> None:
+    world = Wiring("abc", trim_keep=0, trim_keep_time=0.0)
+    world.run(2.0)
+    assert world["a"].member.raft.log.boundary_index
+    world.form("abc")
+    world.done(world["b"].propose(b"x"))
+    assert levels(world) == [LEVEL] * 3
+
+
+def test_cluster_waits_although_all_its_commands_were_trimmed() -> None:
+    world = Wiring("abc", max_level=1, trim_keep=0, trim_keep_time=0.0)
+    world.form("abc")
+    world.done(world["a"].propose(b"x"))
+    world.run(2.0)
+    for host in world.hosts.values():
+        assert host.member.raft.log.boundary_index == host.member.raft.log.last_index
+        update(host, replace(host.config, max_level=LEVEL))
+    world.run(9.0)
+    assert levels(world) == [1] * 3
+    world.until(lambda: levels(world) == [LEVEL] * 3)
 
 
 def test_single_node_raises_its_level_with_its_first_command() -> None:

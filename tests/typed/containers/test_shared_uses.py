@@ -6,9 +6,12 @@ import asyncio
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from node_cluster import CONFIG, error_of
 from raftfast import Conflict, Node, State
 from raftfast.testing import Cluster
+from raftfast.version import LEVEL
 
 
 class Nothing(State):
@@ -94,11 +97,13 @@ USES = [
 ]
 
 
-def test_ready_made_types_work_side_by_side_and_reach_late_members(run, tmp_path: Path) -> None:
+@pytest.mark.parametrize("level", [1, LEVEL])
+def test_ready_made_types_work_side_by_side_and_reach_late_members(run, tmp_path: Path, level: int) -> None:
     async def main() -> None:
-        config = replace(CONFIG, trim_keep=0)
+        config = replace(CONFIG, trim_keep=0, max_level=level)
         async with Cluster(3, state=Nothing, directory=tmp_path, config=config) as cluster:
             await asyncio.gather(*(use(cluster.nodes) for use in USES))
+            assert [node.cluster.level for node in cluster.nodes] == [level] * 3
             held = await cluster.nodes[0].lock("held", ttl=60).acquire()
             away = next(node for node in await cluster.followers() if node is not cluster.nodes[0])
             await cluster.kill(away)

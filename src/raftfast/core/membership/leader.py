@@ -448,13 +448,12 @@ class LeaderWork:
 
     @property
     def _log_has_commands(self) -> bool:
-        """Whether the log may have had a command, applied or not. True if the log was trimmed."""
+        """Whether the log may have had a command, applied or not. The sessions know of those that were trimmed."""
         context = self._context
-        log = context.raft.log
-        last = log.last_index
-        if context.state_machine is None or context.sessions.has_applied_commands or log.boundary_index:
+        if context.state_machine is None or context.sessions.has_applied_commands:
             return True
-        return sum(1 for _ in log.cluster_lines(1, last + 1)) < last
+        log = context.raft.log
+        return len(log.cluster_lines(log.boundary_index + 1, log.last_index + 1)) < log.last_index - log.boundary_index
 
     # ------------------------------------------------------------------ policy
 
