@@ -192,9 +192,10 @@ def test_late_answer_to_one_worker_makes_the_next_worker_skip_no_job(
                 await jobs.put(item)
             first = asyncio.create_task(ask(jobs))
             await is_fetched.wait()
-            second = await ask(jobs)
+            second = asyncio.create_task(ask(jobs))
+            await jobs.put("e")  # meanwhile the second worker can ask
             may_answer.set()
-            assert (await first, second, list(jobs)) == ("a", "b", ["c", "d"])
+            assert (await first, await second, list(jobs)) == ("a", "b", ["c", "d", "e"])
 
     run(main())
 

@@ -52,8 +52,6 @@ class Fetch:
         self.ticket = tables.new_ticket() if tables.level() >= since.TICKETS else ""
         self.task: object = None
         """The task that waits for the answer. The event loop refers to it only weakly."""
-        self.chosen: list[tuple[str, str]] = []
-        """The table and the key of each job that it asks for. Empty from level 3 on, because the cluster chooses."""
         self.leaves_line = turn is not None and turn.get(tables.process) is False
         """Whether this process gives up its place in the line until it has done a job."""
         self._turn = turn

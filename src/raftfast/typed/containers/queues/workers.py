@@ -185,7 +185,8 @@ class Workers(Watcher):
         due = self._count_due(held_back) - held_back - self._asked
         until_turn = self._line.wait_for_turn(due, now)
         count = 0 if until_turn else min(len(self._waiting), due)
-        while count > 0:
+        # Below level 3 a fetch names the first due jobs, so a second one would name the same.
+        while count > 0 and not (self._fetching and self.released is not None):
             count -= self._fetch_batch(min(count, _MAX_BATCH), now, is_trial=is_trial)
             is_trial = False
         if self._waiting:
@@ -227,7 +228,7 @@ class Workers(Watcher):
         began = self._loop.time()
         try:
             if (released := self.released) is not None:
-                jobs = self._choose(fetch, len(waiters))
+                jobs = self._readable(len(waiters))
                 offers = [Offer(fetch, *job) for job in await released.claim(jobs, fetch.policy and fetch.policy.ttl)]
             else:
                 offers = await fetch.run(len(waiters), received)
@@ -254,15 +255,6 @@ class Workers(Watcher):
             self.give_back(offers[served:])
         if self._waiting:
             self._schedule()
-
-    def _choose(self, fetch: Fetch, count: int) -> list[tuple[str, str]]:
-        """Returns the first due jobs that no other command of this process asks for. Only levels 1 and 2 choose.
-
-        The jobs of the other commands may have left the queue already, so skipping their number would skip due ones.
-        """
-        asked = {key for other in self._fetching for _, key in other.chosen}
-        fetch.chosen = [job for job in self._readable(len(asked) + count) if job[1] not in asked][:count]
-        return fetch.chosen
 
     def _on_fetch_failed(self, fetch: Fetch, received: list[str], error: Exception) -> None:
         if received:
