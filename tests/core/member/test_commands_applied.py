@@ -238,7 +238,7 @@ def test_error_that_may_affect_a_single_member_stops_it(command: bytes, error: t
 
 def test_command_has_the_same_number_on_every_member() -> None:
     """Also on members that restarted or got a snapshot, although they apply the log from another index on."""
-    world = formed(trim_keep=0, trim_keep_time=0.0)
+    world = formed(trim_keep=0, trim_keep_time=0.0, max_log_bytes=1)
     a, b, c = world["a"], world["b"], world["c"]
 
     def commands(count: int) -> None:
@@ -277,7 +277,7 @@ def test_command_has_the_same_number_on_every_member() -> None:
 
 
 def test_each_caller_gets_its_answer_from_a_snapshot() -> None:
-    world = formed(trim_keep=0, trim_keep_time=0.0, node_timeout=1.0)
+    world = formed(trim_keep=0, trim_keep_time=0.0, max_log_bytes=1, node_timeout=1.0)
     a, b = world["a"], world["b"]
     world.done(b.propose(b"0"))
     world.held = lambda sender, to, message: isinstance(message, AppendEntries) and to is b

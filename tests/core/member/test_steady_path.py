@@ -286,11 +286,11 @@ def test_new_command_does_not_overtake_those_that_move_to_a_new_session() -> Non
 
 def test_nothing_is_applied_while_a_snapshot_replaces_the_state_machine() -> None:
     """The next commands of the leader arrive in the meantime."""
-    world = steady(trim_keep=0, trim_keep_time=0.0)
+    world = steady(trim_keep=0, trim_keep_time=0.0, max_log_bytes=1000)
     late = world["c"]
     world.isolate("c")
     for number in range(5):
-        world["a"].propose(b"%d" % number)
+        world["a"].propose(b"%d" % number * 500)
         world.run(0.3)
     world.run(1.2)
     late.install_held = True
