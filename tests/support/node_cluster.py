@@ -287,3 +287,11 @@ async def error_of(awaitable: Any) -> BaseException | None:
     except (raftfast.RaftError, OSError, TimeoutError, TypeError, ValueError) as error:
         return error
     return None
+
+
+def tables_in_use(node: Node) -> list[str]:
+    """Returns the names of a node's tables, except for those that appear only if the machine is slow.
+
+    The leader records ages if a lease lasts for a while, and a worker joins a line if it is idle for a while.
+    """
+    return [name for name in node._machine.access().tables._tables if name.partition(":")[0] not in ("ages", "line")]

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from node_cluster import CONFIG, error_of, until
+from node_cluster import CONFIG, error_of, tables_in_use, until
 from raftfast import Lease, LeaseLost, Node, NodeClosed, State
 from raftfast.errors import Expired
 from raftfast.runtime.storage import Disk
@@ -239,7 +239,7 @@ def test_body_does_not_begin_with_an_expired_lease(run, tmp_path: Path) -> None:
             with pytest.raises(LeaseLost):
                 async with lease:
                     pytest.fail("somebody else may have it")
-            assert not node._machine.access().tables._tables
+            assert not tables_in_use(node)
 
     run(main())
 
@@ -250,7 +250,7 @@ def test_lock_can_be_released_by_another_task(run, tmp_path: Path) -> None:
             lock = node.lock("x")
             await asyncio.create_task(lock.__aenter__())
             await lock.__aexit__(None, None, None)
-            assert not node._machine.access().tables._tables
+            assert not tables_in_use(node)
 
     run(main())
 

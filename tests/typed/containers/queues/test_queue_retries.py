@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from node_cluster import CONFIG, error_of
+from node_cluster import CONFIG, error_of, tables_in_use
 from raftfast import LeaseLost, Node, Rejected, SharedQueue
 from raftfast.testing import Cluster
 from raftfast.typed.containers.tables.job_tables import JobTables
@@ -58,7 +58,7 @@ def test_pause_doubles_up_to_its_limit_and_other_jobs_go_on(run, tmp_path: Path)
                 assert await finish(jobs) == ("good", 1)
                 pass_time(node, pause)
             assert await finish(jobs) == ("bad", 5)
-            assert set(tables_of(node)._tables) <= {"ages"}
+            assert not tables_in_use(node)
 
     run(main())
 
@@ -93,7 +93,7 @@ def test_job_without_attempts_left_is_kept_until_it_is_retried_or_deleted(run, t
             assert [await jobs.retry(a.id), await jobs.retry(a.id), await jobs.delete(a.id)] == [True, False, False]
             assert [await jobs.delete(b.id), await jobs.delete(b.id), jobs.failed()] == [True, False, []]
             assert await finish(jobs, max_attempts=2) == ("a", 1)
-            assert set(tables_of(node)._tables) <= {"ages"}
+            assert not tables_in_use(node)
 
     run(main())
 
