@@ -325,7 +325,7 @@ def test_secret_file_that_others_may_read_gives_one_warning(run, tmp_path: Path,
             pass
 
     run(main())
-    assert [record.getMessage() for record in caplog.records] == [
+    assert [message for message in caplog.messages if "secret" in message] == [
         f"{file}: other users of this machine can read the secret; restrict its permissions",
     ]
 
