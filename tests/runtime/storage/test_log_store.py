@@ -849,6 +849,24 @@ def test_lock_works_on_nfs_which_needs_a_writable_file(tmp_path, monkeypatch):
     storage.close()
 
 
+def test_two_checks_at_once_do_not_take_each_other_for_a_member(tmp_path, monkeypatch):
+    """All workers with mode="auto" check the folder ten times a second."""
+    opened(tmp_path).close()
+    close = Disk.close
+    checked = []
+
+    def check_again_before_closing(disk: Disk, fd: int) -> None:
+        monkeypatch.undo()
+        try:
+            checked.append(refuse_if_in_use(str(tmp_path)))
+        finally:
+            close(disk, fd)
+
+    monkeypatch.setattr(Disk, "close", check_again_before_closing)
+    refuse_if_in_use(str(tmp_path))
+    assert checked == [None]
+
+
 def test_folder_stays_locked_until_close(tmp_path):
     storage = opened(tmp_path)
     storage.rewrite(state_of(0), 0)

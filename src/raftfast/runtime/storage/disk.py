@@ -126,13 +126,13 @@ class Disk:
         found = os.statvfs(path)
         return found.f_bavail * found.f_frsize
 
-    def lock(self, fd: int) -> bool:
-        """Tries to lock an open file exclusively, without waiting.
+    def lock(self, fd: int, *, shared: bool = False) -> bool:
+        """Tries to lock an open file without waiting. A shared lock excludes only those that are not shared.
 
         Returns whether it did. Closing the file unlocks it.
         """
         try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(fd, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
         except BlockingIOError:
             return False
         return True

@@ -74,22 +74,22 @@ class FolderInUse(StorageError):
     pid = 0
 
 
-def _lock(disk: Disk, fd: int, folder: str) -> None:
-    if not disk.lock(fd):
-        pid = disk.pread(fd, 32, 0).partition(b"\n")[0]
-        who = f" (pid {pid.decode()})" if pid.isdigit() else ""
-        if pid == b"%d" % os.getppid():
-            error = FolderInUse(
-                f"{folder} is in use by the parent of this process{who}: if a reloader runs the program twice, turn it "
-                'off (Flask: use_reloader=False, Django: --noreload), or pass mode="auto"'
-            )
-        else:
-            error = FolderInUse(
-                f"{folder} is in use by another process{who}: each member needs its own folder; workers that share one "
-                'need mode="auto", and scripts mode="client"'
-            )
-        error.pid = int(pid) if pid.isdigit() else 0
-        raise error
+def _in_use(disk: Disk, fd: int, folder: str) -> FolderInUse:
+    """Returns the error for a lock file that another process has locked."""
+    pid = disk.pread(fd, 32, 0).partition(b"\n")[0]
+    who = f" (pid {pid.decode()})" if pid.isdigit() else ""
+    if pid == b"%d" % os.getppid():
+        error = FolderInUse(
+            f"{folder} is in use by the parent of this process{who}: if a reloader runs the program twice, turn it "
+            'off (Flask: use_reloader=False, Django: --noreload), or pass mode="auto"'
+        )
+    else:
+        error = FolderInUse(
+            f"{folder} is in use by another process{who}: each member needs its own folder; workers that share one "
+            'need mode="auto", and scripts mode="client"'
+        )
+    error.pid = int(pid) if pid.isdigit() else 0
+    return error
 
 
 def refuse_if_in_use(directory: str) -> None:
@@ -100,7 +100,8 @@ def refuse_if_in_use(directory: str) -> None:
     except OSError:
         return
     try:
-        _lock(disk, fd, directory)
+        if not disk.lock(fd, shared=True):  # or two processes that check at once would take each other for a member
+            raise _in_use(disk, fd, directory)
     finally:
         disk.close(fd)
 
@@ -237,7 +238,8 @@ class Folder:
         except OSError as error:
             raise error_at(path, error) from error
         try:
-            _lock(self.disk, fd, self.directory)
+            if not self.disk.lock(fd):
+                raise _in_use(self.disk, fd, self.directory)
             self._mark = _written_mark(self.disk, fd)
             self._write_lock_file(fd)
         except BaseException as error:
