@@ -92,14 +92,17 @@ def test_job_of_a_dead_worker_is_taken_first_at_level_2(run, tmp_path: Path) -> 
             for item in "abcd":
                 await jobs.put(item)
             await worker.barrier()
-            dead = await worker.queue("jobs", str).claim(0.5)
+            dead = await worker.queue("jobs", str).claim(60)
             await cluster.kill(worker)
+            tables = leader._machine.access().tables
+            clock = tables.clock
+            tables.clock = lambda: clock() + 60
             while len(jobs) < 4:
                 await leader.barrier()
             await other.barrier()
             async with other.queue("jobs", str).take() as job:
-                assert (job.item, job.id) == (dead.item, dead.id)
-            assert sorted(jobs) == sorted({*"abcd"} - {dead.item})
+                assert (job.item, job.id) == ("a", dead.id)
+            assert list(jobs) == ["b", "c", "d"]
 
     run(main())
 
