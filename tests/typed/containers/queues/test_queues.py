@@ -204,14 +204,18 @@ def test_late_answer_to_one_worker_makes_the_next_worker_skip_no_job(
 
 
 def test_workers_that_ask_in_separate_commands_get_successive_jobs(run, tmp_path: Path, config: Config) -> None:
-    """Workers with different arguments share no command. None of the commands may be spent on a job of another."""
+    """Workers with different arguments share no command, but none of them waits for the answer to another."""
 
     async def main() -> None:
         async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
             jobs = node.queue("jobs", str)
             for item in "abcd":
                 await jobs.put(item)
-            claimed = await asyncio.gather(*(jobs.claim(ttl) for ttl in (60, 61, 62)))
+            claiming = asyncio.gather(*(jobs.claim(ttl) for ttl in (60, 61, 62)))
+            while not jobs._workers._fetching:
+                await asyncio.sleep(0)
+            assert len(jobs._workers._fetching) == 3
+            claimed = await claiming
             assert ([job.item for job in claimed], list(jobs)) == (["a", "b", "c"], ["d"])
 
     run(main())

@@ -179,14 +179,15 @@ class Workers(Watcher):
         tables = self._tables
         if not self._waiting or self._undoing or tables.is_closing:
             return
+        if self._fetching and self.released is not None:
+            return  # a fetch would skip as many jobs as the open ones ask for, but theirs may have left the queue
         suspects = tables.suspects(self.names, next(iter(self._waiting.values()))) - self._unreadable
         is_trial = bool(suspects) and not (tables.trial and tables.trial.is_trying(now))
         held_back = len(suspects) - is_trial
         due = self._count_due(held_back) - held_back - self._asked
         until_turn = self._line.wait_for_turn(due, now)
         count = 0 if until_turn else min(len(self._waiting), due)
-        # Below level 3 a fetch names the first due jobs, so a second one would name the same.
-        while count > 0 and not (self._fetching and self.released is not None):
+        while count > 0:
             count -= self._fetch_batch(min(count, _MAX_BATCH), now, is_trial=is_trial)
             is_trial = False
         if self._waiting:
@@ -216,19 +217,19 @@ class Workers(Watcher):
         if is_trial:
             self._tables.trial = fetch
         self._fetching[fetch] = waiters
-        fetch.task = self._loop.create_task(self._serve(fetch, waiters))
+        fetch.task = self._loop.create_task(self._serve(fetch, waiters, self._asked))
         self._asked += len(waiters)
         return len(waiters)
 
     # ------------------------------------------------------------------ commands
 
-    async def _serve(self, fetch: Fetch, waiters: list[_Waiter]) -> None:
-        """Gives each waiter a job, or puts it back at the front of the line."""
+    async def _serve(self, fetch: Fetch, waiters: list[_Waiter], ahead: int) -> None:
+        """Gives each waiter a job, or puts it back at the front of the line. Other commands ask for `ahead` jobs."""
         received = self._take_received() if fetch.policy is None and self._delivering else []
         began = self._loop.time()
         try:
             if (released := self.released) is not None:
-                jobs = self._readable(len(waiters))
+                jobs = self._readable(ahead + len(waiters))[ahead:]
                 offers = [Offer(fetch, *job) for job in await released.claim(jobs, fetch.policy and fetch.policy.ttl)]
             else:
                 offers = await fetch.run(len(waiters), received)
