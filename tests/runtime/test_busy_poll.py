@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from client_cluster import on_a_loop, site
 from node_cluster import cluster_of
 from raftfast import Node
 from raftfast.runtime.busy_poll import MAX_POLL_SECONDS, MAX_SKIPS, BusyPoll
@@ -95,3 +96,11 @@ def test_node_polls_only_for_members_on_its_machine(
                 assert await polls(node) is expected
 
     run(main())
+
+
+@on_a_loop
+async def test_client_never_polls(tmp_path: Path) -> None:
+    async with site(tmp_path, 1) as s:
+        client = await s.client()
+        await client.barrier()
+        assert not await polls(client)

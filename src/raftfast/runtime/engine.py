@@ -89,7 +89,7 @@ class Engine(NodeFacts):
         """The leader's link, while the writer's thread has it."""
         self._busy_poll = BusyPoll(self.soon, lambda: self.member.barriers.is_idle)
         self._has_local_peers = False
-        """Whether this node is one of several members, which are all on its machine."""
+        """Whether this node is a member, and all its links at the last greeting led to its own machine."""
         self.auth = auth
         self.pubsub = PubSub(self._pubsub_links)
         self._drive(opened)
