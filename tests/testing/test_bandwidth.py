@@ -79,6 +79,22 @@ def test_time_passes_inside_the_turns_of_a_starved_process(is_starved: bool) -> 
     assert ("applying commands blocked the event loop" in simulation.trace.text()) is is_starved
 
 
+def test_healing_does_not_let_a_starved_process_run_before_the_time_that_it_has_seen() -> None:
+    """Otherwise its clock would have jumped, and its keys would seem to expire early."""
+    simulation, leader, _ = formed()
+    began = simulation.timeline.now
+    shown = leader.clock()
+    leader.starve(5.0, wait=2.0)
+    leader.preempt()
+    lost = leader.clock() - shown
+    assert lost > 0.1
+    calls = []
+    leader.recover()
+    leader.submit(lambda: calls.append(simulation.timeline.now - began))
+    simulation.run_for(3.0)
+    assert calls == [pytest.approx(lost)]
+
+
 @pytest.mark.raft_seeds(1)
 def test_slow_links_and_starved_processes_break_no_invariant(raft_seed: int) -> None:
     faults = replace(CALM, slow_link=0.5, starve=0.3, crash=0.1, partition=0.1, trim=0.3, message_chaos=0.02)

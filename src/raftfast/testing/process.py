@@ -468,7 +468,8 @@ class SimulatedNode:
         """Ends the pause and all troubles of the processor, the disk and the clock."""
         self.starved_until = 0.0
         self.paused_until = 0.0
-        self._timeline.soon(self._resume)
+        # A process that has lost the processor has read its clock already. It must not run before that time.
+        self._pause_until(max(self._preempted_until, self._timeline.now))
         self.disk_stalled_until = 0.0
         self.disk_slowness = 1.0
         self.disk.fails = False
