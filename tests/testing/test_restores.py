@@ -176,6 +176,31 @@ def test_client_that_has_seen_nothing_since_the_copies_goes_on() -> None:
     assert (story.restores.ended, story.client.life) == (0, life)
 
 
+def test_take_over_goes_on_if_the_copies_hold_entries_that_only_the_client_has_applied() -> None:
+    story = Story()
+    home = story.takes_over = story.leader()
+    last = home.member.raft.log.last_index + 1
+    others = [node for node in story.nodes if node is not home]
+    for node in others:
+        node.pause(T / 4)
+    story.propose(home, story.workload.new_command())
+    assert story.run_until(lambda: home.disk.last_index == last, T)
+    copies = story.restores.copy_folders()
+    assert story.run_until(lambda: story.client.member.raft.last_applied == last, T)
+
+    story.restores.put_back(copies)
+    for node in story.nodes:
+        node.life += 1  # cancels the restart at a random time
+    home.start()
+    assert home.member.ahead.index == last
+    others[0].start()
+    story.write(2)
+    assert story.leader() is home
+    story.heal()
+    story.converge()
+    assert story.restores.ended == 0
+
+
 def test_client_loads_a_snapshot_if_its_stamp_was_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lineage, "MAX_STAMPS", 2)
     story = Story()

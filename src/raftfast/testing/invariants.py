@@ -120,6 +120,18 @@ class ClusterTruth:
             self.state_indexes.append(index)
             self.state_lines.append(node_lines(self.state))
 
+    def learn_applied(self, former: ClusterTruth, index: int, revision: int) -> None:
+        """Takes the commands up to `revision` from an abandoned history, if it has the same entries up to `index`."""
+        if former.committed[: index + 1] != self.committed[: index + 1]:
+            return
+        new = slice(len(self.applied), bisect_right(former.command_indexes, revision))
+        indexes = set(former.command_indexes[new])
+        self.commands.update({number: each for number, each in former.commands.items() if each.at in indexes})
+        self.repeated.update({at: each for at, each in former.repeated.items() if at in indexes})
+        self.applied += former.applied[new]
+        self.command_indexes += former.command_indexes[new]
+        self.digests += former.digests[new]
+
     def state_at(self, index: int) -> bytes:
         """Returns the node lines after the entry at `index`."""
         return self.state_lines[bisect_right(self.state_indexes, index) - 1]
@@ -166,6 +178,8 @@ class Checks:
         self.truths: dict[str, ClusterTruth] = {}
         self.former_truths: dict[int, ClusterTruth] = {}
         """The history that a restore has abandoned, by the number of each client that still has it."""
+        self.inherited_truths: dict[tuple[int, int], ClusterTruth] = {}
+        """The same, by the number and life of each member that such a client has become."""
         self.forgiven_criticals = ("the disk has stopped responding: stepping down as leader",)
         self.readiness = ReadinessCheck()
         self._nodes = nodes
@@ -255,6 +269,11 @@ class Checks:
         if raft.leadership is not None:
             self._check_leader(node, member, truth, seen)
         self._learn_commit(node, member, truth, seen.commit)
+        if raft.commit_index >= member.ahead.index and (
+            former := self.inherited_truths.pop((node.number, node.life), None)
+        ):
+            # A copied folder may hold entries that were applied only after the copy. This member skips their commands.
+            truth.learn_applied(former, member.ahead.index, member.sessions.revision)
         if self._one_cluster and sum(len(each.committed) > 1 for each in self.truths.values()) > 1:
             raise BrokenInvariant(f"node {node.number} committed an entry in a second cluster")
         seen.commit = raft.commit_index

@@ -253,8 +253,10 @@ class Restores:
 
     def on_takeover(self, client: SimulatedNode, node: SimulatedNode) -> None:
         """Notes that a client becomes the member of a node that is starting."""
+        checks = self._simulation.checks
         if self._is_strange(client):
             self._strange.add((node.number, node.life))
+            checks.inherited_truths[node.number, node.life] = checks.former_truths[client.number]
 
     def on_ended(self, process: SimulatedNode, error: BaseException) -> None:
         """Checks that a process had a cause for ending with ClusterRestored."""
