@@ -95,6 +95,18 @@ def test_healing_does_not_let_a_starved_process_run_before_the_time_that_it_has_
     assert calls == [pytest.approx(lost)]
 
 
+def test_clock_runs_in_the_process_that_replaces_a_starved_one() -> None:
+    simulation, leader, _ = formed()
+    leader.starve(0.001, wait=2.0)
+    leader.preempt()
+    leader.crash()
+    simulation.run_for(0.001)
+    leader.start()
+    began = leader.clock()
+    simulation.run_for(0.1)
+    assert leader.clock() - began == pytest.approx(0.1)
+
+
 @pytest.mark.raft_seeds(1)
 def test_slow_links_and_starved_processes_break_no_invariant(raft_seed: int) -> None:
     faults = replace(CALM, slow_link=0.5, starve=0.3, crash=0.1, partition=0.1, trim=0.3, message_chaos=0.02)

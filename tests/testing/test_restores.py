@@ -176,28 +176,81 @@ def test_client_that_has_seen_nothing_since_the_copies_goes_on() -> None:
     assert (story.restores.ended, story.client.life) == (0, life)
 
 
-def test_take_over_goes_on_if_the_copies_hold_entries_that_only_the_client_has_applied() -> None:
-    story = Story()
-    home = story.takes_over = story.leader()
-    last = home.member.raft.log.last_index + 1
-    others = [node for node in story.nodes if node is not home]
-    for node in others:
-        node.pause(T / 4)
-    story.propose(home, story.workload.new_command())
-    assert story.run_until(lambda: home.disk.last_index == last, T)
+def copy_before_applying(story: Story, *, is_committed: bool = False) -> restores.Copies:
+    """Copies the folders while they hold an entry that no node has applied. Then the client applies it."""
+    leader = story.leader()
+    behind, other = (node for node in story.nodes if node is not leader)
+    last = leader.member.raft.log.last_index + 1
+    behind.pause(T / 2)
+    if is_committed:
+        leader.compact_slowly(T / 2)
+        other.compact_slowly(T / 2)
+        story.run_for(0.02)
+    else:
+        other.pause(T / 2)
+    story.propose(leader, story.workload.new_command())
+    committed = story.workload.truth.committed
+    assert story.run_until(lambda: leader.disk.last_index == last and (len(committed) > last) == is_committed, T)
+    assert all(node.member.raft.last_applied < last for node in story.nodes)
     copies = story.restores.copy_folders()
-    assert story.run_until(lambda: story.client.member.raft.last_applied == last, T)
+    assert story.run_until(lambda: story.client.member.raft.last_applied == last, 3 * T)
+    return copies
 
+
+def take_over_first(story: Story, copies: restores.Copies, home: SimulatedNode) -> list[SimulatedNode]:
+    """Puts the copies back, and starts only `home`, by a take-over. Returns the other nodes."""
     story.restores.put_back(copies)
     for node in story.nodes:
-        node.life += 1  # cancels the restart at a random time
+        node.life += 1  # cancels its restart
+    story.takes_over = home
     home.start()
-    assert home.member.ahead.index == last
-    others[0].start()
+    story.takes_over = None
+    assert home.member.ahead.index > home.member.raft.last_applied
+    return [node for node in story.nodes if node is not home]
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_take_over_goes_on_if_the_copies_hold_entries_that_only_it_has_applied(is_committed: bool) -> None:
+    story = Story()
+    home = story.leader()
+    behind, _ = take_over_first(story, copy_before_applying(story, is_committed=is_committed), home)
+    behind.start()
     story.write(2)
     assert story.leader() is home
     story.heal()
     story.converge()
+    assert story.restores.ended == 0
+
+
+def test_simulator_finds_that_such_a_take_over_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    story = Story()
+    home = story.leader()
+    behind, _ = take_over_first(story, copy_before_applying(story), home)
+    last = home.member.ahead.index
+    monkeypatch.setattr(Lineage, "contradicts", lambda own, other, index: index == last)
+    behind.start()
+    with pytest.raises(SimulationFailure, match="has ended without cause"):
+        story.run_for(10 * T)
+
+
+def test_take_over_that_gets_a_newer_snapshot_brings_no_command_of_the_abandoned_history() -> None:
+    story = Story()
+    leader = story.leader()
+    home = next(node for node in story.nodes if node is not leader)
+    copies = copy_before_applying(story, is_committed=True)
+    story.network.block((node.number, story.client.number) for node in story.nodes)
+    story.write(10)
+    others = take_over_first(story, copies, home)
+    story.partition([home], others)
+    for node in others:
+        node.start()
+    story.write(3)
+    for node in others:
+        node.trim()
+    story.network.unblock()
+    story.run_for(5 * T)
+    story.write(3)
+    assert home.member.counters["snapshots_installed"] == 1
     assert story.restores.ended == 0
 
 

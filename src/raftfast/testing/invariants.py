@@ -40,7 +40,7 @@ from .states import KnownStates, MachineLife, different_answers
 if TYPE_CHECKING:
     from .process import SimulatedNode
 
-__all__ = ["BrokenInvariant", "Checks", "ClusterTruth", "MachineWatch"]
+__all__ = ["BrokenInvariant", "Checks", "ClusterTruth", "FormerCopy", "MachineWatch"]
 
 
 class _Command(NamedTuple):
@@ -120,11 +120,14 @@ class ClusterTruth:
             self.state_indexes.append(index)
             self.state_lines.append(node_lines(self.state))
 
-    def learn_applied(self, former: ClusterTruth, index: int, revision: int) -> None:
-        """Takes the commands up to `revision` from an abandoned history, if it has the same entries up to `index`."""
-        if former.committed[: index + 1] != self.committed[: index + 1]:
-            return
-        new = slice(len(self.applied), bisect_right(former.command_indexes, revision))
+    def contains(self, copy: FormerCopy) -> bool:
+        """Returns whether all entries of a copy are committed in this history too."""
+        return copy.truth.committed[: copy.last_index + 1] == self.committed[: copy.last_index + 1]
+
+    def learn_applied(self, copy: FormerCopy) -> None:
+        """Records the commands of a copy that this history `contains`, if no node has applied them here."""
+        former = copy.truth
+        new = slice(len(self.applied), bisect_right(former.command_indexes, copy.revision))
         indexes = set(former.command_indexes[new])
         self.commands.update({number: each for number, each in former.commands.items() if each.at in indexes})
         self.repeated.update({at: each for at, each in former.repeated.items() if at in indexes})
@@ -157,6 +160,15 @@ class ClusterTruth:
         return self.digests[position] if position >= 0 else bytes(16)
 
 
+class FormerCopy(NamedTuple):
+    """A client's copy of the state, in a history that a restore has abandoned."""
+
+    truth: ClusterTruth
+    cluster_id: str | None
+    last_index: int
+    revision: int
+
+
 class _LastSeen:
     """The state of one node at its last check."""
 
@@ -178,8 +190,8 @@ class Checks:
         self.truths: dict[str, ClusterTruth] = {}
         self.former_truths: dict[int, ClusterTruth] = {}
         """The history that a restore has abandoned, by the number of each client that still has it."""
-        self.inherited_truths: dict[tuple[int, int], ClusterTruth] = {}
-        """The same, by the number and life of each member that such a client has become."""
+        self.inherited: dict[tuple[int, int], FormerCopy] = {}
+        """The copy of each such client that has become a member, by the member's number and life."""
         self.forgiven_criticals = ("the disk has stopped responding: stepping down as leader",)
         self.readiness = ReadinessCheck()
         self._nodes = nodes
@@ -269,11 +281,9 @@ class Checks:
         if raft.leadership is not None:
             self._check_leader(node, member, truth, seen)
         self._learn_commit(node, member, truth, seen.commit)
-        if raft.commit_index >= member.ahead.index and (
-            former := self.inherited_truths.pop((node.number, node.life), None)
-        ):
-            # A copied folder may hold entries that were applied only after the copy. This member skips their commands.
-            truth.learn_applied(former, member.ahead.index, member.sessions.revision)
+        copy = self.inherited.get((node.number, node.life))
+        if copy is not None and seen.commit < copy.last_index <= raft.commit_index and truth.contains(copy):
+            truth.learn_applied(copy)  # this member skips its commands, and the others may not have reached them
         if self._one_cluster and sum(len(each.committed) > 1 for each in self.truths.values()) > 1:
             raise BrokenInvariant(f"node {node.number} committed an entry in a second cluster")
         seen.commit = raft.commit_index

@@ -315,6 +315,7 @@ class SimulatedNode:
             self.simulation.network.close(end, reason, silently=silently)
         self.member = None
         self.paused_until = 0.0
+        self._preempted_until = 0.0  # or the clock of the next process would stand still
         self._clear()
         self.life += 1
         self.simulation.workload.node_died(self)

@@ -20,7 +20,7 @@ from raftfast.node.restore import renumbered, restored_state
 from raftfast.records import Address
 from raftfast.runtime.storage import BackupHead
 
-from .invariants import BrokenInvariant, ClusterTruth
+from .invariants import BrokenInvariant, ClusterTruth, FormerCopy
 from .oracles import ShardOracle
 from .simulated_disk import SimulatedDisk
 
@@ -74,8 +74,6 @@ class Restores:
         self.ended = 0
         self._former_links: dict[int, set[int]] = {}
         """For each client of an abandoned history: the links that it had when that history ended."""
-        self._strange: set[tuple[int, int]] = set()
-        """Number and life of the members that have taken over the copy of another history."""
         self._highest = 0
         """The highest number of a command in any abandoned history."""
         self._first_new: tuple[int, int] | None = None
@@ -241,28 +239,27 @@ class Restores:
         """Notes that a client has nothing of an abandoned history."""
         self._simulation.checks.former_truths.pop(client.number, None)
 
-    def _is_strange(self, client: SimulatedNode) -> bool:
-        """Returns whether a client has entries that the restored cluster does not have."""
-        simulation = self._simulation
-        former = simulation.checks.former_truths.get(client.number)
-        if client.member is None or former is None:
-            return False
-        end = client.member.raft.log.last_index + 1
-        is_same = former.committed[:end] == simulation.workload.truth.committed[:end]
-        return not is_same or client.member.cluster_id != simulation.cluster_id
+    def _former_copy(self, client: SimulatedNode) -> FormerCopy | None:
+        """Returns the copy of a client that has followed no member since a restore."""
+        member = client.member
+        former = self._simulation.checks.former_truths.get(client.number)
+        if member is None or former is None:
+            return None
+        return FormerCopy(former, member.cluster_id, member.raft.log.last_index, member.sessions.revision)
 
     def on_takeover(self, client: SimulatedNode, node: SimulatedNode) -> None:
         """Notes that a client becomes the member of a node that is starting."""
-        checks = self._simulation.checks
-        if self._is_strange(client):
-            self._strange.add((node.number, node.life))
-            checks.inherited_truths[node.number, node.life] = checks.former_truths[client.number]
+        if client.member is not None and (copy := self._former_copy(client)):
+            kept = copy._replace(last_index=client.member.raft.last_applied)  # the member drops the client's log
+            self._simulation.checks.inherited[node.number, node.life] = kept
 
     def on_ended(self, process: SimulatedNode, error: BaseException) -> None:
         """Checks that a process had a cause for ending with ClusterRestored."""
+        simulation = self._simulation
         process.note("stop", error)
-        if self._is_strange(process) or (process.number, process.life) in self._strange:
+        copy = self._former_copy(process) or simulation.checks.inherited.get((process.number, process.life))
+        if copy and (copy.cluster_id != simulation.cluster_id or not simulation.workload.truth.contains(copy)):
             self.ended += 1
         # Without names, a node that was wiped is a cluster of its own for a while.
-        elif self._simulation.names.listed or not process.is_client or "another cluster" not in str(error):
+        elif simulation.names.listed or not process.is_client or "another cluster" not in str(error):
             raise BrokenInvariant(f"process {process.number} has ended without cause: {error}")
