@@ -16,6 +16,7 @@ from raftfast.testing import Cluster
 from raftfast.typed.containers.queues.compat import ReleasedJobs
 from raftfast.typed.containers.queues.fetches import Fetch
 from raftfast.typed.containers.queues.queues import SharedQueue
+from raftfast.typed.containers.queues.workers import Workers
 
 
 class Nothing(State):
@@ -217,6 +218,48 @@ def test_workers_that_ask_in_separate_commands_get_successive_jobs(run, tmp_path
             assert len(jobs._workers._fetching) == 3
             claimed = await claiming
             assert ([job.item for job in claimed], list(jobs)) == (["a", "b", "c"], ["d"])
+
+    run(main())
+
+
+def test_search_for_a_job_at_level_2_does_not_grow_with_the_workers(
+    run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    searched = []
+    readable = Workers._readable
+    monkeypatch.setattr(Workers, "_readable", lambda self, count: searched.append(count) or readable(self, count))
+
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, config=replace(CONFIG, max_level=2)) as node:
+            jobs = node.queue("jobs", int)
+            await asyncio.gather(*map(jobs.put, range(600)))
+            claimed = await asyncio.gather(*(jobs.claim(60 + number % 2) for number in range(600)))
+            assert [job.item for job in claimed] == list(range(600))
+            assert max(searched) == 256
+
+    run(main())
+
+
+def test_all_jobs_of_cancelled_waits_return_if_the_level_rises_during_their_fetch(
+    run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The fetch uses the writes of level 2, and the way back finds level 3."""
+    monkeypatch.setattr(Workers, "released", property(lambda self: ReleasedJobs(self._tables, self.names)))
+
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, config=replace(CONFIG, max_level=3)) as node:
+            jobs = node.queue("jobs", str)
+            for item in "abcd":
+                await jobs.put(item)
+            claims = [asyncio.create_task(jobs.claim(600)) for _ in range(3)]
+            while not jobs._workers._fetching:
+                await asyncio.sleep(0)
+            (fetch,) = jobs._workers._fetching
+            for claim in claims:
+                claim.cancel()
+            await fetch.task
+            await asyncio.gather(*jobs._tables.errands.tasks)
+            assert list(jobs) == ["a", "b", "c", "d"]
 
     run(main())
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from typing import Any
 
 from raftfast.errors import RaftError
@@ -107,14 +109,16 @@ class Fetch:
     def give_back(self, offers: list[Offer], pause: float = 0.0) -> None:
         """Returns jobs that no worker has begun: to the front of the queue, or else after a pause. Does not wait."""
         tables = self._tables
-        keys = [offer.key for offer in offers]
         if self.ticket:
             self._start(partial(self._undo_offers, offers, pause))
         elif not offers[0].token:
             for offer in reversed(offers):
                 self._start(partial(self._put_back_item, offer, pause))
         elif tables.level() >= since.JOB_ATTEMPTS:
-            self._start(partial(tables.return_jobs, self._queue, keys, offers[0].token, pause))
+            # A fetch that began below level 3 has a token for each job.
+            parts = [(token, [offer.key for offer in part]) for token, part in groupby(offers, attrgetter("token"))]
+            for token, keys in parts if pause else reversed(parts):
+                self._start(partial(tables.return_jobs, self._queue, keys, token, pause))
         else:
             released = ReleasedJobs(tables, names_of(self._queue))
             for offer in offers:
