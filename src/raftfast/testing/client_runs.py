@@ -210,20 +210,10 @@ class ClientSimulation(Simulation):
             if not client.is_up:
                 client.start()
         super().converge()
-        self._forget_abandoned_ids()
+        self.operators.forget_abandoned(since.CLIENTS)
         for client in self.clients:
             self._write_through(client)
         self.restores.check_numbers()
-
-    def _forget_abandoned_ids(self) -> None:
-        """Does what the manual tells an operator if the id of a joiner that gave up holds the level of clients back."""
-        for _ in range(10):  # each step takes one replica or the slots from such a member
-            leader = self.leader()
-            if leader is None or leader.member is None or leader.member.state.level >= since.CLIENTS:
-                return
-            for node_id in sorted(leader.member.state.nodes.keys() - {node.node_id or "" for node in self.nodes}):
-                self.operators.forget(leader, node_id)
-            self.run_for(self.config.node_timeout)
 
     def _write_through(self, client: SimulatedClient) -> None:
         if not self.run_until(lambda: not self.restores.is_left_behind(client), 20 * self.config.node_timeout):
