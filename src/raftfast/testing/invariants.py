@@ -283,7 +283,8 @@ class Checks:
         self._learn_commit(node, member, truth, seen.commit)
         copy = self.inherited.get((node.number, node.life))
         if copy is not None and seen.commit < copy.last_index <= raft.commit_index and truth.contains(copy):
-            truth.learn_applied(copy)  # this member skips its commands, and the others may not have reached them
+            # This member does not apply the commands of the copy again, and perhaps no other node has applied them.
+            truth.learn_applied(copy)
         if self._one_cluster and sum(len(each.committed) > 1 for each in self.truths.values()) > 1:
             raise BrokenInvariant(f"node {node.number} committed an entry in a second cluster")
         seen.commit = raft.commit_index

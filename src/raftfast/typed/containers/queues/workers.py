@@ -188,7 +188,7 @@ class Workers(Watcher):
         until_turn = self._line.wait_for_turn(due, now)
         count = 0 if until_turn else min(len(self._waiting), due)
         if self.released is not None:
-            count = min(count, _MAX_BATCH)  # each fetch goes through the jobs of those before it
+            count = min(count, _MAX_BATCH)  # each fetch skips the jobs of earlier ones, so the cost is quadratic
         while count > 0:
             count -= self._fetch_batch(min(count, _MAX_BATCH), now, is_trial=is_trial)
             is_trial = False
