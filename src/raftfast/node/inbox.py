@@ -19,6 +19,8 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from raftfast.runtime.caller_warnings import CALLING_THREAD
+
 __all__ = ["Inbox", "ThreadCall"]
 
 _MAX_RESUME_WAIT = 0.001
@@ -48,6 +50,8 @@ class ThreadCall:
         self.is_awaited = is_awaited
         self.undo = undo
         self.context = copy_context()
+        if is_awaited:
+            self.context.run(CALLING_THREAD.set, threading.get_ident())
         self.task: asyncio.Task[Any] | None = None
         self.is_cancelled = False
         self.is_answered = False

@@ -116,7 +116,7 @@ class WatchedMachine(LeveledMachine):
             answer = repr(error).encode()
         state = self.inner.own if isinstance(self.inner, Router) else self.inner
         if isinstance(state, State) and state._inner.mistakes:
-            raise MachineFault("\n".join(state._inner.mistakes.values()))
+            raise MachineFault("\n".join(mistake.text for mistake in state._inner.mistakes.values()))
         if isinstance(state, State) and answer and answer[:1] == MARK and (verb := state_command(inner)):
             # The same as without `raises=`, so that an update may add it.
             answer = repr(getattr(type(state), verb).errors.error_in(answer)).encode()

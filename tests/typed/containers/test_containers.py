@@ -46,7 +46,7 @@ def test_dict_has_the_same_values_and_revisions_on_every_member(run, tmp_path: P
             for late in (users[2].set("ann", User("x"), if_rev=first), users[2].delete("ann", if_rev=first)):
                 error = await error_of(late)
                 assert isinstance(error, Conflict)
-                assert str(error) == f"ann has the revision {second}, not {first}"
+                assert str(error) == f"'ann' has the revision {second}, not {first}"
                 assert not error.may_take_effect
             assert isinstance(await error_of(users[2].set("bob", User("x"), if_rev=first)), Conflict)
             await users[2].set("bob", User("Bob"), if_rev=0)
@@ -135,7 +135,7 @@ def test_a_transaction_changes_all_of_its_keys_or_none(run, tmp_path: Path) -> N
                 error = await error_of(change("bob", 1, look_at))
                 assert isinstance(error, Conflict)
                 assert not error.may_take_effect
-                assert re.fullmatch(rf"{look_at} has the revision \d+, not \d+", str(error))
+                assert re.fullmatch(rf"{look_at!r} has the revision \d+, not \d+", str(error))
             with pytest.raises(KeyError, match="nobody"):
                 await change("nobody", None, "ann")
             assert accounts[1]["bob"] == 30
@@ -159,7 +159,7 @@ def test_dict_name_has_only_one_value_type_in_a_process(run, tmp_path: Path) -> 
         async with Node(tmp_path / "n", bus_port=0, state=Counter()) as node:
             await node.dict("users", int).set("ann", 1)
             assert node.dict("users", int)["ann"] == 1
-            with pytest.raises(TypeError, match="dict users has values of the type int elsewhere, not str"):
+            with pytest.raises(TypeError, match="dict 'users' has values of the type int elsewhere, not str"):
                 node.dict("users", str)
             node.set("users", str)
             assert node.members == (node.leader,)
@@ -189,7 +189,7 @@ def test_transaction_has_the_methods_of_a_dict_and_detects_added_keys(run, tmp_p
             for number, look in enumerate(looks):
                 error = await error_of(change(look, others.set(f"new{number}", 1)))
                 assert isinstance(error, Conflict)
-                assert str(error) == "accounts has got or lost keys"
+                assert str(error) == "'accounts' has got or lost keys"
             assert isinstance(await error_of(change(len, others.delete("ann"))), Conflict)
             await change(lambda t: t["carl"], others.set("dora", 1))
             async with accounts.transaction() as t:
@@ -255,7 +255,7 @@ def test_a_transaction_changes_several_dicts_or_none(run, tmp_path: Path) -> Non
             rev = accounts.rev("ann")
             error = await error_of(pay("ann", accounts.set("ann", 7)))
             assert isinstance(error, Conflict)
-            assert str(error) == f"ann has the revision {accounts.rev('ann')}, not {rev}"
+            assert str(error) == f"'ann' has the revision {accounts.rev('ann')}, not {rev}"
             with pytest.raises(KeyError):
                 await pay("nobody")
             with pytest.raises(ValueError, match="ttl must be a positive number of seconds or timedelta, not 0"):

@@ -3,8 +3,9 @@
 # ruff: noqa: RUF012
 from __future__ import annotations
 
+import warnings
 from collections import defaultdict
-from dataclasses import dataclass, field
+from dataclasses import InitVar, dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -52,13 +53,100 @@ def stock_with(kind: str) -> Any:
 
 
 @pytest.mark.parametrize("kind", CHANGES)
-def test_a_command_that_changes_an_attribute_without_a_hint_raises(tmp_path: Path, kind: str) -> None:
+def test_a_command_that_changes_an_attribute_without_a_hint_warns(tmp_path: Path, kind: str) -> None:
     stock = stock_with(kind)
     with blocking.Node(tmp_path, state=stock()) as node:
         for call in (lambda: node.call_many([stock.put.call()]), node.state.put)[:: 1 if kind == "list" else -1]:
-            with pytest.raises(TypeError, match=r"Stock\.items needs a type hint: the command put has changed it"):
+            with pytest.warns(RuntimeWarning, match=r"Stock\.items needs a type hint: the command put has") as seen:
                 call()
-        assert node.state.count() == 1, "the second call was not sent"
+            assert [each.filename for each in seen] == [__file__]
+        assert node.state.count() == 2
+
+
+def test_a_warning_that_is_an_error_reaches_only_the_caller(tmp_path: Path) -> None:
+    with warnings.catch_warnings(action="error"), blocking.Node(tmp_path, state=stock_with("list")()) as node:
+        for _ in range(2):
+            with pytest.raises(RuntimeWarning, match="needs a type hint"):
+                node.state.put()
+        assert node.state.count() == 1, "the first call was applied whole, and the second was not sent"
+
+
+@dataclass
+class Upload:
+    size: int = 0
+    content: InitVar[bytes] = b""
+
+    def __post_init__(self, content: bytes) -> None:
+        self.buffer = content
+        self.size += len(content)
+
+
+def uploads() -> Any:
+    class Uploads(blocking.State):
+        cache = []
+
+        @raftfast.command
+        def size(self, upload: Upload) -> int:
+            return upload.size + len(upload.buffer)
+
+        @raftfast.command
+        def remember(self) -> int:
+            self.cache.append(1)
+            return 3
+
+    return Uploads()
+
+
+WARNED = {
+    "a key of type int is always missing": lambda node: node.dict("sizes", int).get(1, 3),
+    "Upload is stored without its attribute buffer": lambda node: node.state.size(Upload(content=b"abc")),
+    "because an InitVar is not stored": lambda node: node.dict("uploads", Upload).set("a", Upload(content=b"abc")),
+    "Uploads.cache needs a type hint": lambda node: node.state.remember(),
+}
+
+
+@pytest.mark.parametrize("text", WARNED)
+def test_threads_are_warned_once_at_their_own_line(tmp_path: Path, text: str) -> None:
+    call = WARNED[text]
+    with blocking.Node(tmp_path, state=uploads()) as node, warnings.catch_warnings(record=True) as seen:
+        warnings.filterwarnings("default", category=RuntimeWarning)
+        assert all(call(node) for _ in range(3))
+    assert [(each.filename, each.lineno) for each in seen] == [(__file__, call.__code__.co_firstlineno)]
+    assert text in str(seen[0].message)
+
+
+@pytest.mark.parametrize("text", WARNED)
+def test_tasks_are_warned_once_at_their_own_line(tmp_path: Path, run: Any, text: str) -> None:
+    async def main() -> None:
+        async with raftfast.Node(tmp_path, state=uploads()) as node:
+            for _ in range(3):
+                assert await WARNED[text](node)
+
+    with warnings.catch_warnings(record=True) as seen:
+        warnings.filterwarnings("default", category=RuntimeWarning)
+        run(main())
+    assert {each.filename for each in seen} == {__file__}
+    assert len({each.lineno for each in seen}) == len(seen)  # the call and its `await` are on two lines
+    assert text in str(seen[0].message)
+
+
+def test_an_init_var_is_left_out(tmp_path: Path) -> None:
+    with blocking.Node(tmp_path) as node:
+        stored = node.dict("uploads", Upload)
+        with pytest.warns(RuntimeWarning, match="InitVar"):
+            stored.set("a", Upload(content=b"abc"))
+        assert vars(stored["a"]) == {"size": 3, "buffer": b""}
+        stored.set("b", stored["a"])  # loses nothing, so it does not warn
+
+
+def test_a_command_is_never_warned(tmp_path: Path) -> None:
+    class Looking(blocking.State):
+        @raftfast.command
+        def look(self) -> bool:
+            return 1 in node.dict("users", int)
+
+    with warnings.catch_warnings(action="error"), blocking.Node(tmp_path, state=Looking()) as node:
+        assert node.state.look() is False
 
 
 def test_a_log_with_such_commands_is_applied_as_its_writer_applied_it(caplog: pytest.LogCaptureFixture) -> None:
@@ -173,13 +261,20 @@ def test_an_async_command_is_refused_before_it_is_sent(tmp_path: Path) -> None:
         assert node.state.add() == 2
 
 
-def test_a_key_that_is_no_str_is_refused_but_none_is_missing(tmp_path: Path) -> None:
+def test_a_key_that_is_no_str_is_missing_and_cannot_be_written(tmp_path: Path) -> None:
     with blocking.Node(tmp_path) as node:
         users: Any = node.dict("users", int)
         users.set("1", 1)
         with users.transaction() as t:
             reads = [users.get, users.rev, users.__contains__, lambda key: users.get_many([key]), t.get, t.__contains__]
-            for call in (*reads, users.__getitem__, users.delete, t.pop, lambda key: t.set(key, 1)):
+            for read in reads:
+                with pytest.warns(RuntimeWarning, match="a key of type int is always missing") as seen:
+                    assert not read(1)
+                assert [each.filename for each in seen] == [__file__]
+            for read in (users.__getitem__, t.__getitem__, t.pop):
+                with pytest.warns(RuntimeWarning, match="convert it to str"), pytest.raises(KeyError):
+                    read(1)
+            for call in (users.delete, lambda key: t.set(key, 1)):
                 with pytest.raises(TypeError, match="a key must be str, not int"):
                     call(1)
             assert not any(read(None) for read in reads)

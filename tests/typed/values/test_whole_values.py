@@ -153,11 +153,13 @@ class LateJob(Job):
 
 
 @dataclass
-class Hashed:
-    password: InitVar[str] = ""
+class Salted:
+    name: str
+    salt: InitVar[str] = ""
 
-    def __post_init__(self, password: str) -> None:
-        self.length = len(password)
+    def __init__(self, name: str, salt: str = "", rounds: int = 1) -> None:
+        self.name = name
+        self.rounds = rounds
 
 
 def changed(value: Any, change: Any) -> Any:
@@ -177,7 +179,8 @@ def changed(value: Any, change: Any) -> Any:
         (Reply(200), changed(Reply(200), lambda reply: reply.update(server="a")), "items"),
         (UrgentJob("a"), UrgentJob("a", priority=9), "attribute priority"),
         (LateJob("a"), changed(LateJob("a"), lambda job: setattr(job, "delay", 5)), "attribute delay"),
-        (Hashed(), Hashed("abc"), "attribute length"),
+        (Salted("a"), Salted("a", rounds=2), "attribute rounds"),
+        (Event(kind="a"), Event(kind="a", **{"a\n": 5}), r"attribute 'a\\n'"),
         (Login(user="a"), Login(user="a", token="t"), "attribute _token"),
         (Declined("a"), changed(Declined("a"), lambda error: setattr(error, "args", ("b",))), "args"),
     ],

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
 from raftfast.errors import Conflict
+from raftfast.runtime.caller_warnings import warn_caller
 from raftfast.runtime.facts import NodeFacts
 from raftfast.typed.state.stale import Gate
 
@@ -83,7 +84,8 @@ class Typed(Container, Generic[T]):
         tree = self._values.form.layout
         known = self._tables.kinds.get(name, tree)
         if known != tree:
-            raise TypeError(f"{name.replace(':', ' ', 1)} has values of the type {known} elsewhere, not {tree}")
+            container, _, own_name = name.partition(":")
+            raise TypeError(f"{container} {own_name!r} has values of the type {known} elsewhere, not {tree}")
         if len(self._tables.kinds) < MAX_KINDS:
             self._tables.kinds[name] = tree
 
@@ -101,14 +103,14 @@ def check_key(key: object) -> None:
 
 
 def check_read_key(key: object) -> None:
-    """Lets None pass as a missing key, because callers look up optional values: `sessions.get(cookies.get("id"))`."""
-    if key is not None:
-        check_key(key)
+    """Warns of a key that is no str. None passes, because callers look up optional values, such as a cookie."""
+    if key is not None and not isinstance(key, str):
+        warn_caller(f"a key of type {type(key).__name__} is always missing in a shared dict: convert it to str")
 
 
 def rev_of_write(if_revs: list[dict[str, int]], key: str | None, rev: int) -> int:
     """Returns the revision of a write. Raises Conflict if the write failed because `key` has the revision `rev`."""
     if key is not None:
         wanted = next(revs[key] for revs in if_revs if revs.get(key, rev) != rev)
-        raise Conflict(f"{key} has the revision {rev}, not {wanted}" if rev else f"{key} does not exist")
+        raise Conflict(f"{key!r} has the revision {rev}, not {wanted}" if rev else f"{key!r} does not exist")
     return rev

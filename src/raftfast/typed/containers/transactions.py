@@ -41,7 +41,7 @@ async def transaction(access: TableAccess) -> AsyncIterator[Transaction]:
     sums = {}
     for name, whole in wholes.items():
         if len(whole) != counts[name]:
-            raise Conflict(f"{name.partition(':')[2]} has got or lost keys")
+            raise Conflict(f"{name.partition(':')[2]!r} has got or lost keys")
         if tables.level() >= since.REVISION_SUMS:
             sums[name] = dispatch.rev_sum(whole.values())
         else:
@@ -56,7 +56,7 @@ async def transaction(access: TableAccess) -> AsyncIterator[Transaction]:
     else:  # a member with raftfast 0.1 would miss a key that is added after this check
         key, rev = tables.other_count(counts) or await tables.write_all(writes)
     if key in counts and rev < 0:
-        raise Conflict(f"{key.partition(':')[2]} {'has got or lost keys' if rev == -1 else 'has changed'}")
+        raise Conflict(f"{key.partition(':')[2]!r} {'has got or lost keys' if rev == -1 else 'has changed'}")
     rev_of_write([if_revs for _, if_revs, _, _ in writes], key, rev)
 
 

@@ -6,7 +6,6 @@ list with the exception's text, the names of its classes, its `args` and its att
 
 from __future__ import annotations
 
-import functools
 import json
 import logging
 from collections.abc import Callable, Iterator
@@ -14,6 +13,7 @@ from contextlib import suppress
 from typing import Any, TypeAlias, get_type_hints
 
 from raftfast.errors import CommandFailed, InvariantViolation, RaftError
+from raftfast.typed.values.annotations import wraps
 from raftfast.typed.values.encoding import Form, form_of
 from raftfast.version import since
 
@@ -59,7 +59,7 @@ class OwnErrors:
         if not self._kinds:
             return function
 
-        @functools.wraps(function)
+        @wraps(function)
         def catching(*args: Any) -> Any:
             try:
                 return function(*args)

@@ -42,7 +42,7 @@ from .commands import OTHER_VERSION, CommandSpec, Method
 from .own_errors import MARK, Declared, OwnErrors
 from .plan import ClusterSchema, Plan
 from .replacement import NewFields
-from .unhinted import Unhinted
+from .unhinted import Mistake, Unhinted
 
 __all__ = ["BlockingState", "Call", "Command", "State", "command"]
 
@@ -188,16 +188,18 @@ class StateInternals(dispatch.Executor):
     def _without_node(self) -> NodeClosed:
         return NodeClosed(f"this {type(self.state).__name__} belongs to no node: give it to one as state=")
 
-    def _refuse_mistake(self, spec: CommandSpec) -> None:
-        if spec.verb in self.mistakes:
-            raise TypeError(self.mistakes[spec.verb])
+    def _tell_mistake(self, spec: CommandSpec, *, only_new: bool = False) -> None:
+        """A caller is told before its command is sent. Only the call that reveals a mistake is told afterwards."""
+        mistake = self.mistakes.get(spec.verb)
+        if mistake is not None and not (only_new and mistake.is_told):
+            mistake.tell()
 
     def _propose(self, spec: CommandSpec, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
         if self.applying and self.applying == get_ident():
             plain = f"{type(self.state).__name__}.{spec.verb}(self, ...)"
             raise TypeError(f"a command can't await another command: call {plain}")
         if self.mistakes:
-            self._refuse_mistake(spec)
+            self._tell_mistake(spec)
         if self.adapt is None:
             answer = self._answer(spec, spec.encode(args, kwargs, self.level() if spec.first_level else 0))
         else:
@@ -217,7 +219,7 @@ class StateInternals(dispatch.Executor):
                 raise
         else:
             if self.mistakes:
-                self._refuse_mistake(spec)
+                self._tell_mistake(spec, only_new=True)
             if answer is None:
                 return None
             if answer[:1] != MARK:
@@ -263,7 +265,7 @@ class StateInternals(dispatch.Executor):
                 raise
             for spec, answer in zip(specs, answers, strict=True):
                 if self.mistakes:
-                    self._refuse_mistake(spec)
+                    self._tell_mistake(spec, only_new=True)
                 if answer is None:
                     results.append(None)
                 elif isinstance(answer, bytes) and answer[:1] != MARK:
@@ -291,7 +293,7 @@ class StateInternals(dispatch.Executor):
                 size = 0
             spec = self.plan.commands[call.command.verb]
             if self.mistakes:
-                self._refuse_mistake(spec)
+                self._tell_mistake(spec)
             command = await self._encoded(spec, call.args, call.kwargs)
             size += batch.measure(dispatch.TABLES + command)  # with the longer one of the prefixes
             parts[-1][0].append(spec)
@@ -316,7 +318,7 @@ class State(StateMachine):
 
     **Fields** are the attributes with a type hint. A field without a value starts empty: `0`, `""`, `{}`, or None for
     `X | None`. `Counter(value=5)` sets initial values. Only commands may assign to fields, and the assigned value is
-    copied. An attribute without a hint is not stored: a call raises TypeError if its command changes one.
+    copied. An attribute without a hint is not stored: a call gives a RuntimeWarning if its command changes one.
 
     **Commands** must do the same on every member. They must not use the clock, random numbers, the network, or the
     order of a set: pass such values as arguments. If a command raises, the caller gets `CommandFailed`, or the
@@ -421,8 +423,8 @@ def _given_fields(plan: Plan, args: tuple[Any, ...], kwargs: dict[str, Any]) -> 
 
 
 @functools.cache
-def _mistakes_of(kind: type[State]) -> dict[str, str]:
-    """Returns why commands of a class must not be called, by their names. Its callers add to the result.
+def _mistakes_of(kind: type[State]) -> dict[str, Mistake]:
+    """Returns the mistakes in the commands of a class, by their names. Its callers add to the result.
 
     The class itself is not refused, so that a node can still open its data.
     """
@@ -448,7 +450,8 @@ def _plan_of(kind: type[State]) -> Plan:
             earlier = {version: caught_in(unhinted.watched(name, body)) for version, body in found.earlier.items()}
             methods[name] = Method(caught_in(unhinted.watched(name, found.function)), earlier)
             if inspect.iscoroutinefunction(found.function) or inspect.isasyncgenfunction(found.function):
-                mistakes[name] = f"{kind.__name__}.{name} is `async def`, but a command can't wait: make it a `def`"
+                text = f"{kind.__name__}.{name} is `async def`, but a command can't wait: make it a `def`"
+                mistakes[name] = Mistake(text, is_refused=True)
             if max(found.earlier, default=1) > kind.__raftfast_version__:
                 raise TypeError(f"{kind.__name__}.{name}.before({max(found.earlier)}): the class has no such version")
     hints = {

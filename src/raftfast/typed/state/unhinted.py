@@ -1,19 +1,21 @@
 """Notices a command that changes an attribute without a type hint, such as `items = {}`. No snapshot has that change.
 
 Only running the command tells such an attribute from a constant. The command itself is left alone, because it must do
-the same on every member, and in the log of an earlier release. Its callers get the error.
+the same on every member, and in the log of an earlier release. Its callers get a warning.
 """
 
 from __future__ import annotations
 
-import functools
 import logging
 from collections import defaultdict, deque
 from collections.abc import Callable
-from dataclasses import Field, is_dataclass
+from dataclasses import Field, dataclass, is_dataclass
 from typing import Any
 
-__all__ = ["Unhinted"]
+from raftfast.runtime.caller_warnings import warn_caller
+from raftfast.typed.values.annotations import wraps
+
+__all__ = ["Mistake", "Unhinted"]
 
 _FIRST_RUNS = 20
 """Number of runs of a command after which a large attribute is compared only now and then."""
@@ -24,11 +26,27 @@ _ITEMS_PER_RUN = 50
 _log = logging.getLogger("raftfast.node")
 
 
+@dataclass
+class Mistake:
+    """What is wrong with a command, for its callers."""
+
+    text: str
+    is_refused: bool = False
+    is_told: bool = False
+
+    def tell(self) -> None:
+        """Raises TypeError if the command can't run at all, and warns otherwise."""
+        self.is_told = True
+        if self.is_refused:
+            raise TypeError(self.text)
+        warn_caller(self.text)
+
+
 class Unhinted:
     """The attributes of a class that have no type hint, and can be changed in place."""
 
-    def __init__(self, owner: str, attributes: dict[str, Any], mistakes: dict[str, str]) -> None:
-        """Adds the error to `mistakes` if a command changes one. Raises TypeError for a `dataclasses.field`."""
+    def __init__(self, owner: str, attributes: dict[str, Any], mistakes: dict[str, Mistake]) -> None:
+        """Adds to `mistakes` if a command changes one. Raises TypeError for a `dataclasses.field`."""
         self._owner = owner
         self._mistakes = mistakes
         self._contents: dict[str, _Contents] = {}
@@ -44,7 +62,7 @@ class Unhinted:
             return function
         runs = 0
 
-        @functools.wraps(function)
+        @wraps(function)
         def run(*args: Any) -> Any:
             nonlocal runs
             runs += 1
@@ -82,8 +100,8 @@ class Unhinted:
             self._contents.pop(name, None)
             _log.warning("%s", text)
         elif verb not in self._mistakes:
-            self._mistakes[verb] = text
-            _log.error("%s", text)
+            self._mistakes[verb] = Mistake(text)
+            _log.warning("%s", text)
         if name in self._contents:
             self._contents[name].take()  # other commands may change it too
 

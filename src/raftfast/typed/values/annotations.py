@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, get_origin, get_type_hints
 
-__all__ = ["UndefinedHint", "hints_of", "own_annotations"]
+__all__ = ["UndefinedHint", "hints_of", "own_annotations", "wraps"]
 
 
 class UndefinedHint(TypeError):
@@ -25,6 +26,11 @@ def own_annotations(kind: type) -> dict[str, Any]:
 
         return annotationlib.get_annotations(kind, format=annotationlib.Format.FORWARDREF)
     return inspect.get_annotations(kind)
+
+
+def wraps(function: Callable[..., Any]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """Does what `functools.wraps` does. From Python 3.14 on, that one misses hints that a decorator has assigned."""
+    return functools.wraps(function, (*functools.WRAPPER_ASSIGNMENTS, "__annotations__"))
 
 
 def hints_of(kind: Any, fields: Iterable[str], others: tuple[type, ...], *, extras: bool = False) -> dict[str, Any]:

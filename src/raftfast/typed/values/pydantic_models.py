@@ -12,7 +12,7 @@ from .annotations import UndefinedHint, hints_of
 from .descriptions import Declared, Description, attempt
 from .losses import compared, takes_more
 from .records import EXTRA, FIELDS_SET, Adapter
-from .shapes import ABSENT
+from .shapes import ABSENT, shown
 
 __all__ = ["describe_model", "field_of", "keyword_of"]
 
@@ -158,7 +158,7 @@ def describe_model(kind: Any, others: tuple[type, ...]) -> Description:
 
     def loss(record: Any, read_again: Callable[[], Any]) -> str:
         if not adapter.has_extra and record.__pydantic_extra__:
-            return f'its extra field {next(iter(record.__pydantic_extra__)):.80}; give the class extra="allow"'
+            return f'its extra field {shown(next(iter(record.__pydantic_extra__)))}; give the class extra="allow"'
         for name in relationships:
             if record.__dict__.get(name):
                 return f"its relationship {name}; store a model that has it as a field"

@@ -18,6 +18,7 @@ from .shapes import (
     check_opened,
     must_be,
     quoted,
+    shown,
 )
 
 __all__ = ["EXTRA", "FIELDS_SET", "MARK", "Adapter", "FieldRule", "RecordField", "RecordShape"]
@@ -171,7 +172,7 @@ class RecordShape(Shape):
         """Raises Unreadable unless a field that this program lacks is at its default."""
         is_marked = key.endswith(MARK) and (not self.adapter.is_dict or key in (FIELDS_SET, EXTRA + MARK))
         if not is_marked and self._known.get(key, [])[1:] != [stored]:
-            raise Unreadable(f"has {self.name}.{key:.80}, which this version of the program lacks")
+            raise Unreadable(f"has {self.name}.{shown(key)}, which this version of the program lacks")
 
     def read(self, stored: Any, depth: int) -> Any:
         check_opened(stored, dict, self.name, depth)

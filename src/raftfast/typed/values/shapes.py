@@ -40,6 +40,7 @@ __all__ = [
     "packed",
     "parsed",
     "quoted",
+    "shown",
 ]
 
 Restore: TypeAlias = Callable[[], Any]
@@ -135,6 +136,11 @@ def parsed(data: bytes | str) -> Any:
     if end != len(text):
         raise ValueError(f"not a single JSON value: {text[:80]!r}")
     return value
+
+
+def shown(name: str) -> str:
+    """Returns a name for an error. One that a program can't have declared is data, and so is quoted."""
+    return f"{name:.80}" if name.isidentifier() else f"{name!r:.80}"
 
 
 def must_be(wanted: str, value: Any) -> str:

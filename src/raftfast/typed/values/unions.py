@@ -19,6 +19,7 @@ from .shapes import (
     check_opened,
     must_be,
     quoted,
+    shown,
 )
 
 __all__ = ["UnionShape", "UnnamedShape"]
@@ -112,7 +113,7 @@ class UnionShape(Shape):
         if type(name) is not str:
             raise Unreadable(must_be(self._wanted(), []))
         if name not in self.alternatives:
-            raise Unreadable(f"has the type {name:.80}, which this version of the program lacks")
+            raise Unreadable(f"has the type {shown(name)}, which this version of the program lacks")
         return self.alternatives[name]
 
     def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
