@@ -257,6 +257,7 @@ class Compaction:
         self._paused = self._world.clock() - began
         self.replay_seconds = 0.0
         self._stored_app_bytes = self._app_bytes()
+        self.set_log_retention()
 
         def write() -> AppFile | None:
             if capture.app_pieces is None:
@@ -404,10 +405,15 @@ class Compaction:
         member = self._member
         if member.raft.leadership is not None and member.keeps_log_for_silent_members and not member.installing:
             member.raft.leadership.snapshot_bytes = self._estimate_snapshot_bytes()
+        index = self._storage.stored_index
         stored_bytes = self._storage.state_bytes
+        if self.in_progress is not None and (index < member.raft.log.boundary_index or stored_bytes < _MIN_SENT_STATE):
+            # Otherwise the entries after the new state would be gone when it is stored, and it could not be sent.
+            index = self.in_progress.index
+            stored_bytes = self._storage.rewrite_bytes
         # With a longer log, a new snapshot is cheaper than the stored one and that log.
         tail_bytes = stored_bytes // 2 if stored_bytes >= _MIN_SENT_STATE else 0
-        member.raft.keep_log_above(self._storage.stored_index, tail_bytes)
+        member.raft.keep_log_above(index, tail_bytes)
 
     def on_state_replaced(self) -> None:
         """Remembers the size of the state machine's state, which was just restored."""

@@ -8,7 +8,7 @@ import pytest
 
 from raftfast.core.consensus import Standing
 from raftfast.errors import SnapshotError
-from raftfast.messages import AppendEntries, Propose
+from raftfast.messages import AppendEntries, Propose, SnapshotPiece
 from raftfast.runtime.ready import is_ready
 from raftfast.statemachine import LeveledMachine, LiveSnapshot
 from wiring import Commands, Host, Wiring
@@ -186,6 +186,43 @@ def test_new_snapshot_is_sent_if_the_log_after_the_stored_state_is_long(monkeypa
     assert len(world["a"].member.raft.log) == 0
     join(world)
     assert world["a"].machine.snapshots == 2
+
+
+def test_state_that_took_long_to_store_is_sent_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftfast.runtime.compaction._MIN_SENT_STATE", 10_000)
+    world = formed("abcd", trim_keep=0, trim_keep_time=0.0)
+    leader = world["a"]
+    world.done(leader.propose(b"x" * 20_000))
+    world.run(0.5)
+    monkeypatch.setattr(Large, "snapshot", Commands.snapshot)  # entries are applied meanwhile
+    leader.install_held = True
+    leader.compact()
+    for number in range(10):
+        world.done(leader.propose(b"%d" % number))
+    world.run(0.5)
+    assert leader.driver.compaction.in_progress is not None
+    leader.install_held = False
+    world.run(0.5)
+    join(world)
+    sent = {piece.last_included_index for _, _, piece in world.passed if isinstance(piece, SnapshotPiece)}
+    assert max(sent) == leader.disk.stored_index
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+def test_new_member_stores_its_state_again_only_if_the_snapshot_did_not_name_it(
+    monkeypatch: pytest.MonkeyPatch, is_named: bool
+) -> None:
+    """After a crash it must start as a member. A joiner that hears that it was forgotten would erase its folder."""
+    world = with_stored_state(monkeypatch)
+    if is_named:
+        world.done(world["a"].propose(b"y" * 20_000))
+        world.run(0.5)
+    join(world)
+    world.run(2.0)
+    assert world["d"].machine.snapshots == (0 if is_named else 1)
+    world["d"].crash()
+    world["d"].start()
+    assert world["d"].member.raft.standing is Standing.MEMBER
 
 
 def test_damaged_stored_state_is_written_again_and_never_arrives(monkeypatch: pytest.MonkeyPatch) -> None:

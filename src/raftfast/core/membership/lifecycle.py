@@ -318,7 +318,8 @@ class Lifecycle:
         if context.claimed_slots:
             epoch = context.state.shard_epoch(mine.shard_id)
             self._changes.add_wanted(SlotChange(None, 0, mine.id, epoch, context.claimed_slots).encode(), now)
-        else:
+        elif claimed or context.installed_app[0] != context.raft.last_applied:
+            # A snapshot that names this node is stored as a member's state. After any other, the file says `joining`.
             context.orders.wants_rewrite = True
         if claimed & ~mine.slot_bits & context.state.assigned_bits():
             context.report("slots that this node owned before it joined have other owners now: they are not claimed")
