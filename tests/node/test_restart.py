@@ -28,6 +28,19 @@ def contents(folder: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in sorted(folder.iterdir()) if path.is_file()}
 
 
+def test_others_dial_a_member_as_soon_as_it_is_back(run_on_both, tmp_path: Path, monkeypatch) -> None:
+    async def main() -> None:
+        async with cluster_of(tmp_path, 3, node_timeout=ELECTIONS) as cluster:
+            monkeypatch.setattr("raftfast.runtime.net.dialer.backoff_delay", lambda *args: 3600.0)
+            await cluster.kill(2)
+            await cluster.start(2)
+            await cluster.until(
+                lambda: all(peer.connected for node in cluster.live for peer in node.status().peers), "all are linked"
+            )
+
+    run_on_both(main())
+
+
 # ---------------------------------------------------------------------- state that stays
 
 

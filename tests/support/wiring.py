@@ -212,6 +212,7 @@ class Host:
         self.wanted = targets
 
     def greeted(self, key: str) -> None: ...
+    def hurry_dial(self, key: str) -> None: ...
 
     def answer(self, answers: list[Any]) -> None:
         for token, result, error in answers:

@@ -109,6 +109,7 @@ class Engine(NodeFacts):
         self.links = cast(dict[int, Link], self.driver.links)
         self.dialer = Dialer(self.driver, self.member.config, rng=self._rng, auth=self.auth)
         self.dial = self.dialer.want
+        self.hurry_dial = self.dialer.hurry
         self.member.on_publish = self._on_publish
         self.driver.feeds.on_publish = self._on_publish
         new_future = batch.future_factory(self.loop)

@@ -105,6 +105,9 @@ class World(Protocol):
     def greeted(self, key: str, /) -> None:
         """Notes that the outbound link of `key` was accepted by its peer."""
 
+    def hurry_dial(self, key: str, /) -> None:
+        """Shortens the delay before the next dial of `key`, because its peer is up. Unknown keys are ignored."""
+
     def answer(self, answers: list[tuple[Any, Any, Exception | None]], /) -> None:
         """Answers waiting callers, given as (token, result, error), and empties the list."""
 

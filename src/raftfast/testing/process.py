@@ -50,6 +50,8 @@ class _DialTarget:
     address: tuple[str, int]
     failures: int = 0
     end: End | None = None
+    is_waiting: bool = False
+    """Whether the delay before the next dial runs."""
 
 
 class _Member(Member):
@@ -697,6 +699,12 @@ class SimulatedNode:
         if key in self._targets:
             self._targets[key].failures = 0
 
+    def hurry_dial(self, key: str) -> None:
+        target = self._targets.get(key)
+        if target is not None and target.is_waiting:
+            self._targets[key] = _DialTarget(key, target.address, target.failures)  # the old one's timer does nothing
+            self._dial(self._targets[key])
+
     def dial(self, targets: Mapping[str, tuple[str, int]]) -> None:
         for key in sorted(self._targets):
             target = self._targets[key]
@@ -728,6 +736,7 @@ class SimulatedNode:
     def _connect(self, target: _DialTarget) -> None:
         if self._targets.get(target.key) is not target:
             return
+        target.is_waiting = False
         simulation = self.simulation
         end = simulation.network.connect(self, target.key, simulation.node_at(target.address[0]))
         if end is None:
@@ -745,4 +754,5 @@ class SimulatedNode:
     def _dial_again(self, target: _DialTarget) -> None:
         delay = backoff_delay(target.failures, self._rng, 0.05, 1.0)
         target.failures += 1
+        target.is_waiting = True
         self.later(delay, self._connect, target)

@@ -86,7 +86,7 @@ async def _connect(
 class _Target:
     """An address to which a link is kept."""
 
-    __slots__ = ("address", "failures", "hint", "key", "link", "logged_hint", "task")
+    __slots__ = ("address", "failures", "hint", "is_up", "key", "link", "logged_hint", "task")
 
     def __init__(self, key: str, address: tuple[str, int]) -> None:
         self.key = key
@@ -96,6 +96,8 @@ class _Target:
         """A hint about the secrets from the end of the last dial, or empty."""
         self.logged_hint = ""
         """The last hint that was logged. Empty after a HI."""
+        self.is_up = asyncio.Event()
+        """Set by `Dialer.hurry`, until the next dial begins."""
         self.link: Link | None = None
         self.task: asyncio.Task[None] | None = None
 
@@ -166,6 +168,11 @@ class Dialer:
             if target.link is not None:
                 target.link.unanswered = False
 
+    def hurry(self, key: str) -> None:
+        """Makes the delay before the next dial of `key` the shortest one. Unknown keys are ignored."""
+        if key in self._wanted:
+            self._wanted[key].is_up.set()
+
     async def close(self, reason: str = "the node is closing") -> None:
         """Stops dialling and closes all links. Returns when all sockets are closed, after at most `LINGER` seconds.
 
@@ -206,11 +213,17 @@ class Dialer:
 
     async def _keep_dialing(self, target: _Target) -> None:
         """Dials a target again and again, as long as it is wanted."""
+        shortest = self._backoff[0]
         while True:
+            target.is_up.clear()
             await self._dial(target)
             delay = backoff_delay(target.failures, self._rng, *self._backoff)
             target.failures += 1
-            await asyncio.sleep(delay)
+            # Without this pause, two nodes that refuse each other's HI would hurry each other in a busy loop.
+            await asyncio.sleep(min(delay, shortest))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(delay - shortest):
+                    await target.is_up.wait()
 
     async def _dial(self, target: _Target) -> None:
         """Dials once. Returns when the dial has failed, or when its link has ended."""
