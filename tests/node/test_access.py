@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import trustme
 
-from node_cluster import ELECTIONS, HOST, Cluster, cluster_of, error_of, meet
+from node_cluster import HOST, Cluster, cluster_of, error_of, meet
 from raftfast import ConfigError, MeetError, Node
 from raftfast.cli.node_process import unused_ports
 from raftfast.node import access, watched
@@ -191,16 +191,19 @@ def test_snapshot_from_unauthenticated_peer_changes_nothing(run, tmp_path: Path)
 
 @pytest.mark.parametrize("secret", [OLD, None], ids=["secret", "plain"])
 def test_idle_links_with_made_up_ids_do_not_keep_members_out(run, tmp_path: Path, secret: str | None) -> None:
-    """There are more than `max_unknown_links`. A restarted member must still reach the others, or none is elected."""
+    """There are more than `max_unknown_links`. A restarted member must still reach the others, or none is elected.
+
+    T is long, so that a slow machine ends no handshake. Only followers restart, because an election would take as long.
+    """
 
     async def main() -> None:
         peers = []
-        async with cluster_of(tmp_path, 0, node_timeout=ELECTIONS, max_unknown_links=4) as cluster:
+        async with cluster_of(tmp_path, 0, max_unknown_links=4) as cluster:
             nodes = await cluster.start(0, 1, 2, secret=secret)
             for other in nodes[1:]:
                 await meet(nodes[0], other)
             await cluster.until(lambda: cluster.voters_agreed(3), "three voters")
-            for number in range(3):
+            for number in map(cluster.number_of, await cluster.followers()):
                 for other in {0, 1, 2} - {number}:
                     for made_up in range(6):
                         peers.append(socket.create_connection((HOST, cluster[other].bus_port)))

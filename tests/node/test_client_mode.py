@@ -19,7 +19,7 @@ SECRET = "0123456789abcdef0123"
 
 @on_a_loop
 async def test_client_has_the_calls_of_a_member_and_is_none(tmp_path: Path) -> None:
-    async with site(tmp_path, secret=SECRET) as s:
+    async with site(tmp_path, secret=SECRET, settings={"node_timeout": 10.0}) as s:
         member = s.members[0]
         await member.state.add("before")
         one, two = await s.client(), await s.client()

@@ -198,18 +198,20 @@ def test_follower_short_of_disk_space_still_stores_what_its_leader_sends(run, tm
     async def main() -> None:
         async with cluster_of(tmp_path, 3, disk_reserve_bytes=RESERVE, rewrite_min_bytes=400) as cluster:
             leader, (follower, other) = await cluster.leader(), await cluster.followers()
-            await cluster.kill(cluster.number_of(other))
             room.set(follower, 0)
             await cluster.until(lambda: short(follower), "the shortage is noticed")
             for number in range(30):
-                await follower.propose(b"%d " % number + b"x" * 50)  # commits only if both nodes store it
+                await follower.propose(b"%d " % number + b"x" * 50)
+            await cluster.kill(cluster.number_of(other))
+            await leader.add_slots([0])  # commits only if both nodes store it, and all before it
+            await follower.barrier()
             assert running(follower)
             await settled(follower._engine)
             before = stored(follower)
             assert before < follower.status().last_applied
             room.set(follower, PLENTY)
             await cluster.until(lambda: not short(follower), "the end of the shortage is noticed")
-            await leader.propose(b"after")
+            await leader.add_slots([1])
             await cluster.until(lambda: stored(follower) > before, "the file is rewritten when there is room")
             await cluster.converge()
 

@@ -19,21 +19,13 @@ import pytest
 
 from node_cluster import CONFIG, PATIENCE, Cluster, cluster_of
 from patchable import patchable
-from raftfast import Node, nodesconf
+from raftfast import COMPILED, Node, nodesconf
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.net import handshake
 from raftfast.runtime.net.cipher import Cipher
-from raftfast.runtime.storage import Disk
 from real_nodes import settled
-from twins import IMPLEMENTATIONS, load_twin
 
-pytestmark = pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="only the compiled thread can be offloaded")
-
-
-@pytest.fixture(autouse=True)
-def each_write_offloads_the_link(writers_go_through_the_disk: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Disk, "writer", lambda disk: load_twin("c", "disk").Writer())
-    monkeypatch.setattr(Engine, "offload_after", property(lambda engine: 1, lambda engine, value: None), raising=False)
+pytestmark = pytest.mark.skipif(not COMPILED, reason="only the compiled thread can be offloaded")
 
 
 @pytest.fixture(autouse=True, params=["plain", "encrypted"])

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from node_fixtures import use_python_writer
 from raftfast import Node
 from raftfast.runtime.storage import Disk
 
@@ -27,6 +28,7 @@ class Hang:
     """Makes one disk call hang, for those files of some nodes whose path below the node's folder contains `part`."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, longest: float) -> None:
+        use_python_writer(monkeypatch)
         self._monkeypatch = monkeypatch
         self._longest = longest
         self._released = threading.Event()

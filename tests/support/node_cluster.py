@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -111,9 +112,23 @@ class Cluster:
 
     async def start(self, *numbers: int, **changes: Any) -> list[Node]:
         """Starts nodes, or starts them again, and returns them."""
-        made = [self.make(number, **changes) for number in numbers]
-        await asyncio.gather(*(node.start() for node in made))
-        return made
+        return list(await asyncio.gather(*(self._start(number, changes) for number in numbers)))
+
+    async def _start(self, number: int, changes: dict[str, Any]) -> Node:
+        """Starts one node. A new one takes another port if its own is in use.
+
+        A reservation does not keep out a program that had chosen the port before, and listens only now.
+        """
+        may_move = number not in self.nodes and "bus_port" not in changes
+        node = self.make(number, **changes)
+        try:
+            await node.start()
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE or not may_move:
+                raise
+            del self.nodes[number]
+            return await self._start(number, changes)
+        return node
 
     async def form(self, count: int) -> list[Node]:
         """Forms a cluster of `count` voters, any of which may lead, and returns its nodes."""

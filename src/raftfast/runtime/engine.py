@@ -52,6 +52,8 @@ class Engine(NodeFacts):
     the node, or an invariant was violated.
     """
 
+    offload_after = 8
+
     def __init__(
         self,
         opened: Opened | FeedClient,
@@ -69,7 +71,6 @@ class Engine(NodeFacts):
         self.clock = self.loop.time
         self.processor_clock = time.thread_time
         self.lease_clock = portable.uptime
-        self.offload_after = 8
         self.soon = self.loop.call_soon
         self.answer = answer_callers
         self.tell = on_event
