@@ -28,7 +28,7 @@ class Account(raftfast.State):
 
     @raftfast.command
     def mistake(self) -> None:
-        self.balance += next(numbers)
+        self.balance += 2 ** (next(numbers) % 50)  # no two members get the same sum
 
 
 class Bytes(raftfast.StateMachine):
