@@ -5,7 +5,17 @@
 from cpython.conversion cimport PyOS_string_to_double
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.unicode cimport PyUnicode_DecodeUTF8
+from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
+
+cdef extern from "Python.h":
+    void* PyUnicode_DATA(object text)
+    str PyUnicode_New(Py_ssize_t length, uint32_t max_char)
+
+cdef extern from "<endian.h>":
+    const uint64_t EACH_BYTE "0x0101010101010101ULL"
+    uint64_t le64toh(uint64_t word)
+    int trailing_zeros "__builtin_ctzll"(uint64_t word)
 
 
 cdef struct Input:
@@ -56,41 +66,77 @@ cdef inline int read_escape(Input* source) noexcept:
     return high + low
 
 
+cdef inline uint64_t peek_word(Input* source) noexcept:
+    """Returns the next eight bytes, with zeros beyond the end."""
+    cdef uint64_t word = 0
+    if source.size - source.at >= 8:
+        memcpy(&word, source.data + source.at, 8)
+    else:
+        memcpy(&word, source.data + source.at, source.size - source.at)
+    return word
+
+
+cdef inline uint64_t bytes_below(uint64_t word, uint64_t limit) noexcept:
+    """Returns the high bit of the lowest byte that is less than `limit`, and perhaps those of higher bytes."""
+    return (word - limit * EACH_BYTE) & ~word & (0x80 * EACH_BYTE)
+
+
+cdef inline int plain_bytes(uint64_t word) noexcept:
+    """Returns how many of eight bytes come before the first quote, backslash or control character."""
+    word = le64toh(word)
+    # Flipping one bit turns the quote into 0x20, and keeps the control characters below it.
+    cdef uint64_t found = bytes_below(word ^ (2 * EACH_BYTE), 0x21) | bytes_below(word ^ (0x5C * EACH_BYTE), 1)
+    return trailing_zeros(found) >> 3 if found else 8
+
+
 cdef str read_text(Input* source):
     """Reads a string with the usual escapes. Otherwise stays, and returns None."""
     cdef Input rest = source[0]
-    cdef char short_text[512]
+    cdef char short_text[1024]
     cdef char* plain = short_text
-    cdef Py_ssize_t start = source.at + 1, size = 0
-    cdef unsigned char byte
+    cdef char* longer
+    cdef Py_ssize_t size = 0, room = sizeof(short_text)
+    cdef uint64_t word, seen = 0
+    cdef int count, byte
     if not skip_char(&rest, b'"'):
         return None
-    while (byte := peek(&rest)) != b'"':
-        rest.at += 1
-        size += 1
-        if byte < 0x20 or (byte == b"\\" and read_escape(&rest) < 0):
-            return None
-    cdef Py_ssize_t end = rest.at
-    cdef const char* data = source.data + start
-    if size < end - start:
-        if size > <Py_ssize_t>sizeof(short_text) and (plain := <char*>PyMem_Malloc(size)) == NULL:
-            raise MemoryError
-        data = plain
-        rest.at = start
-        size = 0
-        while rest.at < end:
-            byte = rest.data[rest.at]
-            rest.at += 1
-            plain[size] = read_escape(&rest) if byte == b"\\" else byte
-            size += 1
     try:
-        text = PyUnicode_DecodeUTF8(data, size, "surrogatepass")
+        while True:
+            if room - size < 8:
+                room *= 4
+                if (longer := <char*>PyMem_Malloc(room)) == NULL:
+                    raise MemoryError
+                memcpy(longer, plain, size)
+                if plain != short_text:
+                    PyMem_Free(plain)
+                plain = longer
+            word = peek_word(&rest)
+            seen |= word
+            memcpy(plain + size, &word, 8)
+            count = plain_bytes(word)
+            if count == 8:  # a branch of its own, so that the processor need not wait for the count
+                rest.at += 8
+                size += 8
+                continue
+            rest.at += count
+            size += count
+            if skip_char(&rest, b'"'):
+                break
+            if not skip_char(&rest, b"\\") or (byte := read_escape(&rest)) < 0:
+                return None
+            plain[size] = byte
+            size += 1
+        if size < 2 or seen & (0x80 * EACH_BYTE):  # Python shares the shortest strings
+            text = PyUnicode_DecodeUTF8(plain, size, "surrogatepass")
+        else:
+            text = PyUnicode_New(size, 0x7F)
+            memcpy(PyUnicode_DATA(text), plain, size)
     except UnicodeDecodeError:
         return None
     finally:
         if plain != short_text:
             PyMem_Free(plain)
-    source.at = end + 1
+    source.at = rest.at
     return text
 
 
