@@ -87,7 +87,7 @@ def test_snapshot(benchmark: Any, verb: str, name: str, ttl: float, twin: str) -
     benchmark.group = f"{verb} a snapshot: 10,000 keys{', ttl, UTF-8' if ttl else ''}"
     benchmark.name = twin
     result = benchmark(write) if verb == "write" else benchmark(restore, write()[:-1])
-    assert (restore(result[:-1]) if verb == "write" else result).keys() == {item.key for item in items}
+    assert list(restore(result[:-1]) if verb == "write" else result) == [item.key for item in items]
 
 
 @pytest.mark.parametrize("group", [DECODE, ENCODE])

@@ -301,7 +301,8 @@ def _written_again(form: Form, read: Callable[..., Any], *arguments: Any) -> Any
 
 
 # Tables. The compiled twin reads the usual commands and the lines of snapshots by itself, so it is compared with the
-# methods of the tables and with the codec. The first byte selects commands, divided by 0xff, or lines.
+# methods of the tables and with the codec. The first byte selects commands, divided by 0xff, or lines, or the steps of
+# a table that is large enough for pages.
 
 ROWS = Form(list[tuple[str, str, int, str, float]])
 SECONDS = Form(float).codec
@@ -316,6 +317,9 @@ def dispatch(data: bytes) -> None:
     if data[:1] == b"l":
         _load_lines(data[1:])
         return
+    if data[:1] == b"p":
+        _change_large_table(data[1:])
+        return
     router = Router(None, longest=math.inf)
     plain = PlainTables()
     changed: tuple[list[str], list[str]] = ([], [])
@@ -327,7 +331,8 @@ def dispatch(data: bytes) -> None:
         same(_contents(router.tables._rows), _contents(plain._rows))
         equal(*changed)
     for name, table in router.tables._rows.tables.items():
-        lines = both((dispatch_c, dispatch_py), "item_lines", name, table.values(), SECONDS, 1 << 30)
+        lines = both((dispatch_c, dispatch_py), "item_lines", name, list(table.values()), SECONDS, 1 << 30)
+        equal(dispatch_c.lines_size(name, table.values(), SECONDS, 1 << 30), len(lines))
         rows = [(name, key, item.rev, item.text, item.ttl) for key, item in table.items()]
         equal(lines, b"".join(ROWS.codec.encode([row], 2)[1:-1] + b"\n" for row in rows))
         _load_lines(lines[:-1])
@@ -336,8 +341,40 @@ def dispatch(data: bytes) -> None:
             equal(command, JobTables.write.encode(name, {}, {key: text}, 0.0))
 
 
+def _change_large_table(data: bytes) -> None:
+    """Takes up to eight steps of four bytes, each for a range of keys. The rest, after 0xff, is in keys and texts."""
+    steps, _, rest = data.partition(b"\xff")
+    words = ["", *rest[:1200].decode(errors="surrogateescape").split(" ")[:6]]
+    name = "dict:a" if len(steps) % 4 < 2 else "queue:a"
+    twins = {twin: twin.TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:") for twin in (dispatch_c, dispatch_py)}
+    copies = []
+    for rev, at in enumerate(range(0, min(32, len(steps) - 3), 4), 1):
+        verb, first, count, stride = steps[at : at + 4]
+        numbers = range(16 * first, 16 * (first + count) + 1, 1 + stride % 3)
+        keys = [f"{words[number % len(words)]}{number or ''}" for number in numbers]
+        texts = [None if verb % 2 else words[(number + rev) % len(words)] for number in numbers]
+        ttl = (0.0, 0.0, 0, 2.5)[verb // 2 % 4]
+        equal(*(rows.write(name, dict(zip(keys, texts, strict=True)), rev, ttl, ttl) for rows in twins.values()))
+        tables = [rows.tables.get(name, {}) for rows in twins.values()]
+        equal(*([getattr(table.get(key + end), "text", None) for key in keys for end in ("", "0")] for table in tables))
+        copies.append([(rows.pages(name), rows.tables.get(name, {}).copy()) for rows in twins.values()])
+    equal(*map(_contents, twins.values()))
+    for copy in copies[-3:]:
+        lines = []
+        for twin, (pages, table) in zip(twins, copy, strict=True):
+            items = [item for page in pages for item in page if item is not None]
+            equal([item.key for item in items], list(reversed(table))[::-1])
+            equal([item.rev for item in items], [table[key].rev for key in table])
+            equal(twin.rev_sum(table), sum(item.rev for item in items))
+            lines.append(twin.item_lines(name, items, SECONDS, 1 << 30))
+            equal(twin.lines_size(name, items, SECONDS, 1 << 30), len(lines[-1]))
+        equal(*lines)
+    if copies:
+        _load_lines(lines[0][:-1])
+
+
 def _load_lines(lines: bytes) -> None:
-    loaded, placed = (dispatch_c.TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:") for _ in range(2))
+    loaded, placed = (twin.TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:") for twin in (dispatch_c, dispatch_py))
 
     def place() -> None:
         for name, key, rev, text, ttl in ROWS.decode(b"[%b]" % lines.replace(b"\n", b",")):
@@ -424,6 +461,9 @@ def seeds(module: str) -> Iterator[bytes]:
     elif module == "dispatch":
         rng = Random(0)
         yield from (b"c" + b"\xff".join(table_commands(rng, count)) for count in [1, 2, 4, 8] * 5)
+        for end in (b"", b"\0\0"):
+            steps = bytes([0, 0, 150, 0, 6, 10, 20, 1, 1, 0, 140, 1, 1, 0, 130, 0, 0, 100, 60, 2]) + end
+            yield b"p" + steps + b"\xff" + 'é" €\n 😀\0 '.encode() + b"\x80 " + b"x" * 470
         for row in (("t", "k", 7, '{"a":1}', 0.0), ('"', "\x01\té", 10**17, "", 60), ("queue:a", "", 1, "€", 0.25)):
             line = packed(ROWS.write([row]))[1:-1]
             yield from (b"l" + line, b"l" + line + b"\n" + line.replace(b'",', b'x",', 2).replace(b'x",', b'",', 1))

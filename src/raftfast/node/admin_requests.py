@@ -135,7 +135,7 @@ class AdminRequests:
         item = table.get(key)
         if item is not None:
             return {"text": item.text, "rev": item.rev, "ttl": item.ttl}
-        return {"text": None, "sample": next((each.text for each in reversed(table.values())), None)}
+        return {"text": None, "sample": next((table[each].text for each in reversed(table)), None)}
 
     async def _write(self, name: str, key: str, text: str | None, ttl: float, if_rev: int | None) -> int:
         """Sets a key, or deletes it if `text` is None. Returns the new revision, or 0 if nothing has changed."""

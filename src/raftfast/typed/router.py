@@ -17,7 +17,7 @@ from raftfast.version import VERSION
 
 from .containers.reserve import may_use_reserve
 from .containers.tables.job_tables import JobTables
-from .containers.tables.tables import Item
+from .containers.tables.tables import Item, Lines
 from .sizes import MAX_STATE_BYTES, MAX_TABLES_BYTES, SizeWatch
 from .state import dispatch, stale
 from .state.plan import Conversion
@@ -254,9 +254,9 @@ def _described(command: bytes) -> str:
     return f"{kind if is_known else 'unknown'}, {len(command)} bytes"
 
 
-def _with_size(tables: Iterable[bytes]) -> Iterator[bytes]:
-    """Yields the size of the tables, and their pieces. Writes them twice, so that they need not be held in memory."""
-    yield b"%d\n" % sum(map(len, tables))
+def _with_size(tables: Lines) -> Iterator[bytes]:
+    """Yields the size of the tables, and their pieces."""
+    yield b"%d\n" % tables.size()
     yield from tables
 
 

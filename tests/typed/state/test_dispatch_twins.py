@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import itertools
 import operator
 from random import Random
 from threading import get_ident
@@ -121,7 +122,7 @@ def test_tables_agree_with_a_model_after_random_writes(impl: str) -> None:
         assert (rows.queues, bool(rows.lifetimes)) == ("queue:b" in rows.tables, any(t for *_, t in model.values()))
         table = rows.tables.get(name, {})
         expected = [(*at, *item) for at, item in model.items() if at[0] == name]
-        assert dispatch.rev_sum(table.values()) == sum(each[2] for each in expected)
+        assert dispatch.rev_sum(table) == sum(each[2] for each in expected)
         items = iter(table.values())
         lines = list(iter(lambda name=name, items=items: dispatch.item_lines(name, items, seconds, 1), b""))
         assert lines == [f"{row.write(each)}\n".encode() for each in expected]
@@ -138,6 +139,7 @@ def test_long_lines_have_the_bytes_of_the_codec_for_all_characters(impl: str) ->
     codec = Form(tuple[str, str, int, str, float]).codec
     lines = dispatch.item_lines("\0" * 9, items, Form(float).codec, 1 << 30)
     assert lines == b"".join(codec.encode(row, 1) + b"\n" for row in rows)
+    assert dispatch.lines_size("\0" * 9, items, Form(float).codec, 1 << 30) == len(lines)
 
 
 @pytest.mark.parametrize("name", ["dict:a", "queue:a"])
@@ -194,3 +196,18 @@ def test_keys_move_in_order_and_lose_their_time_to_live(impl: str) -> None:
         ("x", 2, "1"),
     ]
     assert (list(rows.tables), bool(rows.lifetimes), rows.queues) == (["taken:a"], False, 0)
+
+
+def test_line_is_read_as_the_codec_reads_it_with_any_byte_at_any_place_of_a_word(impl: str) -> None:
+    decode = Form(list[tuple[str, str, int, str, float]], twin=load_twin("py", "codec")).decode
+    for byte, before in itertools.product(range(256), [*range(10), *range(1014, 1026)]):
+        line = b'["t","k",1,"%b%cn",0.0]' % (b"#" * before, byte)
+        rows = load_twin(impl, "dispatch").TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
+        try:
+            [(_, _, _, text, _)] = decode(b"[%b]" % line.replace(b"\n", b","))
+        except ValueError:
+            with pytest.raises(ValueError):
+                rows.load(line, decode, 0.0)
+        else:
+            rows.load(line, decode, 0.0)
+            assert rows.tables["t"]["k"].text == text

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator, MutableMapping
 from contextlib import asynccontextmanager, suppress
+from itertools import chain, filterfalse
 from typing import TYPE_CHECKING, Any
 
 from raftfast.durations import Duration, checked_seconds
@@ -43,9 +44,9 @@ async def transaction(access: TableAccess) -> AsyncIterator[Transaction]:
         if len(whole) != counts[name]:
             raise Conflict(f"{name.partition(':')[2]!r} has got or lost keys")
         if tables.level() >= since.REVISION_SUMS:
-            sums[name] = dispatch.rev_sum(whole.values())
+            sums[name] = dispatch.rev_sum(whole)
         else:
-            t._parts[name].read = whole | t._parts[name].read
+            t._parts[name].read = dict(whole.items()) | t._parts[name].read
     writes = t._writes()
     if t._puts.jobs:
         key, rev = await t._puts.commit(tables, counts, sums, writes)
@@ -209,11 +210,10 @@ class TransactionDict(MutableMapping[str, T]):
         if part.whole is None:
             part.whole = self._shared._table.copy()
             part.count = len(part.whole) if part.count is None else part.count
-        keys: dict[str, object] = {**part.whole, **part.read, **part.changes}
-        for key in part.read.keys() | part.changes.keys():
-            if key not in self:
-                del keys[key]
-        return iter(keys)
+        touched = {**part.read, **part.changes}
+        missing = {key for key in touched if key not in self}
+        keys = chain(part.whole, [key for key in touched if key not in part.whole])
+        return filterfalse(missing.__contains__, keys) if missing else keys
 
     def __len__(self) -> int:
         part = self._part

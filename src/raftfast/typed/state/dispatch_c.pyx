@@ -8,10 +8,16 @@ handle what is rare, and make all errors.
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.list cimport PyList_GET_ITEM
+from cpython.object cimport PyObject, PyTypeObject
 from cpython.pythread cimport PyThread_get_thread_ident
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from cpython.ref cimport Py_DECREF
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memchr, memcmp, memset, strlen
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
+
+from itertools import chain as _chain
+from operator import attrgetter as _attrgetter
 
 from raftfast.typed.values.shapes import Refused, Unreadable
 from .dispatch_py import OWN, STEP, TABLES, TIMERS
@@ -27,6 +33,7 @@ __all__ = [
     "Spec",
     "TableSet",
     "item_lines",
+    "lines_size",
     "rev_sum",
     "set_command",
 ]
@@ -35,6 +42,11 @@ cdef bytes _OWN = OWN
 cdef bytes _TABLES = TABLES
 cdef str _TIMERS = TIMERS
 cdef object _STEP = STEP
+cdef str _DICTS = "dict:"
+cdef object _key_of = _attrgetter("key")
+
+cdef extern from *:
+    void prefetch "__builtin_prefetch"(const void* address) nogil
 
 include "../values/include/json_read.pxi"
 
@@ -256,11 +268,19 @@ cdef inline Item new_item(int64_t rev, str text, object ttl, double end):
 
 
 include "include/pages.pxi"
+include "include/packed_table.pxi"
+
+
+cdef inline bint is_queue(table) noexcept:
+    return type(table) is not dict and type(table) is not PackedTable
 
 
 @cython.final
 cdef class TableSet:
-    """Tables by name, each with items by key. A table exists while it has a key: there may be one for each user."""
+    """Tables by name, each with items by key. A table exists while it has a key: there may be one for each user.
+
+    The table of a shared dict becomes a `PackedTable` once it is large. So ask `tables` for it again after a change.
+    """
 
     cdef readonly dict tables
     cdef readonly object lifetimes
@@ -301,32 +321,40 @@ cdef class TableSet:
 
     cdef int _place(self, str name, str key, Item item) except -1:
         """The item must be a new one, because it gets its key and its slot here."""
-        cdef Item before
         table = self.tables.get(name)
         if table is None:
             table = self._queue_type() if name.startswith(self._queue_prefix) else {}
             self.tables[name] = table
-            self.queues += type(table) is not dict
-        before = (<dict>table).get(key) if type(table) is dict else table.get(key)
-        item.key = key if before is None else before.key  # the dict keeps its first string too
-        table[key] = item
+            self.queues += is_queue(table)
+        item.key = key
+        before = (<PackedTable>table).store(item) if type(table) is PackedTable else self._store(name, table, item)
+        self.nbytes += len(item.text) + (len(name) + len(key) if before is None else -text_chars(before).length)
+        cdef bint had_ttl = type(before) is Item and (<Item>before).ttl
+        cdef bint has_ttl = item.ttl is not NO_TTL and item.ttl
+        if not (had_ttl and has_ttl and (<Item>before).end == item.end):
+            if had_ttl:
+                self._end_lifetime(name, key, (<Item>before).end)
+            if has_ttl:
+                self._begin_lifetime(name, key, item.end)
+        if (has_ttl or is_queue(table)) and item.rev > self.newest_waiting:
+            self.newest_waiting = item.rev
+        return 0
+
+    cdef Item _store(self, str name, table, Item item):
+        """Does `PackedTable.store` for a dict or a queue."""
+        cdef Item before = (<dict>table).get(item.key) if type(table) is dict else table.get(item.key)
+        if before is not None:
+            item.key = before.key  # the dict keeps its first string too
+        table[item.key] = item
         cdef Pages pages = self._pages.get(name)
         if pages is None:
             self._make_pages(name, table)
         elif before is None:
-            pages.append(item)
+            item.slot = pages.add(item)
         else:
             item.slot = before.slot
             pages.set(item.slot, item)
-        self.nbytes += len(item.text) + (len(name) + len(key) if before is None else -len(before.text))
-        if before is None or not (before.ttl and item.ttl and before.end == item.end):
-            if before is not None and before.ttl:
-                self._end_lifetime(name, key, before.end)
-            if item.ttl:
-                self._begin_lifetime(name, key, item.end)
-        if (item.ttl or type(table) is not dict) and item.rev > self.newest_waiting:
-            self.newest_waiting = item.rev
-        return 0
+        return before
 
     def put(self, str name not None, str key not None, int64_t rev, str text not None, ttl, double end):
         """Does `place`, and notifies the watchers."""
@@ -336,8 +364,10 @@ cdef class TableSet:
         self._place(name, key, item)
         return self._notify(name, key)
 
-    cdef Item _get(self, str name, str key):
+    cdef object _get(self, str name, str key):
         table = self.tables.get(name)
+        if type(table) is PackedTable:
+            return (<PackedTable>table).look_up(key)
         return None if table is None else (<dict>table).get(key) if type(table) is dict else table.get(key)
 
     def drop(self, str name not None, str key not None):
@@ -346,7 +376,11 @@ cdef class TableSet:
 
     cdef int _drop(self, str name, str key) except -1:
         table = self.tables[name]
-        cdef Item item = (<dict>table).pop(key) if type(table) is dict else table.remove(key)
+        cdef Item item
+        if type(table) is PackedTable:
+            item = plain((<PackedTable>table).remove(key))
+        else:
+            item = (<dict>table).pop(key) if type(table) is dict else table.remove(key)
         if item is None:
             raise TypeError("a table must hold items")
         cdef Pages pages = self._pages.get(name)
@@ -360,7 +394,7 @@ cdef class TableSet:
             self._end_lifetime(name, key, item.end)
         if not table:
             del self.tables[name]
-            self.queues -= type(table) is not dict
+            self.queues -= is_queue(table)
         elif name.startswith(self._lock_prefix):
             holder = next(iter(table))
             self._notify(name, holder)
@@ -382,7 +416,7 @@ cdef class TableSet:
         """Moves keys to the end of another table, with the revision `rev` and no time to live."""
         cdef str key
         for key in keys:
-            text = (<Item?>self.tables[source][key]).text
+            text = plain(self.tables[source][key]).text
             self._drop(source, key)
             self._put(target, key, new_item(rev, text, NO_TTL, 0.0))
 
@@ -413,11 +447,16 @@ cdef class TableSet:
 
         Later changes have no effect on the lists, and the caller must not change them.
         """
-        cdef Pages pages = self._pages.get(name)
-        return [untracked(list(self.tables.get(name, {}).values()))] if pages is None else pages.share()
+        table = self.tables.get(name, {})
+        cdef Pages pages = (<PackedTable>table).pages if type(table) is PackedTable else self._pages.get(name)
+        return [untracked(list(table.values()))] if pages is None else pages.share()
 
     cdef int _make_pages(self, str name, table) except -1:
-        if len(table) >= MIN_PAGED_ITEMS:
+        if len(table) < MIN_PAGED_ITEMS:
+            return 0
+        if type(table) is dict and name.startswith(_DICTS):
+            self.tables[name] = packed_table(table)
+        else:
             self._pages[name] = Pages(table)
         return 0
 
@@ -448,10 +487,12 @@ include "include/json_lines.pxi"
 include "include/usual_commands.pxi"
 
 
-def rev_sum(items):
-    """Returns the sum of the revisions of items, modulo 2 to the power of 64."""
+def rev_sum(table):
+    """Returns the sum of the revisions in a table, modulo 2 to the power of 64."""
+    if type(table) is PackedTable:
+        return (<PackedTable>table).rev_sum
     cdef uint64_t total = 0
-    for item in items:
+    for item in table.values():
         total += <uint64_t>(<Item?>item).rev
     return total
 

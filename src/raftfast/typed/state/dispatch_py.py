@@ -25,6 +25,7 @@ __all__ = [
     "Spec",
     "TableSet",
     "item_lines",
+    "lines_size",
     "rev_sum",
     "set_command",
 ]
@@ -352,9 +353,14 @@ def item_lines(name: str, items: Iterable[Item], seconds: Any, size: int) -> byt
     return "".join(lines).encode("utf-8", "surrogatepass")
 
 
-def rev_sum(items: Iterable[Item]) -> int:
-    """Returns the sum of the revisions of items, modulo 2 to the power of 64."""
-    return sum([item.rev for item in items]) % (1 << 64)
+def lines_size(name: str, items: Iterable[Item], seconds: Any, size: int) -> int:
+    """Returns the length of what `item_lines` would return."""
+    return len(item_lines(name, items, seconds, size))
+
+
+def rev_sum(table: dict[str, Item]) -> int:
+    """Returns the sum of the revisions in a table, modulo 2 to the power of 64."""
+    return sum([item.rev for item in table.values()]) % (1 << 64)
 
 
 def set_command(name: str, key: str, text: str) -> bytes:

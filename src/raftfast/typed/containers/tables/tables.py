@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
 from raftfast.runtime.background import run_until
 from raftfast.runtime.facts import NodeFacts
@@ -25,7 +25,7 @@ from .expiry import Lifetimes, sweep
 from .fifo import Fifo, TableCopy
 from .watchers import Listener, Watcher, Watchers
 
-__all__ = ["Item", "Tables", "Write"]
+__all__ = ["Item", "Lines", "Tables", "Write"]
 
 _ROWS = form_of(list[tuple[str, str, int, str, float]])
 """The lines of a snapshot: table, key, revision, text and time to live."""
@@ -35,6 +35,8 @@ _NUMBER = form_of(float)
 
 _WRITTEN_BYTES = 3 * PIECE_BYTES
 """Characters of a snapshot that are written in one call. After each, the thread may have to wait for the GIL."""
+
+_T = TypeVar("_T")
 
 Item: TypeAlias = dispatch.Item
 
@@ -65,7 +67,10 @@ class Tables(State):
         self.announce()
 
     def table(self, name: str) -> dict[str, Item]:
-        """Returns a table for reading; an empty one if it does not exist."""
+        """Returns a table for reading; an empty one if it does not exist. Ask again after a command.
+
+        The table of a large shared dict is no real dict: it has `get`, `copy`, `in`, `len`, `reversed` and iterators.
+        """
         return self._tables.get(name) or {}
 
     def copy_of(self, name: str) -> TableCopy:
@@ -163,7 +168,7 @@ class Tables(State):
         Otherwise changes nothing and returns the name of the table and -2. A new revision is greater than all before
         it, so a table with the same number of keys and the same sum has not changed.
         """
-        changed = (name for name, total in rev_sums.items() if dispatch.rev_sum(self.table(name).values()) != total)
+        changed = (name for name, total in rev_sums.items() if dispatch.rev_sum(self.table(name)) != total)
         return (
             self.other_count(counts) or next(((name, -2) for name in changed), None) or Tables.write_all(self, writes)
         )
@@ -320,9 +325,9 @@ class Tables(State):
         """Returns the approximate size of a snapshot: the length of all names, keys and texts."""
         return self._rows.nbytes
 
-    def snapshot(self) -> Iterable[bytes]:
-        """Returns one line per key. The result can be iterated several times."""
-        return _Lines({name: self.copy_of(name) for name in self._tables})
+    def snapshot(self) -> Lines:
+        """Returns one line per key."""
+        return Lines({name: self.copy_of(name) for name in self._tables})
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Replaces the tables by those of a snapshot. Raises ValueError and keeps the old tables if it is not one."""
@@ -365,23 +370,33 @@ class _NewRows(Replacement):
             watcher.all_changed()
 
     def free(self) -> None:
-        old = [held for table in self._rows.tables.values() for held in (list(table), list(table.values()))]
+        old: list[list[Any]] = []
+        for name, table in self._rows.tables.items():
+            old += (
+                (list(table), list(table.values()))
+                if isinstance(table, dict)
+                else map(list, zip(self._rows.pages(name)))
+            )
         del self._rows
         while old:
             clear_in_steps(old.pop())
 
 
-class _Lines:
+class Lines:
     """The snapshot of copied tables. Each iteration writes it again, in pieces."""
 
     def __init__(self, tables: dict[str, TableCopy]) -> None:
         self._tables = tables
 
     def __iter__(self) -> Iterator[bytes]:
-        return PieceWriter(codec, PIECE_BYTES).joined(self._texts())
+        return PieceWriter(codec, PIECE_BYTES).joined(self._parts(dispatch.item_lines))
 
-    def _texts(self) -> Iterator[bytes]:
+    def size(self) -> int:
+        """Returns the number of bytes. It reads all items, so call it in the thread that writes them."""
+        return sum(self._parts(dispatch.lines_size))
+
+    def _parts(self, convert: Callable[[str, Iterator[Item], Any, int], _T]) -> Iterator[_T]:
         for name in sorted(self._tables):
             items = iter(self._tables[name])
-            while lines := dispatch.item_lines(name, items, _NUMBER.codec, _WRITTEN_BYTES):
-                yield lines
+            while part := convert(name, items, _NUMBER.codec, _WRITTEN_BYTES):
+                yield part

@@ -1,15 +1,17 @@
 # The lines of tables in a snapshot. A part of dispatch_c.pyx.
 #
 # A thread writes a snapshot while the event loop goes on. So the long work needs no GIL: it only reads the characters
-# of strings, which never change, and a list holds these strings meanwhile.
+# of items, which never change, and a list holds these items meanwhile.
 
 cdef extern from "Python.h":
+    Py_ssize_t PyUnicode_GET_LENGTH(object text)
+    void* PyMem_Realloc(void* memory, size_t size)
     int PyUnicode_KIND(object text)
-    void* PyUnicode_DATA(object text)
     uint32_t PyUnicode_READ(int kind, const void* data, Py_ssize_t at) nogil
 
 cdef enum:
     ROW_BYTES = 32  # what a line is assumed to take besides its strings. Its revision and marks take less than twice that
+    MARK_BYTES = 13  # the brackets, quotes, commas and LF of a line
     MAX_CHAR_BYTES = 6
     MIN_BYTES_WITHOUT_GIL = 65536  # getting the GIL back may take 5 ms, which is too long for each small table
 
@@ -33,8 +35,8 @@ cdef struct Row:
     Py_ssize_t ttl_size
 
 
-cdef inline Chars chars_of(str text):
-    return Chars(PyUnicode_DATA(text), len(text), PyUnicode_KIND(text))
+cdef inline Chars chars_of(str text) noexcept:
+    return Chars(PyUnicode_DATA(text), PyUnicode_GET_LENGTH(text), PyUnicode_KIND(text))
 
 
 cdef inline char* put(char* out, const char* data, Py_ssize_t size) noexcept nogil:
@@ -120,50 +122,104 @@ cdef char* put_rows(char* out, Chars name, const Row* rows, Py_ssize_t count) no
     return out
 
 
+cdef Py_ssize_t chars_size(Chars chars) noexcept nogil:
+    """Returns how many bytes `put_chars` writes."""
+    cdef const uint8_t* data = <const uint8_t*>chars.data
+    cdef char text[MAX_CHAR_BYTES]
+    cdef Py_ssize_t at, size = 0
+    if chars.kind != 1:
+        for at in range(chars.length):
+            size += put_char(text, PyUnicode_READ(chars.kind, chars.data, at)) - text
+    else:
+        for at in range(chars.length):
+            size += SPELLINGS[data[at]].size
+    return size
+
+
+cdef Py_ssize_t rows_size(Chars name, const Row* rows, Py_ssize_t count) noexcept nogil:
+    """Returns how many bytes `put_rows` writes."""
+    cdef char digits[20]
+    cdef Py_ssize_t at, size = count * (chars_size(name) + MARK_BYTES)
+    for at in range(count):
+        size += chars_size(rows[at].key) + chars_size(rows[at].text) + rows[at].ttl_size
+        size += put_number(digits, rows[at].rev) - digits
+    return size
+
+
+@cython.final
+@cython.internal
+cdef class Rows:
+    """The next items of an iterator, in a form that needs no GIL: those of about `size` characters."""
+
+    cdef Row* rows
+    cdef Py_ssize_t count
+    cdef Py_ssize_t length
+    cdef Py_ssize_t ttl_bytes
+    cdef list held
+
+    def __cinit__(self, str name, items, seconds, Py_ssize_t size):
+        cdef bytes ttl_text = None
+        cdef Py_ssize_t room = 0
+        cdef Row* row
+        self.held = []
+        ttl = None
+        for item in items:
+            if type(item) is PackedItem:
+                its_ttl = NO_TTL
+            elif type(item) is Item and (<Item>item).key is not None and (<Item>item).text is not None:
+                its_ttl = (<Item>item).ttl
+            else:
+                raise TypeError("a table must hold strings and items")
+            if ttl_text is None or not (its_ttl is ttl or (its_ttl and type(its_ttl) is type(ttl) and its_ttl == ttl)):
+                ttl = its_ttl
+                ttl_text = seconds.encode(ttl, 1)
+                self.held.append(ttl_text)
+            self.held.append(item)
+            if self.count == room:
+                room = 2 * room + 16
+                if (row := <Row*>PyMem_Realloc(self.rows, room * sizeof(Row))) == NULL:
+                    raise MemoryError
+                self.rows = row
+            row = &self.rows[self.count]
+            row[0] = Row(key_chars(item), text_chars(item), rev_of(item), ttl_text, len(ttl_text))
+            self.count += 1
+            self.ttl_bytes += row.ttl_size
+            self.length += len(name) + row.key.length + row.text.length
+            if self.length + self.count * ROW_BYTES >= size:
+                break
+
+    def __dealloc__(self):
+        PyMem_Free(self.rows)
+
+
 def item_lines(str name not None, items, seconds, Py_ssize_t size):
     """Returns lines of a table in a snapshot: about `size` characters. The `Codec` `seconds` writes times to live."""
-    cdef list held = []
-    cdef Item item
-    cdef bytes ttl_text = None
-    cdef Py_ssize_t count = 0, length = 0, ttl_bytes = 0, at
-    ttl = None
-    for item in items:
-        if item is None or item.key is None or item.text is None:
-            raise TypeError("a table must hold strings and items")
-        if ttl_text is None or not (item.ttl is ttl or (item.ttl and type(item.ttl) is type(ttl) and item.ttl == ttl)):
-            ttl = item.ttl
-            ttl_text = seconds.encode(ttl, 1)
-        held.append(item.key)
-        held.append(item.text)
-        held.append(item)
-        held.append(ttl_text)
-        count += 1
-        ttl_bytes += len(ttl_text)
-        length += len(name) + len(item.key) + len(item.text)
-        if length + count * ROW_BYTES >= size:
-            break
-    cdef Row* rows = <Row*>PyMem_Malloc(count * (sizeof(Row) + 2 * ROW_BYTES) + MAX_CHAR_BYTES * length + ttl_bytes)
-    if rows == NULL:
+    cdef Rows taken = Rows(name, items, seconds, size)
+    cdef char* begin = <char*>PyMem_Malloc(2 * ROW_BYTES * taken.count + MAX_CHAR_BYTES * taken.length + taken.ttl_bytes)
+    if begin == NULL:
         raise MemoryError
-    cdef char* begin = <char*>(rows + count)
     cdef char* end
     cdef Chars of_name = chars_of(name)
     try:
-        for at in range(count):
-            ttl_text = <bytes>held[4 * at + 3]
-            rows[at].key = chars_of(<str>held[4 * at])
-            rows[at].text = chars_of(<str>held[4 * at + 1])
-            rows[at].rev = (<Item>held[4 * at + 2]).rev
-            rows[at].ttl = PyBytes_AS_STRING(ttl_text)
-            rows[at].ttl_size = PyBytes_GET_SIZE(ttl_text)
-        if length < MIN_BYTES_WITHOUT_GIL:
-            end = put_rows(begin, of_name, rows, count)
+        if taken.length < MIN_BYTES_WITHOUT_GIL:
+            end = put_rows(begin, of_name, taken.rows, taken.count)
         else:
             with nogil:
-                end = put_rows(begin, of_name, rows, count)
+                end = put_rows(begin, of_name, taken.rows, taken.count)
         return PyBytes_FromStringAndSize(begin, end - begin)
     finally:
-        PyMem_Free(rows)
+        PyMem_Free(begin)
+
+
+def lines_size(str name not None, items, seconds, Py_ssize_t size):
+    """Returns the length of what `item_lines` would return."""
+    cdef Rows taken = Rows(name, items, seconds, size)
+    cdef Chars of_name = chars_of(name)
+    if taken.length < MIN_BYTES_WITHOUT_GIL:
+        return rows_size(of_name, taken.rows, taken.count)
+    with nogil:
+        size = rows_size(of_name, taken.rows, taken.count)
+    return size
 
 
 cdef bint load_usual(TableSet rows, bytes lines, double now) except -1:
@@ -179,6 +235,8 @@ cdef bint load_usual(TableSet rows, bytes lines, double now) except -1:
             head_size = source.at - head_at
         if not skip_char(&source, b",") or (key := read_text(&source)) is None:
             return False
+        if type(table := rows.tables.get(name)) is PackedTable:
+            (<PackedTable>table).expect(key)
         if not skip_char(&source, b",") or (rev := read_number(&source, False)) is None:
             return False
         if not skip_char(&source, b",") or (text := read_text(&source)) is None:

@@ -31,18 +31,23 @@ cdef class Pages:
         self.pages = []
         self.is_shared = bytearray()
         for item in table.values():
-            self.append(<Item?>item)
+            (<Item?>item).slot = self.add(item)
 
-    cdef int append(self, Item item) except -1:
+    cdef Py_ssize_t add(self, item) except -1:
+        """Returns the new slot."""
         if self.slots % PAGE_ITEMS == 0:
             self.is_shared.append(False)
             self.pages.append(untracked([None] * PAGE_ITEMS))
-        item.slot = self.slots
+        self.set(self.slots, item)
         self.slots += 1
-        return self.set(item.slot, item)
+        return self.slots - 1
+
+    cdef inline PyObject* get(self, size_t slot) noexcept:
+        """The slot must exist. The reference is borrowed, so that a look-up need not write to the page."""
+        return PyList_GET_ITEM(<object>PyList_GET_ITEM(self.pages, slot // PAGE_ITEMS), slot % PAGE_ITEMS)
 
     @cython.boundscheck(True)
-    cdef int set(self, Py_ssize_t slot, Item item) except -1:
+    cdef int set(self, Py_ssize_t slot, item) except -1:
         cdef Py_ssize_t number = slot // PAGE_ITEMS
         if self.is_shared[number]:
             self.pages[number] = untracked((<list>self.pages[number])[:])
@@ -52,6 +57,14 @@ cdef class Pages:
 
     cdef list share(self):
         """Returns the pages, which never change from now on."""
-        cdef list pages = self.pages.copy()  # Cython's slice is not safe if another thread adds a page meanwhile
+        cdef Pages other = Pages({})
+        self.share_with(other)
+        return other.pages
+
+    cdef int share_with(self, Pages other) except -1:
+        """Gives the pages to an empty `other`. It creates no container, so no other thread runs meanwhile."""
+        other.pages.extend(self.pages)
         memset(<char*>self.is_shared, True, len(self.is_shared))
-        return pages
+        other.is_shared += self.is_shared
+        other.slots = self.slots
+        return 0

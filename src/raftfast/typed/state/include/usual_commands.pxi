@@ -71,7 +71,7 @@ cdef bytes usual_add(object state, int64_t rev, Input* source, bint has_timer):
     if ttl is None or source.at < source.size:
         return None
     cdef TableSet rows = <TableSet?>state._rows
-    cdef Item before = rows._get(name, key)
+    cdef Item before = plain(rows._get(name, key))
     cdef int64_t total = amount
     if before is not None:
         if PyUnicode_KIND(before.text) != 1:
@@ -86,7 +86,7 @@ cdef bytes usual_add(object state, int64_t rev, Input* source, bint has_timer):
             timer = new_item(rev, "", ttl, state.clock() + ttl) if ttl else None
         elif before.ttl:
             timer = before
-        elif (timer := rows._get(timers, key)) is not None and timer.text != number_text(before.rev):
+        elif (timer := plain(rows._get(timers, key))) is not None and timer.text != number_text(before.rev):
             timer = None
         if timer is not None:
             rows._place(timers, key, new_item(timer.rev, number_text(rev), timer.ttl, timer.end))

@@ -1,0 +1,185 @@
+"""A shared dict that is large enough for the compiled build to pack it behaves as a small one does."""
+
+from __future__ import annotations
+
+import enum
+import gc
+import sys
+import threading
+import tracemalloc
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+
+import pytest
+
+import raftfast
+from raftfast import Conflict, blocking
+from raftfast.typed.containers.tables.tables import Tables
+
+KEYS = 3000
+WORDS = ["", "ann", '"\\', "Zoë", "安\n", "😀\0", "x" * 500]
+
+compiled_only = pytest.mark.skipif(not raftfast.COMPILED, reason="the pure twin keeps a plain dict")
+
+
+@dataclass
+class User:
+    name: str
+    age: int
+
+
+class Name(enum.StrEnum):
+    FIRST = "0"
+
+
+def users_of(numbers: range) -> dict[str, User]:
+    return {f"{WORDS[n % 7]}{n}": User(WORDS[n % 5] + WORDS[n % 7], n) for n in numbers}
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[blocking.Node[None]]:
+    with blocking.Node(tmp_path_factory.mktemp("node")) as node:
+        yield node
+
+
+@pytest.fixture
+def users(node: blocking.Node[None], request: pytest.FixtureRequest) -> blocking.SharedDict[User]:
+    users = node.dict(request.node.name, User)
+    users.set_many(users_of(range(KEYS)))
+    return users
+
+
+def test_dict_keeps_its_values_order_and_revisions_through_changes_and_restarts(tmp_path: Path) -> None:
+    rng = Random(1)
+    model: dict[str, User] = {}
+    revs: list[int] = []
+    for deleted_share in (0.0, 0.3, 0.95, 0.0):
+        with blocking.Node(tmp_path) as node:
+            users = node.dict("users", User)
+            assert [users.rev(key) for key in model] == revs
+            first = rng.randrange(KEYS)
+            added = users_of(range(first, first + KEYS))
+            users.set_many(added)
+            users.set_many(dict(list(added.items())[::9]), ttl=600)
+            model |= added
+            deleted = [key for key in model if rng.random() < deleted_share]
+            users.delete_many(deleted)
+            for key in deleted:
+                del model[key]
+            assert users.items() == list(model.items())
+            assert (users.keys(), users.values(), len(users)) == (list(model), list(model.values()), len(model))
+            assert not any(key in users for key in deleted)
+            revs = [users.rev(key) for key in model]
+
+
+def test_any_str_and_none_can_be_looked_up(users: blocking.SharedDict[User]) -> None:
+    assert users[Name.FIRST] == users.get(Name.FIRST) == User("", 0)
+    assert users.get(None) is None  # type: ignore[call-overload]
+    with pytest.raises(KeyError, match="missing"):
+        users["missing"]
+
+
+def test_transaction_iterates_the_dict_as_it_was_with_its_own_changes(users: blocking.SharedDict[User]) -> None:
+    keys = users.keys()
+    with users.transaction() as t:
+        t["new"] = t[keys[5]] = User("new", 0)
+        del t[keys[1]]
+        assert "missing" not in t
+        found = iter(t)
+        del t[keys[2]]
+        assert list(found) == [keys[0], *keys[2:], "new"]
+    assert users.keys() == [keys[0], *keys[3:], "new"]
+
+
+def test_transaction_over_the_whole_dict_notices_any_other_write(users: blocking.SharedDict[User]) -> None:
+    def read_all() -> None:
+        with users.transaction() as t:
+            assert len(list(t)) == KEYS
+            users.set("0", User("other", 1))
+            assert t["0"] == User("", 0)
+
+    with pytest.raises(Conflict, match="has changed"):
+        read_all()
+
+
+def fill(tables: Tables, numbers: range, text: str | None, rev: int = 1) -> None:
+    tables._rows.write("dict:a", {f"user:{n:07}": text for n in numbers}, rev, 0.0, 0.0)
+
+
+@compiled_only
+def test_key_takes_little_more_memory_than_its_characters_and_all_of_it_is_freed() -> None:
+    count = 20_000
+    source = Tables()
+    fill(source, range(count), "x" * 100)
+    pieces = list(source.snapshot())
+    tables = Tables()
+    tracemalloc.start()
+    try:
+        tables.restore(pieces)
+        restored = tracemalloc.get_traced_memory()[0]
+        fill(tables, range(count), "y" * 100, rev=2)
+        assert tables.table("dict:a").copy()["user:0000007"].text == "y" * 100
+        assert tables.snapshot().size() == sum(map(len, tables.snapshot()))
+        fill(tables, range(10, count), None)
+        gc.collect()
+        left = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert restored < count * (112 + 64)
+    assert left < 20_000
+
+
+def check_copy(tables: Tables) -> None:
+    copy = tables.table("dict:a").copy()
+    assert [copy[key].key for key in copy] == list(copy)
+    assert len(copy) == len(list(copy))
+
+
+def grow_and_shrink(tables: Tables, size: int) -> None:
+    fill(tables, range(size), "x")
+    fill(tables, range(10, size), None)
+
+
+@compiled_only
+def test_finalizer_finds_a_whole_table_in_the_middle_of_a_change() -> None:
+    """A finalizer may give the GIL to a thread that reads."""
+    tables = Tables()
+    grow_and_shrink(tables, KEYS)
+    sizes = []
+
+    def read(phase: str, _: object) -> None:
+        size = len(tables.table("dict:a"))
+        if phase == "stop":
+            unused.extend([] for _ in range(100))  # a list that Python reuses would cause no collection
+        elif size not in sizes and size % 16 in (0, 15):  # near the end of a page
+            check_copy(tables)
+            sizes.append(size)
+
+    unused: list[list[None]] = []
+    thresholds = gc.get_threshold()
+    was_enabled = gc.isenabled()
+    gc.callbacks.append(read)
+    try:
+        gc.set_threshold(1)
+        gc.enable()
+        grow_and_shrink(tables, KEYS)
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.callbacks.pop()
+        if not was_enabled:
+            gc.disable()
+    assert sys.version_info >= (3, 12) or any(10 < size < KEYS for size in sizes)  # later ones collect between calls
+
+
+@compiled_only
+@pytest.mark.slow
+def test_thread_finds_every_key_while_the_index_grows_without_the_gil() -> None:
+    tables = Tables()
+    fill(tables, range(KEYS), "x")
+    writer = threading.Thread(target=grow_and_shrink, args=(tables, 250_000))
+    writer.start()
+    while writer.is_alive():
+        assert all(f"user:{n:07}" in tables.table("dict:a") for n in range(10))
+    check_copy(tables)
