@@ -14,5 +14,5 @@ ENV RAFTFAST_DIR=/data/node
 VOLUME /data
 # 7000 is the bus of a member, and 8000 the web server.
 EXPOSE 7000 8000
-# The list form lets the server get SIGTERM, so that the node stops gracefully.
-CMD ["uvicorn", "web_service:app", "--host", "0.0.0.0", "--port", "8000"]
+# The list form lets the server get SIGTERM, so that the node stops gracefully. The timeout ends open streams.
+CMD ["uvicorn", "web_service:app", "--host", "0.0.0.0", "--port", "8000", "--timeout-graceful-shutdown", "30"]

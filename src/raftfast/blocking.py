@@ -10,6 +10,7 @@ import asyncio
 import atexit
 import contextlib
 import functools
+import logging
 import os
 import threading
 import weakref
@@ -25,10 +26,10 @@ from .config import Config
 from .core.metadata.view import ClusterView
 from .durations import Duration
 from .errors import LeaseLost, NodeClosed, ProposalTimeout, RaftError, TimedOut
-from .node import cluster_calls, session, signals
+from .node import cluster_calls, gunicorn, session, signals
 from .node.arguments import NodeOptions
 from .node.environment import with_environment
-from .node.internals import background_of, load_in_child
+from .node.internals import background_of, leave_work_to_children, load_in_child, work_in_child
 from .node.loop_thread import LoopThread, timeout
 from .runtime.pubsub import Message
 from .status import Status
@@ -77,6 +78,8 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 _X = TypeVar("_X", covariant=True)
 _Task = TypeVar("_Task", bound="Callable[[], object] | Callable[[Lease], object]")
+
+_log = logging.getLogger("raftfast.node")
 
 _END: Any = object()
 _NOTHING: Any = object()
@@ -518,6 +521,7 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
 
     A process that is forked after `start()` can't use a member: every call raises NodeClosed there. In the modes
     `"client"` and `"auto"`, its first call or local read connects again. If that fails, the next one tries again.
+    The workers of gunicorn connect at once, and do the background work in place of its master.
     """
 
     def __init__(
@@ -563,6 +567,7 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
 
     def _begin(self, thread: LoopThread, inner: _node.Node[Any]) -> None:
         super().__init__(thread, inner)
+        self._is_started_by_fork = False
         if inner.state is not None:
             inner.state.called_by(lambda work: thread.run(work, ProposalTimeout))
 
@@ -587,7 +592,26 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
             raise NodeClosed("a node can be started only once: create a new one")
         _started.add(self)
         signals.exit_by_term()
+        if self._is_started_by_fork:  # a worker may call this itself, even after its background work has begun
+            self._is_started_by_fork = False
+            if not self._thread.is_loading and self._thread.running:
+                return
+        if self._inner.mode != "member" and gunicorn.is_preloading():
+            leave_work_to_children(self._inner)
         self._thread.start()
+
+    def _on_fork_in_master(self) -> None:
+        """Ends the background work of gunicorn's master, which a program that starts gunicorn itself has begun."""
+        if self._inner.mode != "member":
+            self._thread.call_soon(functools.partial(leave_work_to_children, self._inner))
+        elif self._thread.running and self._inner.config.background_work and background_of(self._inner).has_works:
+            _warn_of_work_in_master()
+
+    def _on_fork_in_worker(self) -> None:
+        if self._inner.config.background_work:
+            with contextlib.suppress(NodeClosed):  # it is a member, or was closed
+                self._thread.run(work_in_child(self._inner))
+                self._is_started_by_fork = True
 
     def close(self) -> None:
         """Stops the node gracefully: hands leadership over, stores the state, and ends all waiting calls.
@@ -868,6 +892,22 @@ def async_node_of(node: Node[Any]) -> _node.Node[Any]:
 
 
 _started: weakref.WeakSet[Node[Any]] = weakref.WeakSet()
+
+
+@functools.cache
+def _warn_of_work_in_master() -> None:
+    _log.warning(
+        "background work runs in gunicorn's master, which hides the exit codes of the programs that it starts: "
+        'use mode="auto", so that it runs in the workers'
+    )
+
+
+def _on_each(call: Callable[[Node[Any]], None]) -> None:
+    for node in list(_started):
+        call(node)
+
+
+gunicorn.at_worker_fork(lambda: _on_each(Node._on_fork_in_master), lambda: _on_each(Node._on_fork_in_worker))
 
 
 def _close_all() -> None:

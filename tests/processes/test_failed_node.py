@@ -8,6 +8,9 @@ from pathlib import Path
 
 import pytest
 from real_cluster import PATIENCE
+from servers import Server
+
+from raftfast.cli.node_process import HOST
 
 BEGINNING = """
 import asyncio, atexit, contextlib, os, signal, sys, threading, time
@@ -222,3 +225,27 @@ async def body(app):
 serve(body)
 """
     assert outcome(script, tmp_path) == (3, ["cleaned up"])
+
+
+@pytest.mark.parametrize("ending", ["fail(node)", "tasks.create_task(raises())"])
+def test_hypercorn_replaces_its_worker(tmp_path: Path, ending: str) -> None:
+    pytest.importorskip("hypercorn")
+    application = f"""
+from starlette.applications import Starlette
+
+@contextlib.asynccontextmanager
+async def body(app):
+    node = raftfast.Node("data")
+    async with node.lifespan(), asyncio.TaskGroup() as tasks:
+        if await node.counter("starts").add() == 1:
+            {ending}
+        else:
+            print("replaced", flush=True)
+        yield
+
+app = Starlette(lifespan=body)
+"""
+    (tmp_path / "app.py").write_text(BEGINNING + application)
+    with Server(tmp_path, f"hypercorn app:app --bind {HOST}:{{port}}") as server:
+        server.wait_for("replaced")
+        assert server.stop() == 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import logging
+import multiprocessing
 import os
 import signal
 import sys
@@ -37,8 +38,20 @@ def is_test() -> bool:
 
 
 def is_server() -> bool:
-    """Returns whether the caller runs in a server: in the main thread, and the program handles SIGTERM."""
-    return _in_main_thread() and signals.program_handles_term() and not is_test()
+    """Returns whether the caller runs in the main thread of a server, which most servers show by handling SIGTERM."""
+    return _in_main_thread() and (signals.program_handles_term() or _is_hypercorn_worker()) and not is_test()
+
+
+def _is_hypercorn_worker() -> bool:
+    """Hypercorn stops its workers by an event of `multiprocessing`, so they have no handler for SIGTERM."""
+    process = multiprocessing.current_process()
+    module = getattr(getattr(process, "_target", None), "__module__", None) or ""
+    return module.startswith("hypercorn.") and process.pid == os.getpid()
+
+
+def _exit_code() -> int:
+    """Hypercorn replaces a worker that ends with 0. After any other code it ends itself, and may report success."""
+    return 0 if _is_hypercorn_worker() else 1
 
 
 def note_starter() -> None:
@@ -51,12 +64,15 @@ def note_starter() -> None:
 
 
 def stop_server(patience: float = _SERVER_STOP_SECONDS) -> None:
-    """Asks the server to stop, and ends it after `patience` seconds. For the main thread.
+    """Asks the server to stop, and ends it after `patience` seconds. For the event loop of the main thread.
 
     Servers that were stopped by SIGTERM exit successfully, or kill themselves by another SIGTERM. Supervisors that
     restart a service after failures take both for a clean end.
     """
     _fail_within(patience)
+    if not signals.program_handles_term():
+        asyncio.get_running_loop().call_soon(sys.exit, _exit_code())  # servers catch what a lifespan raises
+        return
     signal.raise_signal(signal.SIGTERM)
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})  # holds back the other one
 
@@ -67,17 +83,11 @@ def end_process(error: BaseException) -> None:
     _fail_within(_STOP_SECONDS)
     if _main_loop is not None and _main_loop.is_running():
         with suppress(RuntimeError):  # it has just closed, so the program is ending
-            _main_loop.call_soon_threadsafe(_stop_main_loop)
+            _main_loop.call_soon_threadsafe(stop_server, _STOP_SECONDS)
     elif _is_started_by_main and callable(signal.getsignal(signal.SIGTERM)):
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
     else:
         _exit_if_failed()
-
-
-def _stop_main_loop() -> None:
-    if not signals.program_handles_term():
-        raise SystemExit(1)
-    stop_server(_STOP_SECONDS)
 
 
 def _in_main_thread() -> bool:
@@ -85,7 +95,7 @@ def _in_main_thread() -> bool:
 
 
 def _fail_within(seconds: float) -> None:
-    """Makes the exit code 1, and ends the process after this time if it has not ended by itself."""
+    """Sets the exit code, and ends the process after this time if it has not ended by itself."""
     global _must_fail
     _must_fail = True
     timer = threading.Timer(seconds, _exit_if_failed)
@@ -104,7 +114,7 @@ def _exit_if_failed() -> None:
         for stream in (sys.stdout, sys.stderr):
             with suppress(AttributeError, OSError, ValueError):  # there is none, or it is closed
                 stream.flush()
-        os._exit(1)
+        os._exit(_exit_code())
 
 
 def _in_child() -> None:

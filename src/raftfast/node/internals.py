@@ -11,7 +11,16 @@ from raftfast.typed.containers.tables.job_tables import JobTables
 
 from .node import Node
 
-__all__ = ["background_of", "engine_of", "entry_index", "load_in_child", "read_index", "tables_of"]
+__all__ = [
+    "background_of",
+    "engine_of",
+    "entry_index",
+    "leave_work_to_children",
+    "load_in_child",
+    "read_index",
+    "tables_of",
+    "work_in_child",
+]
 
 
 def background_of(node: Node[Any]) -> BackgroundWork:
@@ -32,6 +41,16 @@ def entry_index(node: Node[Any]) -> int:
 async def load_in_child(node: Node[Any]) -> None:
     """Waits until a forked child has its own copy of the state. Raises TimedOut, after which it may be called again."""
     await node._run.load_in_child()
+
+
+def leave_work_to_children(node: Node[Any]) -> None:
+    """Keeps this process from doing the node's background work. Call it before the start, or in the node's loop."""
+    node._run.leave_work_to_children()
+
+
+async def work_in_child(node: Node[Any]) -> None:
+    """Lets a forked child do the node's background work. It does not wait for the cluster."""
+    node._run.work_in_child()
 
 
 def tables_of(node: Node[Any]) -> JobTables | None:

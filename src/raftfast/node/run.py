@@ -125,6 +125,7 @@ class Run:
         """Releases everything after a failure, before anybody closes the node."""
         self.ends_process = True
         """Whether the process ends if the node fails and is not closed in time."""
+        self._may_begin_work = setup.config.background_work
         self._signals = GracefulTerm()
         self._body = ContextTask()
         self._inherited = inherited
@@ -358,8 +359,12 @@ class Run:
         else:
             engine = self.known()
             engine.failed.add_done_callback(self._on_failed)
-            if self._setup.config.background_work and self.is_working and self._closing is None:
-                self._machine.background.start(engine)
+            self._begin_work(engine)
+
+    def _begin_work(self, engine: Engine) -> None:
+        if self._may_begin_work and self.is_working and self._closing is None:
+            self._may_begin_work = False
+            self._machine.background.start(engine)
 
     def _begin(self, opened: Opened | FeedClient, disk_worker: ThreadPoolExecutor, auth: PeerAuth | None) -> Engine:
         """Starts what members and clients have in common."""
@@ -463,6 +468,22 @@ class Run:
                 raise TimedOut(f"this forked process has not loaded the state yet: {waits_for(engine.member)}")
             await engine.turn()
             self.running()
+
+    def leave_work_to_children(self) -> None:
+        """Does no background work in this process. What has begun may end as at a graceful stop."""
+        self._may_begin_work = False
+        if self.is_working:
+            self._add_task(self._machine.background.stop(self._setup.config.shutdown_timeout))
+
+    def work_in_child(self) -> None:
+        """Connects a forked child, and begins its background work as soon as it has a copy of its own."""
+
+        async def begin_once_loaded(engine: Engine) -> None:
+            while not (self.is_readable or engine.member.closed):
+                await engine.turn()
+            self._begin_work(engine)
+
+        self._add_task(begin_once_loaded(self.running()))
 
     def _use_own_copy(self) -> None:
         """Lets the node of a forked child work with its copy, once that was replaced."""

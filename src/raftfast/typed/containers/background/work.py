@@ -9,13 +9,13 @@ import asyncio
 import contextvars
 import inspect
 import logging
+import queue
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from queue import SimpleQueue
 from typing import Any
 
 from raftfast.runtime.background import RETRY_PAUSE, Failures
@@ -78,7 +78,7 @@ class Runner:
         self.is_busy = False
         """Set by the step once it has something to finish. Until then a stop cancels it at once."""
         self._is_stopping = False
-        self._calls: SimpleQueue[tuple[Future[BaseException | None], tuple[Any, ...]] | None] | None = None
+        self._calls: queue.SimpleQueue[tuple[Future[BaseException | None], tuple[Any, ...]] | None] | None = None
         self.task = facts.loop.create_task(self._repeat(facts), context=context.copy())
 
     async def _repeat(self, facts: NodeFacts) -> None:
@@ -128,7 +128,7 @@ class Runner:
         # Always the same thread, because programs keep a connection to their database for each. It is a daemon, unlike
         # those of a pool, so that a function that hangs does not keep the process alive.
         if self._calls is None:
-            calls = SimpleQueue[Any]()
+            calls: queue.SimpleQueue[Any] = queue.SimpleQueue()  # gevent may have replaced it since the import
             threading.Thread(target=self._serve, args=[calls], name="raftfast-work", daemon=True).start()
             self._calls = calls
         ended = Future[BaseException | None]()
@@ -136,7 +136,7 @@ class Runner:
         self._calls.put((ended, args))
         return ended
 
-    def _serve(self, calls: SimpleQueue[Any]) -> None:
+    def _serve(self, calls: queue.SimpleQueue[Any]) -> None:
         for ended, args in iter(calls.get, None):
             try:
                 self._call_plainly(args)
@@ -202,6 +202,10 @@ class BackgroundWork:
         """The works that were added since the node last ended."""
         self._crew: _Crew | None = None
         self._of_parents: list[_Crew | None] = []
+
+    @property
+    def has_works(self) -> bool:
+        return bool(self._works)
 
     def add(self, work: Work, advice: str) -> None:
         """Registers a work, and starts it if the node runs. Any thread may call it. Raises ValueError for a second one.

@@ -1,0 +1,103 @@
+"""Background work runs in the workers of gunicorn, although its master has started the node."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+
+import pytest
+from servers import Server
+
+from raftfast.cli.node_process import HOST, unused_ports
+
+APPLICATION = """
+import os, subprocess, time
+from raftfast import blocking
+
+node = blocking.Node.from_env()
+jobs = node.queue("jobs", int)
+MASTER = os.getpid()
+
+def say(text):
+    os.write(2, f"{text} in {'the master' if os.getpid() == MASTER else 'a worker'}\\n".encode())
+
+@jobs.worker()
+def run_program(job):
+    say(f"exit code {subprocess.call(['false'])}")
+
+@node.every(0.2)
+def tick():
+    say("tick")
+
+node.start()
+
+def application(request, respond):
+    if request["PATH_INFO"] == "/start":
+        node.start()
+    if request["PATH_INFO"] == "/fork":
+        if os.fork() == 0:
+            os._exit(0)
+        os.wait()
+    jobs.put(1)
+    respond("200 OK", [])
+    return [b"ok"]
+
+if __name__ == "__main__":
+    from gunicorn.app.wsgiapp import WSGIApplication
+
+    class Embedded(WSGIApplication):
+        def load(self):
+            return application
+
+    Embedded().run()
+else:
+    jobs.put(0)
+    time.sleep(0.3)  # time in which the master could take that job
+"""
+
+
+def serve(folder: Path, command: str, mode: str = "auto") -> Server:
+    (folder / "app.py").write_text(APPLICATION)
+    variables = {"RAFTFAST_MODE": mode, "RAFTFAST_DIR": "data", "RAFTFAST_LISTEN": f"{HOST}:{unused_ports(1)[0]}"}
+    return Server(folder, f"{command} --bind {HOST}:{{port}} app", RAFTFAST_NODE_TIMEOUT="5", **variables)
+
+
+@pytest.mark.parametrize("kind", ["sync", "gthread", "gevent"])
+def test_workers_do_the_work_before_any_request_and_after_a_reload(tmp_path: Path, kind: str) -> None:
+    with serve(tmp_path, f"gunicorn --preload --worker-class {kind}") as server:
+        server.wait_for("exit code 1 in a worker")
+        server.wait_for("tick in a worker")
+        server.process.send_signal(signal.SIGHUP)
+        server.wait_for("Worker exiting")
+        for count, path in enumerate(("/start", "/fork", "/"), 2):
+            assert server.ask("GET", path) == "ok"
+            server.wait_for("exit code 1 in a worker", count)
+        assert server.stop() == 0
+        assert "in the master" not in server.log()
+        assert "Traceback" not in server.log()
+
+
+@pytest.mark.parametrize("call", ["start()", "barrier()"])
+def test_hook_of_the_program_may_use_the_node_first(tmp_path: Path, call: str) -> None:
+    (tmp_path / "gunicorn.conf.py").write_text(f"def post_fork(server, worker):\n    import app\n    app.node.{call}\n")
+    with serve(tmp_path, "gunicorn --preload") as server:
+        server.wait_for("exit code 1 in a worker")
+        assert "Traceback" not in server.log()
+
+
+def test_program_that_runs_gunicorn_itself_hands_its_work_over(tmp_path: Path) -> None:
+    with serve(tmp_path, "app") as server:
+        server.wait_for("tick in a worker")
+        for count in range(1, 9):
+            server.ask("GET", "/")
+            server.wait_for("exit code 1 in a worker", count)
+        assert "in the master" not in server.log().partition("exit code")[2]
+
+
+def test_member_keeps_its_work_and_warns_because_its_workers_have_no_node(tmp_path: Path) -> None:
+    with serve(tmp_path, "gunicorn --preload --workers 2", mode="member") as server:
+        server.wait_for("tick in the master")
+        server.wait_for("Booting worker", 2)
+        server.wait_for("background work runs in gunicorn's master")
+        assert server.stop() == 0
+        assert server.log().count("background work runs in gunicorn's master") == 1
