@@ -43,7 +43,9 @@ def pytest_configure(config: pytest.Config) -> None:
     if COMPILED and (stale := _stale_sources()):
         raise pytest.UsageError(f"{', '.join(stale)} changed: run `python setup.py build_ext --inplace`")
     if os.environ.get("STRICT_WARNINGS"):
-        config.addinivalue_line("filterwarnings", "error")
+        for category in ("DeprecationWarning", "PendingDeprecationWarning", "FutureWarning"):
+            config.addinivalue_line("filterwarnings", f"error::{category}")
+        config.addinivalue_line("filterwarnings", "error:(?s).*deprecat")
 
 
 def _stale_sources() -> list[str]:

@@ -15,6 +15,7 @@ import os
 import re
 import select
 import sys
+import tempfile
 import threading
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -359,7 +360,9 @@ def codec() -> Iterable[tuple[str, list[Call], int]]:
 
 
 def disk() -> Iterable[tuple[str, list[Call], int]]:
-    writer, file = disk_c.Writer(), os.memfd_create("written")
+    writer = disk_c.Writer()
+    file, path = tempfile.mkstemp()
+    os.unlink(path)
     yield "write", [lambda data=data: _written(writer, file, data) for data in LINES[:4]], CALLS // 5
     yield "write to no file", [lambda: _written(writer, 1 << 30, LINES[2])], CALLS // 5
     refused = [(None, 0, LINES[2]), (file, -1, LINES[2]), (file, 0, None)]

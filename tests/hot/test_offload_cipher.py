@@ -11,6 +11,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 import warnings
@@ -49,7 +50,8 @@ class OffloadedLink:
         self.leader, self.link = socket.socketpair()
         self.link.setblocking(False)
         self.leader_cipher, self.cipher = connected_ciphers(kind)
-        self.file = os.memfd_create("log")
+        self.file, path = tempfile.mkstemp()
+        os.unlink(path)
         disk = load_twin("c", "disk")
         self.writer = disk.Writer()
         self.offload = disk.Offload(LEADER, TERM, 10, TERM, 0)

@@ -450,7 +450,8 @@ class Node(MembershipCalls, Shared[S]):
             meets[host, bus_port] = future
             future.add_done_callback(lambda done: (meets.pop((host, bus_port)), done.exception()))
             engine.schedule()
-        await asyncio.shield(future)
+        await asyncio.wait([future])  # from Python 3.14 on, `shield` logs an error that comes after a cancellation
+        future.result()
 
     def set_node_timeout(self, seconds: Duration) -> None:
         """Changes the node timeout until the process ends. Set the same value on all members. Raises ConfigError."""
