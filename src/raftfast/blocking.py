@@ -12,6 +12,7 @@ import contextlib
 import functools
 import logging
 import os
+import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping
@@ -38,6 +39,7 @@ from .typed.containers.background import periodic
 from .typed.containers.base import T
 from .typed.containers.dicts import D
 from .typed.containers.job_puts import TransactionQueue
+from .typed.containers.open_blocks import OpenBlocks
 from .typed.containers.queues import queues
 from .typed.containers.queues.queues import FailedJob
 from .typed.containers.tables.retries import MAX_PAUSE, PAUSE
@@ -331,7 +333,8 @@ class SharedQueue(_Wrapper[queues.SharedQueue[T]]):
         When the body ends, the job is removed for good. If the body raises or the process dies, the job is tried again,
         as `raftfast.SharedQueue.take` describes.
 
-        Raises LeaseLost at the end of the body if another worker has got the job meanwhile; see `Job`.
+        Raises LeaseLost at the end of the body if the lease was lost, because another worker may have done the job too.
+        The job is still removed, unless another worker has it now. See `Job`.
         """
         claim = functools.partial(self._inner.claim, ttl, max_attempts=max_attempts, pause=pause, max_pause=max_pause)
         return _Taking(self._thread, claim)
@@ -382,6 +385,8 @@ class _Taking(Generic[T]):
         except BaseException:
             self._thread.call_soon(functools.partial(queues.ensure_finish, self._job, error))
             raise
+        if error is None:
+            queues.check_finished(self._job)
 
 
 class Lease(_Wrapper[locks.Lease]):
@@ -444,12 +449,12 @@ def _lease_from(thread: LoopThread, acquire: Callable[[], Coroutine[Any, Any, An
 class Lock(_Wrapper[locks.Lock]):
     """A replicated lock. Returned by `Node.lock`: `with node.lock("x") as lease`.
 
-    Several threads may use the same object.
+    Several threads may use the same object, and a block may end in another thread than it began in.
     """
 
     def __init__(self, thread: LoopThread, inner: locks.Lock) -> None:
         super().__init__(thread, inner)
-        self._held = threading.local()
+        self._blocks: OpenBlocks[Lease] = OpenBlocks()
 
     def acquire(self) -> Lease:
         """Waits for the lock and returns its lease. The caller must release it, best by `with`."""
@@ -462,13 +467,14 @@ class Lock(_Wrapper[locks.Lock]):
         return lease
 
     def __enter__(self) -> Lease:
-        lease = self._held.lease = self.acquire()
+        lease = self.acquire()
+        self._blocks.begin(lease, sys._getframe().f_back, threading.current_thread())
         return lease
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        lease = self._held.lease
+        lease = self._blocks.end(sys._getframe().f_back, threading.current_thread())
         try:
             lease.__exit__(kind, error, trace)
         except BaseException:

@@ -127,7 +127,10 @@ class Config:
     """Whether this process runs the functions that were given to `every` and `worker`."""
 
     shutdown_timeout: Seconds[float] = _default(8.0)
-    """Seconds that a graceful stop, as after SIGTERM, gives running periodic tasks and jobs of workers to end."""
+    """Seconds that a graceful stop, as after SIGTERM, gives running periodic tasks and jobs of workers to end.
+
+    The stop uses the rest of them, but at least `node_timeout`, if it must wait for the cluster to take something back.
+    """
 
     max_voters: int = 7
     """Number of voters up to which learners are promoted automatically."""

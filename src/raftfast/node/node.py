@@ -277,7 +277,8 @@ class Node(MembershipCalls, Shared[S]):
     async def close(self) -> None:
         """Stops the node gracefully: hands leadership over, stores the state, and ends all waiting calls.
 
-        First it gives running periodic tasks and jobs of workers `shutdown_timeout` seconds to end. Idempotent.
+        First it gives running periodic tasks and jobs of workers `shutdown_timeout` seconds to end. Within that time it
+        also gives back the items, jobs and locks that no caller got, and waits for the cluster to confirm. Idempotent.
         """
         await self._run.close()
 

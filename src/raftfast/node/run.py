@@ -543,9 +543,11 @@ class Run:
 
     async def _close(self) -> None:
         try:
+            clock = asyncio.get_running_loop().time
+            deadline = clock() + self._setup.config.shutdown_timeout
             await self._machine.background.stop(self._setup.config.shutdown_timeout)
             if self.engine is not None:
-                await self._machine.hand_back_jobs(self.engine)
+                await self._machine.hand_back_jobs(self.engine, deadline - clock())
             await self._end_start()
             engine = self.engine
             if engine is None or engine.failed.done():

@@ -113,11 +113,20 @@ class Errands:
     def __init__(self) -> None:
         self.log: Log = NODE_LOG
         self._tasks: dict[Hashable, asyncio.Task[None]] = {}
+        self.owed: dict[Hashable, str] = {}
+        """What each running task does, unless it is optional."""
 
-    def start(self, what: str, call: Callable[[], Awaitable[object]], key: Hashable = None) -> asyncio.Task[None]:
-        """Runs `until_done` in a task, and returns it. While a task with the same `key` runs, returns that one."""
+    def start(
+        self, what: str, call: Callable[[], Awaitable[object]], key: Hashable = None, *, is_optional: bool = False
+    ) -> asyncio.Task[None]:
+        """Runs `until_done` in a task, and returns it. While a task with the same `key` runs, returns that one.
+
+        A task is optional if nothing is lost or blocked without it.
+        """
         key = object() if key is None else key
         if key not in self._tasks:
+            if not is_optional:
+                self.owed[key] = what
             self._tasks[key] = asyncio.get_running_loop().create_task(self._run(what, call, key))
         return self._tasks[key]
 
@@ -128,6 +137,7 @@ class Errands:
             Failures(what, self.log).note(error)
         finally:
             self._tasks.pop(key, None)
+            self.owed.pop(key, None)
 
     @property
     def tasks(self) -> list[asyncio.Task[None]]:
@@ -138,3 +148,4 @@ class Errands:
         for task in self.tasks:
             task.cancel()
         self._tasks.clear()
+        self.owed.clear()

@@ -73,10 +73,18 @@ class NodeFacts:
         """Whether this member applies nothing for a while, with the consent of the others (PROTOCOL 7.1)."""
         return self._member.pause.excuses(self._member.now)
 
-    def has_more_pending(self, count: int) -> bool:
-        """Returns False only if at most `count` commands of this node are outstanding, and none waits for room."""
+    def disruptions(self) -> int:
+        """Returns how often a command of this node has waited for room, has failed, or has overtaken an earlier one."""
+        return self._member.proposals.pending.disruptions
+
+    def has_more_undecided(self, count: int, disruptions: int) -> bool:
+        """Returns False only if at most `count` commands of this node are undecided.
+
+        The caller has read `disruptions` before it submitted a command that is applied by now. A command that has
+        failed since then is no longer outstanding, but it may still take effect.
+        """
         proposals = self._member.proposals
-        return proposals.intake.count > count or bool(proposals.waiting)
+        return proposals.intake.count > count or proposals.pending.disruptions != disruptions
 
     def open_entries(self) -> set[bytes]:
         """Returns the identities of this node's entries whose outcome is open. Empty until all of them were sent."""

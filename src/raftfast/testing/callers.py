@@ -14,7 +14,7 @@ from random import Random
 from raftfast.errors import RaftError
 from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.locks import Lease, Lock, singleton
-from raftfast.typed.containers.queues.workers import hand_back
+from raftfast.typed.containers.queues.stopping import hand_back
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES
 from raftfast.version import since
@@ -247,6 +247,6 @@ class Callers:
 
     def _restart(self, service: Service) -> None:
         """Closes a node as a service does, and starts it again."""
-        closing = service.loop.create_task(hand_back(service.access.tables, service.access.running()))
+        closing = service.loop.create_task(hand_back(service.access.tables, service, 10.0))
         self.simulation.run_until(closing.done, 10.0)
         self.simulation.stop_gracefully(service.node, 0.2)

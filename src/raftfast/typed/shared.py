@@ -27,7 +27,7 @@ from .containers.counters import SharedCounter
 from .containers.dicts import SharedDict
 from .containers.locks import Lease, Lock, singleton
 from .containers.queues.queues import SharedQueue
-from .containers.queues.workers import hand_back
+from .containers.queues.stopping import hand_back
 from .containers.sets import SharedSet
 from .containers.transactions import Transaction, transaction
 from .program_names import Programs
@@ -305,10 +305,10 @@ class Machine:
         if self._router.own is not None and self._router.own._inner.plan.commands:
             self._versions = Versions(self._router.tables, facts, self._router.own)
 
-    async def hand_back_jobs(self, facts: NodeFacts) -> None:
-        """Gives up the jobs that workers of this process hold. Call it before the node closes."""
+    async def hand_back_jobs(self, facts: NodeFacts, patience: float) -> None:
+        """Gives up the jobs of this process, and waits `patience` seconds for that. Call it before the node closes."""
         if self._router is not None:
-            await hand_back(self._router.tables, facts)
+            await hand_back(self._router.tables, facts, patience)
 
     @property
     def is_published(self) -> bool:

@@ -72,6 +72,21 @@ def test_pending_proposals_keep_their_order() -> None:
             assert list(table.with_key(key)) == [each for each in model if each.key == key]
 
 
+def test_proposal_that_overtakes_an_open_one_is_a_disruption() -> None:
+    table, _, _ = pending_of()
+    first, second, third, fourth = proposals = [Proposal(b"%d" % number, b"", None, 0.0) for number in range(4)]
+    for proposal in proposals:
+        table.add(proposal)
+    table.end(first)
+    assert table.disruptions == 0
+    table.end(third)
+    assert table.disruptions == 1
+    table.end(second)
+    before = table.disruptions
+    table.end(fourth)
+    assert table.disruptions == before
+
+
 def test_waiting_commands_are_proposed_while_a_client_has_room() -> None:
     table, intake, answers = pending_of(window=2)
     futures = [object(), object()]

@@ -28,6 +28,7 @@ cdef class Proposal:
     cdef readonly bint is_open
     cdef public object sent_term, sent_count
     cdef public ClientSession client
+    cdef uint64_t _place
 
 
 @cython.final
@@ -35,7 +36,8 @@ cdef class PendingProposals:
     cdef public list clients
     cdef readonly Histogram times
     cdef object _intake, _answer, _timeout
-    cdef uint64_t _window
+    cdef public uint64_t disruptions
+    cdef uint64_t _window, _ended
     cdef dict _open, _by_key
 
     cpdef add(self, Proposal proposal)

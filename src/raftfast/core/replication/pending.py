@@ -85,7 +85,9 @@ class Proposal:
         """The term in which the entry was last sent; 0 if it was never sent."""
         self.sent_count = 0
         self.is_open = True
-        """Whether the outcome is still open."""
+        """Whether its caller still waits. A proposal that is no longer open may yet take effect."""
+        self._place = 0
+        """How many proposals were added to its table before it."""
 
 
 class PendingProposals:
@@ -106,6 +108,9 @@ class PendingProposals:
         """The open sessions of this process."""
         self.times = Histogram()
         """How long batches of commands took until they were committed."""
+        self.disruptions = 0
+        """How often a command of this node has waited for room, has failed, or has ended before an earlier one."""
+        self._ended = 0
         self._intake = intake
         self._answer = answer
         self._window = window
@@ -118,6 +123,7 @@ class PendingProposals:
 
     def add(self, proposal: Proposal) -> None:
         """Adds an open proposal."""
+        proposal._place = self._ended + len(self._open)
         self._open[proposal] = None
         self._by_key.setdefault(proposal.key, []).append(proposal)
 
@@ -138,8 +144,11 @@ class PendingProposals:
         return proposal.entry
 
     def end(self, proposal: Proposal) -> None:
-        """Ends a proposal, because its outcome is known. Raises KeyError if it is not in the table."""
+        """Ends a proposal, because it is decided or given up. Raises KeyError if it is not in the table."""
         del self._open[proposal]
+        if proposal._place != self._ended:
+            self.disruptions += 1
+        self._ended += 1
         same = self._by_key[proposal.key]
         same.remove(proposal)
         if not same:

@@ -153,6 +153,7 @@ class Proposals:
 
     def _fail(self, proposal: Proposal, error: Exception) -> None:
         self.pending.end(proposal)
+        self.pending.disruptions += 1
         clients = self.pending.clients
         if proposal.client in clients and (isinstance(error, UnknownOutcome) or not proposal.sequence):
             clients.remove(proposal.client)  # the session may not be open, or was closed
@@ -217,6 +218,7 @@ class Proposals:
             if not wait:
                 raise
             self.waiting[token] = (count, nbytes, add)
+            self.pending.disruptions += 1
             self.intake.is_held = True  # later callers queue behind those that wait
         else:
             add(now)
@@ -330,6 +332,7 @@ class Proposals:
         former.waiting.clear()
         former._pack(now)
         self.pending.clients = former.pending.clients
+        self.pending.disruptions += former.pending.disruptions + 1
         for proposal in former.pending:
             self._count_and_append(proposal)
 

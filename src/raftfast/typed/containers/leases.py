@@ -7,6 +7,7 @@ renewal, and subtracts a margin. It therefore stops before another task can take
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections.abc import Awaitable, Callable
 from typing import Self
@@ -61,6 +62,8 @@ class Held:
         self._cancels_before = 0
         """How often others had cancelled that task when the body began."""
         self._is_body_cancelled = False
+        self._is_ended_in_time = False
+        """Whether the holder has released or finished this while it was valid."""
 
     def check(self) -> None:
         """Raises LeaseLost if another task may hold this by now. May be called from any thread."""
@@ -75,6 +78,10 @@ class Held:
     def _is_valid(self) -> bool:
         """Returns whether the time to live is certainly not over."""
         return self._pid == os.getpid() and self._access.running().lease_clock() < self._until
+
+    def _has_lapsed(self) -> bool:
+        """Returns whether the safe time has ended before the holder was done. Also works after the node has closed."""
+        return not (self._facts.lease_clock() < self._until or self._is_ended_in_time or self._is_inherited)
 
     def _lost(self) -> LeaseLost:
         raise NotImplementedError
@@ -165,6 +172,14 @@ class Held:
         if not self._is_body_cancelled:
             self._is_body_cancelled = True
             body.cancel()
+            if self._body_timer is not None:
+                self._body_timer.cancel()
+            self._body_timer = body.get_loop().call_later(self._ttl, self._warn_of_body)
+
+    def _warn_of_body(self) -> None:
+        """The body is not cancelled again, because that would interrupt its clean-up."""
+        if self._body is not None and not self._body.done():
+            self._facts.log(logging.WARNING, f"a block goes on although it was cancelled: {self._lost()}")
 
     def _enter_body(self) -> None:
         """Has the current task cancelled when the safe time ends, until `_exit_body`."""
@@ -176,7 +191,10 @@ class Held:
             self._cancel_body_at(self._until)
 
     def _exit_body(self, kind: type[BaseException] | None) -> None:
-        """Raises LeaseLost if the body was cancelled because the time to live was over, and for no other reason."""
+        """Raises LeaseLost if the body was cancelled because the time to live was over, also if it has caught that.
+
+        An error of the body goes on instead, and so does a cancellation that somebody else has asked for.
+        """
         body = self._body
         self._body = None
         if self._body_timer is None or body is None:
@@ -185,7 +203,10 @@ class Held:
         self._body_timer = None
         if self._is_body_cancelled:
             self._is_body_cancelled = False
-            if body.uncancel() <= self._cancels_before and kind is asyncio.CancelledError:
+            is_only_ours = body.uncancel() <= self._cancels_before
+            if (ending := asyncio.current_task() or body) is not body and ending.cancelling():
+                is_only_ours = False
+            if kind is None or (kind is asyncio.CancelledError and is_only_ours):
                 raise self._lost() from None
 
     async def __aenter__(self) -> Self:

@@ -7,6 +7,7 @@ the lock. Within a process it passes earlier: see `hand_over`.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import date
@@ -21,6 +22,7 @@ from raftfast.runtime.background import until_done
 
 from .base import TableAccess
 from .leases import Held
+from .open_blocks import OpenBlocks
 from .tables.hand_over import HandOver
 from .tables.job_tables import JobTables
 
@@ -40,6 +42,9 @@ class Lease(Held):
 
     Used with `async with`, the lease cancels the body and raises LeaseLost if it can't be renewed in time. This happens
     before another task can get the lock. Code that can't be cancelled, such as a thread, must call `check()`.
+
+    The block also raises LeaseLost if its body has caught the cancellation, or has blocked the event loop beyond the
+    lease. If the body raises an error of its own, the block ends with that error.
     """
 
     def __init__(self, access: TableAccess, name: str, ttl: float) -> None:
@@ -47,6 +52,8 @@ class Lease(Held):
         self._tables = access.tables
         self._name = name
         self._key = ""
+        self._disruptions = 0
+        """The node's `disruptions` when this lease joined the queue."""
 
     def _lost(self) -> LeaseLost:
         return LeaseLost(f"the lock {self._name.partition(':')[2]} could not be renewed in time")
@@ -58,14 +65,18 @@ class Lease(Held):
         """
         if self._is_inherited:
             return
+        if self._body is not None:
+            self._is_ended_in_time = not self._has_lapsed()
         self._until = 0.0
         self._stop_renewing()
         tables = self._tables
         hand_over = tables.hand_over
+        tables.waiting_leases[self] = None  # so that a node that closes now removes the entry
         try:
             facts = self._access.running()
-            # Any other outstanding command may be a write of this holder, which the next one must see.
-            if len(tables.table(self._name)) > 1 and not facts.has_more_pending(hand_over.open_commands()):
+            has_next = len(tables.table(self._name)) > 1
+            # Any other undecided command may be a write of this holder, which the next one must see.
+            if has_next and not facts.has_more_undecided(hand_over.open_commands(), self._disruptions):
                 await self._pass_on(hand_over)
             removal = self._submit({self._key: None}, 0.0)
             if self._ttl < facts.config.proposal_timeout:
@@ -79,6 +90,7 @@ class Lease(Held):
             abandon(self)
             raise
         finally:
+            tables.waiting_leases.pop(self, None)
             hand_over.discard(self._name, self._key)
 
     async def _pass_on(self, hand_over: HandOver) -> None:
@@ -88,11 +100,7 @@ class Lease(Held):
         if (holder := hand_over.holder(self._name, tables.table(self._name))) is not None:
             tables.wake(self._name, holder)
         if not tables.is_closing:
-            tables.waiting_leases[self] = None  # so that a node that closes now removes the entry
-            try:
-                await hand_over.hold_back(asyncio.get_running_loop())
-            finally:
-                tables.waiting_leases.pop(self, None)
+            await hand_over.hold_back(asyncio.get_running_loop())
 
     def _submit(self, changes: dict[str, str | None], ttl: float) -> Any:
         """Proposes a `write` to the table of the lock. Returns the future for its raw answer."""
@@ -115,6 +123,8 @@ class Lease(Held):
     ) -> None:
         try:
             self._exit_body(kind)
+            if kind is None and self._has_lapsed():
+                raise self._lost()
         finally:
             await self.release()
 
@@ -160,6 +170,7 @@ class Lease(Held):
         changes: dict[str, str | None] = {self._key: ""}
         if left := tables.left_entries.get(self._name):  # else `try_acquire` may fail because of a wait that has ended
             changes |= dict.fromkeys(islice(reversed(left), 8))
+        self._disruptions = self._facts.disruptions()
         return self._submit(changes, self._ttl)
 
     def _expect_late_join(self) -> None:
@@ -244,7 +255,7 @@ class Lock:
         self._access = access
         self._name = name
         self._ttl = checked_seconds("ttl", ttl)
-        self._held: dict[asyncio.Task[object] | None, Lease] = {}
+        self._blocks: OpenBlocks[Lease] = OpenBlocks()
 
     async def acquire(self) -> Lease:
         """Waits for the lock and returns its lease. Tasks get the lock in the order in which they asked.
@@ -264,22 +275,13 @@ class Lock:
         lease = Lease(self._access, self._name, self._ttl)
         await lease._take_lock(wait=True)
         lease._enter_body()
-        self._held[lease._body] = lease
+        self._blocks.begin(lease, sys._getframe().f_back, lease._body)
         return lease
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        held = self._held
-        if len(held) == 1:
-            _, lease = held.popitem()
-        else:  # another task may end the body, for example that of a test fixture
-            mine = asyncio.current_task()
-            lease = held.pop(mine if mine in held else next(iter(held)))
-        try:
-            lease._exit_body(kind)
-        finally:
-            await lease.release()
+        await self._blocks.end(sys._getframe().f_back, asyncio.current_task()).__aexit__(kind, error, trace)
 
 
 async def acquire_patiently(lock: Lock) -> Lease:

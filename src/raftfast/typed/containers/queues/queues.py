@@ -35,7 +35,7 @@ from .workers import Workers
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-__all__ = ["FailedJob", "Job", "SharedQueue", "ensure_finish", "give_back", "next_item", "worker_for"]
+__all__ = ["FailedJob", "Job", "SharedQueue", "check_finished", "ensure_finish", "give_back", "next_item", "worker_for"]
 
 T = TypeVar("T")
 _Ended = TypeVar("_Ended", bound=Awaitable[object])
@@ -138,6 +138,9 @@ class SharedQueue(Typed[T]):
 
         If this node can't reach the cluster for `ttl` seconds, or closes, the body is cancelled, and LeaseLost is
         raised. Another worker then does the job too. See `Job` for how a database refuses the second result.
+
+        That also holds if the body catches the cancellation. A body that has blocked the event loop beyond its lease
+        has done all its work. Its job is removed unless another worker has it, and LeaseLost is raised in any case.
         """
         return _Taking(self, _policy(ttl, max_attempts, pause, max_pause))
 
@@ -419,6 +422,7 @@ class Job(Held, Generic[T]):
         if self._is_inherited:
             return
         self._is_finishing = True
+        self._is_ended_in_time = not self._has_lapsed()
         if error is not None:
             note_interruption(self._access.tables, self._workers.queue, self._offer.key, self.token, error)
             await self._fail(error)
@@ -489,6 +493,14 @@ class Job(Held, Generic[T]):
             await self._fail(lost)
             raise
         await self.finish(error)
+        if error is None:
+            check_finished(self)
+
+
+def check_finished(job: Job[Any]) -> None:
+    """Raises LeaseLost if the lease of a finished job had ended before its work did."""
+    if job._has_lapsed():
+        raise job._lost()
 
 
 # ---------------------------------------------------------------------- for threads, which may leave a call at any time

@@ -89,5 +89,5 @@ class Line:
         if left > 0:
             return left
         join = partial(tables.write, line, {}, {tables.process: ""}, LINE_TTL)
-        tables.errands.start("join the line of a queue", join, line)
+        tables.errands.start("join the line of a queue", join, line, is_optional=True)
         return 0.0

@@ -6,27 +6,25 @@ import asyncio
 import logging
 from collections import OrderedDict
 from contextlib import ExitStack, suppress
+from functools import partial
 from itertools import islice, takewhile
 from typing import Protocol, TypeAlias, runtime_checkable
 from weakref import WeakKeyDictionary
 
 from raftfast.errors import NodeClosed, RaftError
 from raftfast.runtime.background import Failures
-from raftfast.runtime.facts import NodeFacts
 from raftfast.typed.containers.base import TableAccess
-from raftfast.typed.containers.locks import abandon
 from raftfast.typed.containers.tables.job_moves import names_of
-from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.typed.containers.tables.retries import RetryPolicy
 from raftfast.typed.containers.tables.watchers import Watcher
 from raftfast.version import since
 
 from .compat import ReleasedJobs
-from .endings import Confirmations, excuse_interrupted
+from .endings import Confirmations
 from .fetches import Fetch, Offer
 from .turns import Line
 
-__all__ = ["Workers", "hand_back"]
+__all__ = ["Holder", "Workers"]
 
 _MAX_BATCH = 256
 """Maximum number of jobs that one command fetches."""
@@ -42,7 +40,9 @@ _TRIAL_PAUSE = 0.1
 
 
 @runtime_checkable
-class _Holder(Protocol):
+class Holder(Protocol):
+    """A job that a worker holds."""
+
     def _hand_back(self) -> None: ...
 
 
@@ -56,7 +56,7 @@ class Workers(Watcher):
         self.access = access
         self.queue = queue
         self.names = names_of(queue)
-        self.jobs = WeakKeyDictionary[_Holder, None]()
+        self.jobs = WeakKeyDictionary[Holder, None]()
         """The jobs that workers hold, except for those that are still among the `YoungLeases`."""
         self._tables = access.tables
         self.failures = Failures(f"work on the queue {queue!r}", access.tables.errands.log)
@@ -68,8 +68,11 @@ class Workers(Watcher):
         """The commands under way, with the workers for which they ask."""
         self._has_vacancies = False
         """Whether one of those workers may have given up."""
-        self._undoing = 0
-        """Number of fetches whose outcome is unknown. No other starts until they are undone, which keeps the order."""
+        self._undoing: dict[Fetch, int] = {}
+        """The fetches whose outcome is unknown, with the number of jobs that each has asked for.
+
+        No other fetch starts until they are undone, which keeps the order.
+        """
         self._delivering: dict[str, list[Offer]] = {}
         """The items of `get` whose receipts the cluster still has, by ticket."""
         self._receipt_timer: asyncio.TimerHandle | None = None
@@ -236,7 +239,7 @@ class Workers(Watcher):
             else:
                 offers = await fetch.run(len(waiters), received)
         except Exception as error:
-            self._on_fetch_failed(fetch, received, error)
+            self._on_fetch_failed(fetch, len(waiters), received, error)
             _fail(waiters, error)
             self._schedule()
             return
@@ -259,17 +262,17 @@ class Workers(Watcher):
         if self._waiting:
             self._schedule()
 
-    def _on_fetch_failed(self, fetch: Fetch, received: list[str], error: Exception) -> None:
+    def _on_fetch_failed(self, fetch: Fetch, count: int, received: list[str], error: Exception) -> None:
         if received:
             self._delivering.update({ticket: [] for ticket in received})
             self._remove_receipts_later()
         if fetch.ticket and getattr(error, "may_take_effect", True):
-            self._undoing += 1
+            self._undoing[fetch] = count
             undoing = self._tables.errands.start(f"give back jobs of the queue {self.queue!r}", fetch.undo)
-            undoing.add_done_callback(self._on_undone)
+            undoing.add_done_callback(partial(self._on_undone, fetch))
 
-    def _on_undone(self, _: object) -> None:
-        self._undoing -= 1
+    def _on_undone(self, fetch: Fetch, _: object) -> None:
+        del self._undoing[fetch]
         self._schedule()
 
     # ------------------------------------------------------------------ receipts
@@ -292,16 +295,18 @@ class Workers(Watcher):
 
     def _remove_receipts_later(self) -> None:
         if self._receipt_timer is None:
-            self._receipt_timer = self._loop.call_later(_RECEIPT_PAUSE, self._remove_receipts)
+            self._receipt_timer = self._loop.call_later(_RECEIPT_PAUSE, self.remove_receipts)
 
-    def _remove_receipts(self) -> None:
+    def remove_receipts(self) -> None:
+        """Has the receipts removed that are no longer needed. Does not wait."""
         if self._receipt_timer is not None:
             self._receipt_timer.cancel()
             self._receipt_timer = None
         with suppress(NodeClosed):
             self.access.running()
             if self._received():
-                self._tables.errands.start(f"remove receipts of the queue {self.queue!r}", self._send_received, self)
+                what = f"remove receipts of the queue {self.queue!r}"
+                self._tables.errands.start(what, self._send_received, self, is_optional=True)
             if self._delivering:
                 self._remove_receipts_later()
 
@@ -311,40 +316,15 @@ class Workers(Watcher):
         for ticket in tickets:
             self._delivering.pop(ticket, None)
 
-    @property
-    def _may_hold_items(self) -> bool:
-        """Whether the cluster may have given this process a job that has neither reached a worker nor gone back."""
-        return bool(self._fetching or self._undoing) or len(self._received()) < len(self._delivering)
+    def undelivered(self) -> tuple[int, int]:
+        """Returns how many items of `get`, and how many jobs, may have left the queue without reaching a caller."""
+        asked = {fetch: len(waiters) for fetch, waiters in self._fetching.items()} | self._undoing
+        jobs = sum(count for fetch, count in asked.items() if fetch.policy is not None)
+        arrived = sum(offer.is_open for offers in self._delivering.values() for offer in offers)
+        return sum(asked.values()) - jobs + arrived, jobs
 
 
 def _fail(waiters: list[_Waiter], error: Exception) -> None:
     for waiter in waiters:
         if not waiter.done():
             waiter.set_exception(error)
-
-
-async def hand_back(tables: JobTables, facts: NodeFacts) -> None:
-    """Gives up the jobs of this process, and its places in the queues of locks, before its node closes.
-
-    Waits for the cluster for up to a node timeout. Locks that are held stay so: a thread may still rely on them.
-    """
-    tables.is_closing = True
-    for lease in tables.waiting_leases:
-        abandon(lease)
-    all_workers: list[Workers] = list(tables.workers.values())
-    for held in [*(job for workers in all_workers for job in workers.jobs), *facts.young_leases.sent]:
-        if isinstance(held, _Holder):
-            held._hand_back()
-    excuse_interrupted(tables)
-    with suppress(TimeoutError):
-        async with asyncio.timeout(facts.config.node_timeout):
-            while any(workers._may_hold_items for workers in all_workers):
-                await asyncio.sleep(0.001)
-            for workers in all_workers:
-                workers._remove_receipts()
-            while tasks := tables.errands.tasks:
-                await asyncio.wait(tasks)
-    for workers in all_workers:
-        if workers._may_hold_items:
-            why = "items that `get` has asked for may be lost, and jobs may lose an attempt"
-            tables.errands.log(logging.WARNING, f"the node closes without an answer on queue {workers.queue!r}: {why}")

@@ -40,7 +40,7 @@ class HandOver:
         commands.append(answer)
 
     def open_commands(self) -> int:
-        """Returns how many of these commands are outstanding."""
+        """Returns how many of these commands are outstanding. It may be too high after one of the `disruptions`."""
         commands = self._commands
         while commands and commands[0].done():
             commands.popleft()

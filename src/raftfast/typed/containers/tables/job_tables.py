@@ -56,7 +56,7 @@ class JobTables(JobMoves):
         self.workers = WeakValueDictionary[str, Any]()
         """The `Workers` of this process, by queue."""
         self.waiting_leases: dict[Any, None] = {}
-        """The `Lease` of each task of this process that waits for a lock, or has yet to send its release."""
+        """The `Lease` of each task of this process that waits for a lock, or for the answer to its release."""
         self.left_entries: dict[str, dict[str, None]] = {}
         """The entries that tasks of this process have left in the queues of locks, by table. An errand removes them."""
         self._expected_keys: dict[tuple[str, str], Listener] = {}

@@ -1,0 +1,67 @@
+"""What a graceful stop gives back to the cluster: jobs, items that no caller got, and places in the queues of locks."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from raftfast.runtime.facts import NodeFacts
+from raftfast.typed.containers.locks import abandon
+from raftfast.typed.containers.tables.job_tables import JobTables
+
+from .endings import excuse_interrupted
+from .workers import Holder, Workers
+
+__all__ = ["hand_back"]
+
+_MIN_POLL_SECONDS = 0.001
+_MAX_POLL_SECONDS = 0.02
+
+
+async def hand_back(tables: JobTables, facts: NodeFacts, patience: float) -> None:
+    """Gives up the jobs of this process, and its places in the queues of locks, before its node closes.
+
+    Waits for the cluster for up to `patience` seconds, or for a node timeout if that is longer. Then it warns of what
+    is lost. Locks that are held stay so: a thread may still rely on them.
+    """
+    tables.is_closing = True
+    for lease in list(tables.waiting_leases):
+        abandon(lease)
+    all_workers: list[Workers] = list(tables.workers.values())
+    for held in [*(job for workers in all_workers for job in workers.jobs), *facts.young_leases.sent]:
+        if isinstance(held, Holder):
+            held._hand_back()
+    excuse_interrupted(tables)
+    await asyncio.sleep(0)  # a worker whose job has just arrived gives it back in its next step
+    errands = tables.errands
+
+    def is_settled() -> bool:
+        return not (errands.owed or any(any(workers.undelivered()) for workers in all_workers))
+
+    timeout = facts.config.node_timeout
+    if await _wait_until(is_settled, facts, max(patience, timeout)):
+        for workers in all_workers:
+            workers.remove_receipts()
+        await _wait_until(lambda: not errands.tasks, facts, timeout)
+    for workers in all_workers:
+        items, jobs = workers.undelivered()
+        losses = [f"up to {items} of its items may be lost, which `get` has asked for"] if items else []
+        losses += [f"up to {jobs} of its jobs may lose an attempt"] if jobs else []
+        if losses:
+            text = f"the node closes without an answer on queue {workers.queue!r}: {', and '.join(losses)}"
+            errands.log(logging.WARNING, text)
+    if errands.owed:
+        errands.log(logging.WARNING, f"the node closes before it could {', '.join(sorted(set(errands.owed.values())))}")
+
+
+async def _wait_until(condition: Callable[[], bool], facts: NodeFacts, seconds: float) -> bool:
+    """Returns False if the time is over first, or if the node has failed."""
+    deadline = facts.clock() + seconds
+    pause = _MIN_POLL_SECONDS
+    while not condition():
+        if facts.closing.done() or facts.clock() >= deadline:
+            return False
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, _MAX_POLL_SECONDS)
+    return True
