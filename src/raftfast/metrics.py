@@ -20,6 +20,7 @@ from .core.histogram import BOUNDS, Histogram
 from .errors import NodeClosed
 from .node import Node
 from .node.internals import background_of, engine_of, tables_of
+from .node.observe import folder_of
 from .typed.containers.background.periodic import record_of
 from .typed.containers.tables.job_moves import names_of
 from .typed.containers.tables.job_tables import JobTables
@@ -59,8 +60,25 @@ _TIMES = {
     "commit": "time until a batch of this node's commands was committed",
     "apply": "time for which the event loop was busy with applying entries",
     "fsync": "time that the disk took to store log entries",
+    "compaction": "time from the beginning of a compaction until the new state was durable",
+    "snapshot_send": "time for sending a snapshot to a member or a client",
+    "snapshot_install": "time from the first piece of a snapshot until it was installed",
+}
+_OF_FOLDER = {
+    "stored_index": "index of the last log entry that the stored state includes",
+    "stored_state_bytes": "bytes of the state on this node's disk",
+    "stored_log_bytes": "bytes of log entries on this node's disk",
+}
+_OF_SNAPSHOTS = {
+    "compactions": "compactions of the log",
+    "compacted_bytes": "bytes of log entries that compactions have removed from the disk",
+    "snapshots_sent": "snapshots sent to members",
+    "snapshot_sent_bytes": "bytes of the snapshots sent to members and clients",
+    "snapshots_installed": "snapshots installed on this node",
+    "snapshot_installed_bytes": "bytes of the snapshots installed on this node",
 }
 _OF_COUNTERS = {
+    **_OF_SNAPSHOTS,
     "applied_commands": "commands applied since the cluster was founded",
     "bytes_in": "the same as raftfast_received_bytes_total, under its name of raftfast 0.1",
     "bytes_out": "the same as raftfast_sent_bytes_total, under its name of raftfast 0.1",
@@ -123,6 +141,8 @@ class NodeCollector(Collector):
         for name, text in _OF_NODE.items():
             value = known[name] if name in known else getattr(status, name)
             figures.append(GaugeMetricFamily(f"raftfast_{name}", text, float(value)))
+        for name, value in folder_of(engine).items():
+            figures.append(GaugeMetricFamily(f"raftfast_{name}", _OF_FOLDER[name], value))
         for name, text in _OF_PEERS.items():
             gauge = GaugeMetricFamily(f"raftfast_peer_{name}", text, labels=["peer"])
             for peer in status.peers:
@@ -134,7 +154,9 @@ class NodeCollector(Collector):
         if tables is not None:
             figures += _of_queues(tables)
             figures += _of_periodic_tasks(tables, sorted(background_of(node).periodic_names))
-        times = engine.member.proposals.pending.times, engine.driver.apply_times, engine.driver.fsync_times
+        driver = engine.driver
+        times = [engine.member.proposals.pending.times, driver.apply_times, driver.fsync_times]
+        times += [driver.activity.compaction_times, driver.activity.send_times, driver.activity.install_times]
         for (name, text), histogram in zip(_TIMES.items(), times, strict=True):
             figures.append(_histogram(f"raftfast_{name}_seconds", text, histogram))
         messages = CounterMetricFamily("raftfast_messages", "messages between members", labels=["direction", "kind"])
@@ -144,6 +166,7 @@ class NodeCollector(Collector):
             "received_bytes": status.counters["bytes_in"],
             "sent_bytes": status.counters["bytes_out"],
             "states_different": 0,
+            **dict.fromkeys(_OF_SNAPSHOTS, 0),
             **status.counters,
         }
         for name, value in sorted(counters.items()):

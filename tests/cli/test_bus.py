@@ -15,7 +15,7 @@ import pytest
 from raftfast import Config, Node, State, blocking, command
 from raftfast.cli import bus, run
 from raftfast.cli.node_process import HOST, unused_ports
-from raftfast.cli.view import ClusterReport, table
+from raftfast.cli.view import ClusterReport, compaction_table, table
 from raftfast.runtime.net import PeerAuth, key_of, listen
 from raftfast.runtime.storage import BackupFile
 
@@ -104,6 +104,21 @@ def test_a_cluster_without_a_secret_needs_no_option(tmp_path, capsys):
     BackupFile(str(tmp_path / "b")).close()
 
 
+def test_status_shows_the_last_compaction(tmp_path, capsys):
+    peers = [f"{HOST}:{unused_ports(1)[0]}"]
+    with blocking.Node(tmp_path / "n", peers=peers, config=Config(rewrite_min_bytes=50_000)) as node:
+        while node.status().counters.get("compacted_bytes", 0) < 50_000:
+            node.dict("d", str).set("key", "x" * 10_000)
+        assert run(["status", peers[0], "--json"]) == 0
+        (member,) = json.loads(capsys.readouterr().out)["members"]
+        last = member["last_compaction"]
+        assert last["index"] == member["stored_index"]
+        assert 10_000 < last["state_bytes"] == member["stored_state_bytes"] < last["log_bytes"]
+        assert run(["status", peers[0]]) == 0
+        cells = capsys.readouterr().out.splitlines()[-1].split()
+        assert (cells[0], cells[3], cells[6]) == (peers[0], "ago", str(last["index"]))
+
+
 def test_status_shows_the_clients_of_a_member(tmp_path, capsys):
     peers = [f"{HOST}:{unused_ports(1)[0]}"]
     with blocking.Node(tmp_path / "n", peers=peers), blocking.Node(mode="client", peers=peers):
@@ -179,6 +194,7 @@ def test_status_table_shows_lag_and_snapshots_in_80_columns():
         "snapshot_percent": 45,
     }
     gone = {**lags, "id": "c", "name": "app-2.app:7000", "role": "voter", "error": "Connection refused"}
+    gone["snapshot_percent"] = None
     view = ClusterReport(leader, [{**leader, **log}, {**lags, **log}, gone])
     heading, *rows = table(view, "VERSION", lambda member: member["version"])
     assert max(map(len, [heading, *rows])) <= 80
@@ -194,6 +210,37 @@ def test_status_table_shows_why_a_snapshot_stands_still():
     member = {"name": "b:1", "role": "follower", "leader": "a:1", "error": None, "snapshot_percent": 0, **log}
     view = ClusterReport({**member, "waits_for": ""}, [{**member, "waits_for": reason}])
     assert table(view, "", lambda member: "")[1].endswith(reason)
+
+
+@pytest.mark.parametrize(
+    ("own", "remark"),
+    [
+        ({"waits_for": "catching up: 46 % of a snapshot of 3145728 bytes have arrived"}, "snapshot 45 % of 3.0 MiB"),
+        ({"waits_for": "catching up: installing a snapshot of 3145728 bytes"}, "installing a snapshot"),
+        ({"error": "no answer in time"}, "snapshot 45 % of 3.0 MiB; no answer in time"),
+    ],
+)
+def test_status_table_shows_how_far_a_snapshot_has_come(own, remark):
+    member = {"name": "b:1", "role": "follower", "leader": "a:1", "error": None, "waits_for": "", "behind": 9}
+    member |= {"first_index": 1, "last_index": 0, "snapshot_percent": 45, "snapshot_bytes": 3 << 20}
+    assert table(ClusterReport(member, [member | own]), "", lambda member: "")[1].endswith(f"  {remark}")
+
+
+def test_compaction_table_leaves_out_members_of_older_releases():
+    old = {"name": "a:1"}
+    sizes = {"stored_state_bytes": 5 << 30, "stored_log_bytes": 900}
+    last = {"index": 77, "seconds": 0.25, "seconds_ago": 200.0}
+    members = [
+        old,
+        {"name": "b:1", "last_compaction": last, **sizes},
+        {"name": "c:1", "last_compaction": None, **sizes},
+    ]
+    assert compaction_table(ClusterReport(old, [old])) == []
+    assert compaction_table(ClusterReport(old, members)) == [
+        "MEMBER  COMPACTED          TOOK  AT INDEX    STATE  LOG ON DISK",
+        "b:1     3 min ago        250 ms        77  5.0 GiB    900 bytes",
+        "c:1     not since start                    5.0 GiB    900 bytes",
+    ]
 
 
 @pytest.mark.slow

@@ -74,7 +74,7 @@ def test_demo_whose_processes_die_gives_one_line_and_leaves_nothing(service, pid
     service(DIES)
     assert run(["demo"]) == 1
     out, err = capsys.readouterr()
-    assert "1/7  DID NOT HOLD: three processes start and count together\n" in out
+    assert "1/8  DID NOT HOLD: three processes start and count together\n" in out
     assert err.startswith("demo: step 1 (three processes start and count together) did not hold: app-")
     assert err.endswith("ended with exit code 1: it has no wish to live\n")
     assert err.count("\n") == 1

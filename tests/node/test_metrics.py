@@ -12,7 +12,8 @@ from pathlib import Path
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
-from raftfast import Node, blocking
+from raftfast import Config, Node, blocking
+from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.metrics import NodeCollector
 from raftfast.testing import Cluster
 
@@ -64,6 +65,27 @@ def test_metrics_of_a_blocking_node_can_be_collected(tmp_path: Path) -> None:
     with blocking.Node(tmp_path / "n", port=1, bus_port=0) as node:
         registry.register(NodeCollector(node))
         assert figures(registry)["raftfast_ready"] == 1
+
+
+def test_metrics_count_compactions_and_snapshots(tmp_path: Path) -> None:
+    def figures_of(node: blocking.Node) -> dict[str, float]:
+        registry = CollectorRegistry()
+        registry.register(NodeCollector(node))
+        return figures(registry)
+
+    peers = [f"{HOST}:{unused_ports(1)[0]}"]
+    with blocking.Node(tmp_path / "n", peers=peers, config=Config(rewrite_min_bytes=50_000)) as node:
+        while figures_of(node)["raftfast_compacted_bytes_total"] < 50_000:
+            node.dict("d", str).set("key", "x" * 10_000)
+        node.dict("d", str).set("key", "y" * 10_000)
+        with blocking.Node(mode="client", peers=peers) as client:
+            here, there = figures_of(node), figures_of(client)
+    assert here["raftfast_compactions_total"] == here["raftfast_compaction_seconds_count"] > 0
+    assert 10_000 < here["raftfast_stored_state_bytes"] < 20_000
+    assert 10_000 < here["raftfast_stored_log_bytes"] < 50_000
+    assert here["raftfast_snapshot_sent_bytes_total"] == there["raftfast_snapshot_installed_bytes_total"] > 10_000
+    assert here["raftfast_snapshot_send_seconds_count"] == there["raftfast_snapshot_install_seconds_count"] == 1
+    assert "raftfast_stored_state_bytes" not in there
 
 
 def test_the_times_of_commands_are_histograms(tmp_path: Path) -> None:

@@ -1,9 +1,14 @@
 """The service that `raftfast demo` runs in each of its processes: it adds 1 to a shared counter, again and again.
 
-The demo reads what the service prints, one line each: `ready` and how the node caught up, `count` and the number that
-an addition has returned, with `leader` behind it on the leader, and `unsure` for an addition without an answer. A line
-on standard input ends the counting. The service then answers each line with `value` and the counter. It ends with its
-input, so that no process outlives the demo.
+The demo reads what the service prints, one line each:
+
+- `ready`, how the node caught up, and the bytes of the snapshots that it got
+- `count` and the number that an addition has returned, with `leader` behind it on the leader
+- `unsure` for an addition without an answer
+- `compacted`, the bytes of log that a compaction has removed, and the bytes of the state
+
+A line on standard input ends the counting. The service then answers each line with `value` and the counter. It ends
+with its input, so that no process outlives the demo.
 """
 
 from __future__ import annotations
@@ -12,6 +17,7 @@ import asyncio
 import sys
 
 from raftfast import Node, RaftError, State, command
+from raftfast.node.internals import engine_of
 
 from .logs import configure
 
@@ -34,11 +40,17 @@ class Counter(State):
 async def main() -> None:
     """Counts until a line comes in. The node's arguments come from the environment."""
     async with Node.from_env(state=Counter()) as node:
-        print("ready", node.status().caught_up_by, flush=True)
+        status = node.status()
+        print("ready", status.caught_up_by, status.counters.get("snapshot_installed_bytes", 0), flush=True)
+        activity = engine_of(node).driver.activity
+        told = activity.last_compaction
         asked_to_rest = asyncio.Event()
         asyncio.get_running_loop().add_reader(sys.stdin.fileno(), asked_to_rest.set)
         while not asked_to_rest.is_set():
             await _add(node)
+            if (last := activity.last_compaction) is not None and last is not told:
+                print("compacted", last.log_bytes, last.state_bytes, flush=True)
+                told = last
         asyncio.get_running_loop().remove_reader(sys.stdin.fileno())
         while await asyncio.to_thread(sys.stdin.readline):
             await node.barrier()

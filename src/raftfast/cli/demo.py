@@ -25,6 +25,7 @@ from .flag_types import Duration
 from .node_process import HOST, ProcessFailed, poll, unused_ports
 from .reporter import Reporter
 from .secret import make_secret
+from .text import short_size
 
 __all__ = ["Demo", "DemoFailed", "ServiceProcess", "command"]
 
@@ -34,6 +35,8 @@ _REPLACE_AFTER = 3
 """Node timeouts after which a lost folder may be replaced: the default of 10 would make the demo long."""
 _TRIM_KEEP = 8
 """Entries that the nodes keep in memory: so few that a process without its folder needs a snapshot."""
+_REWRITE_MIN_BYTES = 16 << 10
+"""Bytes of log from which the nodes compact it: the default of 64 MiB would make the demo long."""
 
 
 class DemoFailed(Exception):
@@ -46,8 +49,8 @@ class DemoFailed(Exception):
 def command(directory: Path | None, node_timeout: float) -> int:
     """Show three processes that share a counter while they are killed.
 
-    The others count on, a killed process catches up, a lost folder is replaced, and no addition is lost. Every step is
-    checked: the exit code is 0 only if all of them held.
+    The log is compacted, the others count on after a kill, a killed process catches up, a lost folder is replaced by a
+    snapshot, and no addition is lost. Every step is checked: the exit code is 0 only if all of them held.
     """
     with (
         _signals(_interrupt),  # else the processes and their folders would stay
@@ -81,6 +84,10 @@ class ServiceProcess:
         self.leads = False
         self.caught_up_by = ""
         """How it got the data that it lacked at its last start; empty until it is ready."""
+        self.snapshot_bytes = 0
+        """The size of the snapshots that it got at its last start."""
+        self.compaction = (0, 0)
+        """The bytes of log that its last compaction has removed, and the bytes of the state that it has stored."""
         self.values: list[int] = []
         """The value of its counter, each time that it was asked."""
         self._process: subprocess.Popen[str] | None = None
@@ -150,7 +157,10 @@ class ServiceProcess:
             elif kind == "value":
                 self.values.append(int(words[0]))
             elif kind == "ready":
+                self.snapshot_bytes = int(words[1])
                 self.caught_up_by = words[0]
+            elif kind == "compacted":
+                self.compaction = (int(words[0]), int(words[1]))
 
 
 class Demo:
@@ -198,6 +208,15 @@ class Demo:
         self._wait_counting(self._processes)
         return f"{_names(self._processes)} found each other and count together"
 
+    def _compact(self) -> str:
+        def all_have_compacted() -> bool:
+            return all(process.compaction[0] >= _REWRITE_MIN_BYTES for process in self._processes)
+
+        self._until(all_have_compacted, "all compact their logs")
+        process = self._processes[0]
+        log, state = map(short_size, process.compaction)
+        return f"each compacted its log: {process.name} replaced {log} of log by a state of {state}"
+
     def _kill_the_leader(self) -> str:
         leader = self._leader()
         others = [process for process in self._processes if process is not leader]
@@ -221,7 +240,8 @@ class Demo:
         took = self._wait_counting([unlucky])
         if unlucky.caught_up_by != "snapshot":
             raise DemoFailed(f"{unlucky.name} was not sent a snapshot")
-        return f"{unlucky.name} lost its folder: it got all data from the others after {took:.1f} s"
+        size = short_size(unlucky.snapshot_bytes)
+        return f"{unlucky.name} lost its folder: it came back by a snapshot of {size} after {took:.1f} s"
 
     def _add_a_fourth(self) -> str:
         newcomer = self._add_process(*unused_ports(1))
@@ -256,9 +276,10 @@ class Demo:
 
     STEPS: Sequence[tuple[str, Callable[[Demo], str]]] = (
         ("three processes start and count together", _start_three),
+        ("each process compacts its log", _compact),
         ("the leader is killed, and the others count on", _kill_the_leader),
         ("the killed process is started again and catches up", _start_again),
-        ("a process loses its folder and gets all data from the others", _lose_a_folder),
+        ("a process loses its folder and comes back by a snapshot", _lose_a_folder),
         ("a fourth process joins", _add_a_fourth),
         ("all processes are killed at once and started again", _kill_all),
         ("all processes hold the same number", _compare),
@@ -276,6 +297,7 @@ class Demo:
             node_timeout=self._node_timeout,
             replace_after=_REPLACE_AFTER * self._node_timeout,
             trim_keep=_TRIM_KEEP,
+            rewrite_min_bytes=_REWRITE_MIN_BYTES,
         )
 
     def _kill(self, process: ServiceProcess) -> None:

@@ -9,7 +9,7 @@ import click
 from raftfast.node.access import Access
 
 from .bus import access_options, open_bus
-from .view import query_cluster, table
+from .view import compaction_table, query_cluster, table
 
 __all__ = ["command"]
 
@@ -22,8 +22,9 @@ def command(address: str | None, access: Access, as_json: bool) -> int:
     """Show the members of a running cluster: who leads, and who lags.
 
     HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS, or that of RAFTFAST_DIR. BEHIND is
-    how many log entries a member lacks, and LOG the entries that it has in memory. Nothing is changed. The exit code is
-    1 if there is no leader.
+    how many log entries a member lacks, and LOG the entries that it has in memory. A second table has each member's
+    last compaction, and the sizes of its stored state and log. Nothing is changed. The exit code is 1 if there is no
+    leader.
     """
     with open_bus(access) as bus:
         view = bus.run(query_cluster(bus, bus.choose(address)))
@@ -31,6 +32,7 @@ def command(address: str | None, access: Access, as_json: bool) -> int:
         click.echo(json.dumps(view.as_json(), indent=2))
     else:
         click.echo("\n".join([view.headline(), "", *table(view, "VERSION", lambda member: str(member["version"]))]))
-        if notes := view.notes():
-            click.echo("\n".join(["", *notes]))
+        for lines in (compaction_table(view), view.notes()):
+            if lines:
+                click.echo("\n".join(["", *lines]))
     return 0 if view.best["leader"] is not None else 1

@@ -1,11 +1,11 @@
-"""Makes untrusted text safe to print: on one line, without control characters."""
+"""Makes untrusted text safe to print, on one line and without control characters, and figures easy to read."""
 
 from __future__ import annotations
 
 import json
 import sys
 
-__all__ = ["json_line", "one_line", "printable"]
+__all__ = ["json_line", "one_line", "printable", "short_size", "short_time"]
 
 
 def printable(text: str) -> str:
@@ -29,6 +29,22 @@ def json_line(value: object) -> str:
     if text.isprintable():
         return text
     return "".join(character if character.isprintable() else json.dumps(character)[1:-1] for character in text)
+
+
+def short_size(nbytes: int) -> str:
+    """Returns a size such as `912 bytes` or `96.4 MiB`."""
+    for power, unit in ((30, "GiB"), (20, "MiB"), (10, "KiB")):
+        if nbytes >> power:
+            return f"{nbytes / (1 << power):.1f} {unit}"
+    return f"{nbytes} bytes"
+
+
+def short_time(seconds: float) -> str:
+    """Returns a duration such as `40 ms`, `2.5 s` or `17 min`."""
+    for length, unit in ((86400, "days"), (3600, "h"), (60, "min")):
+        if seconds >= 2 * length:
+            return f"{seconds // length:.0f} {unit}"
+    return f"{seconds:.1f} s" if seconds >= 1 else f"{1000 * seconds:.0f} ms"
 
 
 def _escape(character: str) -> str:

@@ -8,16 +8,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from raftfast.runtime.ready import CATCHING_UP
+from raftfast.runtime.ready import CATCHING_UP, INSTALLING
 
 from .bus import Bus, Unanswered
-from .text import one_line, printable
+from .text import one_line, printable, short_size, short_time
 
-__all__ = ["ClusterReport", "addresses_of", "ask_member", "query_cluster", "table"]
+__all__ = ["ClusterReport", "addresses_of", "ask_member", "compaction_table", "query_cluster", "table"]
 
 _WRAPPER = textwrap.TextWrapper(80, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
 
-_NUMBERS = ("BEHIND", "CLIENTS", "WRITES/S")
+_NUMBERS = ("BEHIND", "CLIENTS", "WRITES/S", "TOOK", "AT INDEX", "STATE", "LOG ON DISK")
 """Headings of the columns that are aligned to the right."""
 
 
@@ -141,6 +141,7 @@ async def query_cluster(bus: Bus, address: str) -> ClusterReport:
         stored = seen.get("match_index") or member.get("last_index")
         member["behind"] = None if leader is None or stored is None else max(0, leader["last_index"] - stored)
         member["snapshot_percent"] = seen.get("snapshot_percent")
+        member["snapshot_bytes"] = seen.get("snapshot_bytes")
     for member in view.members:
         for name in ("members", "match_index"):
             member.pop(name, None)
@@ -149,11 +150,16 @@ async def query_cluster(bus: Bus, address: str) -> ClusterReport:
 
 def _remark(member: dict[str, Any], known: str) -> str:
     """Returns what is unusual about a member, as text for people. `known` is what the headline says already."""
-    if member["error"]:
-        return str(member["error"])
-    is_progressing = not member["waits_for"] or member["waits_for"].startswith(CATCHING_UP)
-    if member["snapshot_percent"] is not None and is_progressing:
-        return f"snapshot {member['snapshot_percent']} %"
+    progress = ""
+    if member["snapshot_percent"] is not None:
+        size = member.get("snapshot_bytes")  # leaders of release 0.4 and older don't tell
+        progress = f"snapshot {member['snapshot_percent']} %{f' of {short_size(size)}' if size else ''}"
+    if member["error"]:  # a transfer may leave no room on a slow link for the question
+        return f"{progress}; {member['error']}" if progress else str(member["error"])
+    if member["waits_for"].startswith(INSTALLING):
+        return "installing a snapshot"
+    if progress and (not member["waits_for"] or member["waits_for"].startswith(CATCHING_UP)):
+        return progress
     return "" if member["waits_for"] == known else str(member["waits_for"])
 
 
@@ -171,6 +177,29 @@ def table(view: ClusterReport, heading: str, figure: Callable[[dict[str, Any]], 
         rows.append([member["name"], member["role"], behind, clients, own, log, _remark(member, known)])
     if not any(member.get("clients") for member in view.members):
         rows = [row[:3] + row[4:] for row in rows]
+    return _aligned(rows)
+
+
+def compaction_table(view: ClusterReport) -> list[str]:
+    """Returns a heading, and a line with the last compaction and the stored sizes of each member that tells them.
+
+    Members of release 0.4 and older don't tell. If no member does, the result is empty.
+    """
+    rows = [["MEMBER", "COMPACTED", "TOOK", "AT INDEX", "STATE", "LOG ON DISK"]]
+    for member in view.members:
+        if "last_compaction" not in member:
+            continue
+        last = member["last_compaction"]
+        cells = ["not since start", "", ""]
+        if last is not None:
+            cells = [f"{short_time(last['seconds_ago'])} ago", short_time(last["seconds"]), str(last["index"])]
+        sizes = short_size(member["stored_state_bytes"]), short_size(member["stored_log_bytes"])
+        rows.append([member["name"], *cells, *sizes])
+    return _aligned(rows) if len(rows) > 1 else []
+
+
+def _aligned(rows: list[list[str]]) -> list[str]:
+    """Returns the rows as lines. The first row has the headings."""
     rows = [[printable(text) for text in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = []

@@ -278,9 +278,9 @@ class Context:
         """
         self.store_waiters.append((self.raft.next_ticket, call, token))
 
-    def count(self, name: str) -> None:
-        """Adds one to the counter `name`."""
-        self.counters[name] = self.counters.get(name, 0) + 1
+    def count(self, name: str, amount: int = 1) -> None:
+        """Adds `amount` to the counter `name`."""
+        self.counters[name] = self.counters.get(name, 0) + amount
 
     def report(self, text: str, once: str | None = None) -> None:
         """Logs a warning for the operator. A text with a key in `once` is logged only once."""

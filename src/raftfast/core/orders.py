@@ -20,6 +20,7 @@ __all__ = [
     "SnapshotName",
     "SnapshotOrder",
     "StoreJob",
+    "Transfer",
 ]
 
 
@@ -35,6 +36,16 @@ class SnapshotName(NamedTuple):
     last_included_index: int
     last_included_term: int
     total: int
+
+
+class Transfer(NamedTuple):
+    """A snapshot of `total` bytes that was sent or installed. `peer` names the other node for people."""
+
+    peer: str
+    last_index: int
+    last_term: int
+    total: int
+    began_at: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +144,7 @@ class Orders:
     - `install` is an order to restore the sessions and the state machine from an app state file, which is None if they
       are empty. Call `Member.on_installed` afterwards. Nothing is applied meanwhile.
     - `release` are snapshots that are no longer sent.
+    - `snapshots_sent` and `snapshots_installed` are finished transfers, for the log and the metrics.
     - `log` are (severity, text), with the severities of `logging`.
     - `busy` means that `take_orders` has more orders at once.
     - `wake_at` is the latest time for the next `tick`.
@@ -149,6 +161,8 @@ class Orders:
     piece_writes: list[PieceWrite] = field(default_factory=list)
     install: tuple[SnapshotName, AppFile | None] | None = None
     release: list[Any] = field(default_factory=list)
+    snapshots_sent: list[Transfer] = field(default_factory=list)
+    snapshots_installed: list[Transfer] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
     log: list[tuple[int, str]] = field(default_factory=list)
     wants_rewrite: bool = False

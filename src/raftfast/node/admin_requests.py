@@ -22,7 +22,7 @@ from raftfast.typed.shared import Machine
 from raftfast.version import VERSION
 
 from .backup import Backup
-from .observe import status_of
+from .observe import folder_of, status_of
 
 __all__ = ["ANSWER", "PIECE", "QUESTION", "REFUSAL", "AdminRequests"]
 
@@ -203,6 +203,19 @@ class AdminRequests:
             backup.close()
 
 
+def _last_compaction(engine: Engine) -> dict[str, float] | None:
+    last = engine.driver.activity.last_compaction
+    if last is None:
+        return None
+    return {
+        "index": last.last_index,
+        "log_bytes": last.log_bytes,
+        "state_bytes": last.state_bytes,
+        "seconds": last.seconds,
+        "seconds_ago": engine.clock() - last.ended_at,
+    }
+
+
 def report_of(engine: Engine, programs: Programs | None) -> dict[str, Any]:
     """Returns what a node tells tools about itself and the members. Changes nothing."""
     member = engine.member
@@ -216,6 +229,7 @@ def report_of(engine: Engine, programs: Programs | None) -> dict[str, Any]:
     def about(node_id: str) -> dict[str, Any]:
         peer = peers.get(node_id)
         address = nodes[node_id].address
+        transfer = member.snapshot_sender.running.get(node_id)
         return {
             "id": node_id,
             "name": name_of(node_id),
@@ -224,6 +238,7 @@ def report_of(engine: Engine, programs: Programs | None) -> dict[str, Any]:
             "failed": nodes[node_id].failed,
             "match_index": None if peer is None else peer.match_index,
             "snapshot_percent": member.snapshot_sender.percent_sent(node_id),
+            "snapshot_bytes": None if transfer is None else transfer.source.total,
         }
 
     return {
@@ -249,6 +264,8 @@ def report_of(engine: Engine, programs: Programs | None) -> dict[str, Any]:
         "commit_index": status.commit_index,
         "last_applied": status.last_applied,
         "log_bytes": status.log_bytes,
+        **folder_of(engine),
+        "last_compaction": _last_compaction(engine),
         "commands": member.sessions.revision,
         "pending": status.pending,
         "clients": len(engine.driver.feeds.by_link),

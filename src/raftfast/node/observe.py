@@ -15,7 +15,7 @@ from raftfast.runtime.ready import waits_for
 from raftfast.status import LinkStatus, PeerStatus, Status
 from raftfast.typed.program_names import Programs
 
-__all__ = ["digest_steps", "holding_back", "members_of", "status_of", "unjoined_at"]
+__all__ = ["digest_steps", "folder_of", "holding_back", "members_of", "status_of", "unjoined_at"]
 
 
 def status_of(engine: Engine, clock_offsets: dict[str, float], programs: Programs | None) -> Status:
@@ -57,6 +57,18 @@ def status_of(engine: Engine, clock_offsets: dict[str, float], programs: Program
         agreed_program=None if programs is None else programs.agreed,
         agreement_waits_for="" if programs is None else programs.waits_for,
     )
+
+
+def folder_of(engine: Engine) -> dict[str, int]:
+    """Returns the index and the size of the stored state, and the size of the log after it. A client has none."""
+    if engine.is_client:
+        return {}
+    storage = engine.driver.storage
+    return {
+        "stored_index": storage.stored_index,
+        "stored_state_bytes": storage.state_bytes,
+        "stored_log_bytes": storage.log_bytes,
+    }
 
 
 def holding_back(member: Member) -> Iterator[str]:

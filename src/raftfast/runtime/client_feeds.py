@@ -166,10 +166,10 @@ class Feeds:
         if stream.after is None and poll.after is not None:
             stream.after = poll.after
             stream.needs_state = poll.needs_state
-        feed.link.send(self._offer(poll, now).encode())
+        feed.link.send(self._offer(poll, stream, now).encode())
         stream.send()
 
-    def _offer(self, poll: FeedPoll, now: float) -> FeedOffer:
+    def _offer(self, poll: FeedPoll, stream: Stream, now: float) -> FeedOffer:
         member = self._member
         raft = member.raft
         config = self._config
@@ -192,6 +192,7 @@ class Feeds:
             committed=committed,
             age=now - learned_at,
             node_timeout=config.node_timeout,
+            snapshot_bytes=0 if stream.snapshot is None else stream.snapshot.total,
         )
 
     def _refusal(self) -> str:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Protocol
 
 from raftfast.core.member import Member
-from raftfast.core.orders import SnapshotOrder
+from raftfast.core.orders import SnapshotOrder, Transfer
 from raftfast.core.replication.feed_messages import BEGIN, PIECE, WINDOW_BYTES, module
 from raftfast.core.replication.outgoing_snapshots import OutgoingSnapshot
 from raftfast.messages import AppendEntries
@@ -57,6 +57,7 @@ class Stream:
         self._check = SnapshotCheck()
         self._offset = 0
         self._is_reading = False
+        self._began_at = 0.0
 
     def stop(self) -> None:
         """Sends nothing more."""
@@ -100,6 +101,7 @@ class Stream:
         if snapshot is not None:
             self.after = snapshot.index
             self._offset = 0
+            self._began_at = now
             self._link.send(module(BEGIN, b"%d %d" % (snapshot.index, snapshot.term)))
         elif reason := snapshots.recent_failure(now):  # each attempt may pause this member
             self._refuse(reason)
@@ -123,4 +125,7 @@ class Stream:
             if self._offset == snapshot.total:
                 self.snapshot = None
                 self._link.send(module(PIECE))
+                client = f"a client at {self._link.peer_ip}"
+                sent = Transfer(client, snapshot.index, snapshot.term, snapshot.total, self._began_at)
+                self._member.orders.snapshots_sent.append(sent)
         self.send()

@@ -22,6 +22,7 @@ from raftfast.version import since
 from .disk_space import DiskSpace
 from .group_commit import Rewrite
 from .log_messages import NodeLog
+from .snapshot_activity import SnapshotActivity
 from .storage import Storage
 from .world import Jobs, World
 
@@ -80,6 +81,7 @@ class Compaction:
         space: DiskSpace,
         world: World,
         node_log: NodeLog,
+        activity: SnapshotActivity,
         extra_vars: Mapping[str, int | str],
     ) -> None:
         self.in_progress: Capture | None = None
@@ -92,12 +94,15 @@ class Compaction:
         self._space = space
         self._world = world
         self._node_log = node_log
+        self._activity = activity
         self._extra_vars = {name: value for name, value in extra_vars.items() if name != "removed"}
         self._wants_rewrite = False
         self._is_filling = False
         """Whether a job that makes the file a filled one is waiting or running."""
         self._has_retained = False
         """Whether the last rewrite has left it to another worker to free the old files."""
+        self._replaced_bytes = 0
+        """Bytes of the log that the last rewrite was to replace."""
         self._started_at = 0.0
         self._paused = 0.0
         """Seconds for which the last compaction has kept commands from being applied."""
@@ -339,6 +344,7 @@ class Compaction:
         """Rewrites the file. Returns the error if the rewrite must be postponed. Runs in the "disk" worker."""
         work: Callable[[], None] = self._storage.fill_ahead
         if rewrite.image is not None:
+            self._replaced_bytes, _ = self._storage.bytes_up_to(rewrite.image.last_applied)
             work = partial(self._storage.rewrite, self.complete_image(rewrite.image), rewrite.keep_above)
         self._has_retained = _MIN_RETAINED_BYTES <= self._storage.rewrite_bytes < self._space.spare_bytes
         if self._has_retained:
@@ -355,6 +361,9 @@ class Compaction:
             self._jobs.run("pieces", self._storage.release_files, lambda _: None)
         if rewrite.image is not None:
             self._end(error, rewrite.image.app)
+            if error is None:
+                index = rewrite.image.last_applied
+                self._activity.on_compacted(index, self._replaced_bytes, self._storage.state_bytes, self._started_at)
         else:
             self._is_filling = False
             if error is not None:

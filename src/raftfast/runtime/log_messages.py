@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from raftfast.core.member import Event, Member
+from raftfast.core.member.client import LOADING
 from raftfast.core.severity import INFO, WARNING
 
 from .ready import CATCHING_UP, is_ready, waits_for
@@ -29,7 +30,6 @@ _CHANGES = {
     "voter-removed": "{} is no longer a voter",
     "node-failed": "{} does not respond: marked as failed",
     "node-recovered": "{} responds again",
-    "snapshot-sent": "{} has received a snapshot",
 }
 """Log lines by kind of event. The code that causes other events logs them itself."""
 
@@ -38,6 +38,7 @@ _CHANGES = {
 class _Counted:
     severity: int
     until: float
+    logged: int = 0
     more: int = 0
     longest: float = 0.0
     last: str = ""
@@ -103,11 +104,11 @@ class NodeLog:
         if seconds > self._member.config.heartbeat_interval:
             self.repeated(WARNING, what, f"{seconds:.2f} s", now, seconds)
 
-    def repeated(self, severity: int, what: str, how: str, now: float, seconds: float = 0.0) -> None:
-        """Logs `what` and `how` at most once a minute. Repetitions are counted and logged as one line."""
-        counted = self._counted.get(what)
-        if counted is None:
-            self._counted[what] = _Counted(severity, now + _SILENCE)
+    def repeated(self, severity: int, what: str, how: str, now: float, seconds: float = 0.0, *, lines: int = 1) -> None:
+        """Logs `what` and `how` at most `lines` times a minute. Further ones are counted and logged as one line."""
+        counted = self._counted.setdefault(what, _Counted(severity, now + _SILENCE))
+        if counted.logged < lines:
+            counted.logged += 1
             self._log(severity, f"{what}: {how}")
         else:
             counted.more += 1
@@ -125,9 +126,14 @@ class NodeLog:
             self._ready_at = self._said_at = now
             self._pause = _FIRST_PAUSE
             self._log_left_over()
-        elif now >= self._said_at + self._pause:
+            return
+        is_due = now >= self._said_at + self._pause
+        # A transfer may begin after a long wait, when the pauses have grown.
+        if is_due or (self._member.snapshot_receiver.is_busy and now >= self._said_at + _PROGRESS_PAUSE):
             reason = waits_for(self._member)
-            shows_progress = reason.startswith(CATCHING_UP) and reason != self._reason
+            shows_progress = reason.startswith((CATCHING_UP, LOADING)) and reason != self._reason
+            if not (is_due or shows_progress):
+                return
             self._reason = reason
             self._said_at = now
             self._pause = min(2 * self._pause, _PROGRESS_PAUSE if shows_progress else _SILENCE)

@@ -8,10 +8,12 @@ from collections.abc import Iterator
 from raftfast.core.member import FeedClient, Member, Phase
 from raftfast.core.membership.lifecycle import FORGOTTEN
 
-__all__ = ["CATCHING_UP", "is_ready", "leads", "waits_for"]
+__all__ = ["CATCHING_UP", "INSTALLING", "is_ready", "leads", "waits_for"]
 
 CATCHING_UP = "catching up: "
 """The beginning of each text of `waits_for` that shows progress."""
+
+INSTALLING = f"{CATCHING_UP}installing a snapshot"
 
 
 def is_ready(member: Member, now: float | None = None) -> bool:
@@ -94,7 +96,7 @@ def _catching_up(member: Member, leader: str) -> str:
         if receiver.lacks_space:
             return f"waiting for space on the disk for a snapshot of {total} bytes"
         if receiver.ordered == total:
-            return f"{CATCHING_UP}installing a snapshot of {total} bytes"
+            return f"{INSTALLING} of {total} bytes"
         return f"{CATCHING_UP}{100 * receiver.ordered // total} % of a snapshot of {total} bytes have arrived"
     if raft.awaits_snapshot and not raft.is_leader:
         return f"{CATCHING_UP}waiting for {leader} to prepare a snapshot"

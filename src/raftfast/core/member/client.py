@@ -18,7 +18,7 @@ from raftfast.core.inherited_state import Ahead, restored
 from raftfast.core.metadata.lineage import Lineage
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.state import ClusterState
-from raftfast.core.orders import Orders
+from raftfast.core.orders import Orders, Transfer
 from raftfast.core.origin import Identity, Origin, PeerNames
 from raftfast.core.phase import Phase
 from raftfast.core.replication.feed_messages import BEGIN, BYE, OFFER, PIECE, REFUSAL, FeedOffer, FeedPoll, module
@@ -33,7 +33,10 @@ from .history_check import HistoryCheck
 from .member import Member
 from .upstreams import Upstream, Upstreams
 
-__all__ = ["FeedClient"]
+__all__ = ["LOADING", "FeedClient"]
+
+LOADING = "loading the state from "
+"""The beginning of the text of `waits_for` while a client gets a snapshot."""
 
 _MAX_POLL_PAUSE = 0.25
 """Seconds between two polls at most, because the member may have a shorter node timeout than its client."""
@@ -84,6 +87,10 @@ class FeedClient(Member):
         self._is_restoring = False
         """Whether the driver reads a snapshot. The next one waits, because that one is not swapped in yet."""
         self._snapshot_sender = ""
+        self._arriving = Transfer("", 0, 0, 0, now)
+        """The snapshot that began last. Its size is 0 until the member tells it, which older releases never do."""
+        self._arrived_bytes = 0
+        self._restoring = self._arriving
         self._lag = ClientLag(config)
         self._woke_at = -math.inf
         self._offered_level = since.CLIENTS
@@ -115,12 +122,22 @@ class FeedClient(Member):
         if source is None:
             return f"waiting for a member that serves clients: {self.upstreams.troubles() or 'none is known'}"
         if self.installing:
-            return f"loading the state from {source.info.target}"
+            return f"{LOADING}{source.info.target}{self._progress()}"
         if self._is_inherited or not self.keeps_up(now):
             if self.raft.last_applied < self._lag.committed:
                 return f"catching up: {self.raft.last_applied} of {self._lag.committed} entries are applied"
             return f"catching up: waiting for entries from {source.info.target}"
         return ""
+
+    def _progress(self) -> str:
+        """Returns how far the snapshot has come, as the end of a sentence."""
+        arrived = self._arrived_bytes
+        total = self._arriving.total
+        if not self._pieces:
+            return f": installing a snapshot of {self._restoring.total} bytes" if self._is_restoring else ""
+        if arrived > total:
+            return f": {arrived} bytes have arrived"
+        return f": {100 * arrived // total} % of a snapshot of {total} bytes have arrived"
 
     # ------------------------------------------------------------------ links and offers
 
@@ -143,6 +160,8 @@ class FeedClient(Member):
             if source.serves:
                 self._history.on_served()
             self._offered_level = offer.level
+            if offer.snapshot_bytes:
+                self._arriving = self._arriving._replace(total=offer.snapshot_bytes)
             self.raft.current_term = offer.term
             self.raft.leader_id = offer.leader_id
             if polled_at >= self._woke_at and source.applied_then is None:
@@ -211,6 +230,7 @@ class FeedClient(Member):
             case m.Module(type=kind) if kind == BEGIN:
                 self._snapshot_sender = source.info.node_id or ""
                 self._on_snapshot_begin(*map(int, message.data.split()))
+                self._arriving = Transfer(source.info.target or "", *self._snapshot, 0, self.now)
             case m.Module(type=kind) if kind == PIECE:
                 self._on_piece(source, message.data)
             case m.ReadIndexOk(number=0):
@@ -237,6 +257,7 @@ class FeedClient(Member):
         self.installing = True
         self._needs_state = True
         self._pieces = deque()
+        self._arrived_bytes = 0
         self._snapshot = (index, term)
         self.raft.log.reset(index, term)
         self.raft.commit_index = index
@@ -244,6 +265,7 @@ class FeedClient(Member):
     def _on_piece(self, source: Upstream, data: bytes) -> None:
         if data:
             self._pieces.append(data)
+            self._arrived_bytes += len(data)
             source.received += len(data)
         else:
             self._needs_state = False
@@ -257,6 +279,7 @@ class FeedClient(Member):
         self.peers.members_changed = True
         self.caught_up_by = "snapshot"
         self.count("snapshots_installed")
+        self.orders.snapshots_installed.append(self._restoring)
         if not self._is_inherited:
             self.event("snapshot-installed", None)
         self.proposals.settle(sessions, index)
@@ -336,6 +359,7 @@ class FeedClient(Member):
     def _install_if_due(self) -> None:
         if self._pieces and not (self._needs_state or self._is_restoring or self.upstreams.is_stopped):
             self.to_restore = (self._snapshot[0], self._pieces)
+            self._restoring = self._arriving._replace(total=self._arrived_bytes)
             self._pieces = deque()
             self._is_restoring = True
         self.installing = self._needs_state or self._is_restoring or self.upstreams.is_stopped

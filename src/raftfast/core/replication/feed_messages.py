@@ -26,8 +26,8 @@ BYE = 7
 WINDOW_BYTES = 1 << 20
 """A member sends no more entries or pieces while a client has not acknowledged this many bytes."""
 
-_ADDED_FIELDS = {"level": since.CLIENTS, "committed": 0, "age": 0.0, "node_timeout": 0.0}
-"""The fields that release 0.3 does not send, with the values that they have there."""
+_ADDED_FIELDS = {"level": since.CLIENTS, "committed": 0, "age": 0.0, "node_timeout": 0.0, "snapshot_bytes": 0}
+"""The fields that older releases do not send, with the values that they have there."""
 
 
 def module(kind: int, data: bytes = b"") -> Module:
@@ -70,6 +70,7 @@ class FeedOffer(NamedTuple):
     - `stamps`: its lineage as text (PROTOCOL 18). None if the client follows it already.
     - `committed`: the last commit index that it has learned from its leader, `age` seconds ago.
     - `node_timeout`: its T.
+    - `snapshot_bytes`: the size of the snapshot that it is sending to this client, or 0.
     """
 
     node_id: str
@@ -84,6 +85,7 @@ class FeedOffer(NamedTuple):
     committed: int = 0
     age: float = 0.0
     node_timeout: float = 0.0
+    snapshot_bytes: int = 0
 
     def encode(self) -> Module:
         return module(OFFER, json.dumps(self._asdict()).encode())
@@ -96,6 +98,7 @@ class FeedOffer(NamedTuple):
             *_fields(
                 data, node_id=str, cluster_id=optional, waits_for=str, term=int, leader_id=optional, applied=int,
                 limits=list, level=int, stamps=optional, committed=int, age=float | int, node_timeout=float | int,
+                snapshot_bytes=int,
             )
         )  # fmt: skip
 

@@ -12,7 +12,7 @@ from raftfast.core.consensus import Standing
 from raftfast.core.context import Context
 from raftfast.core.metadata.snapshot_format import parse_nodes
 from raftfast.core.metadata.state import ClusterState
-from raftfast.core.orders import PieceWrite, SnapshotName
+from raftfast.core.orders import PieceWrite, SnapshotName, Transfer
 from raftfast.errors import SnapshotError
 from raftfast.messages import InstallSnapshot, Message, SnapshotAck, SnapshotPiece
 
@@ -34,6 +34,7 @@ class SnapshotReceiver:
         self._max_waiting = 2 * context.config.snapshot_inflight * context.config.snapshot_piece_bytes
         self._deferred: tuple[int, InstallSnapshot | SnapshotPiece] | None = None
         self._link = 0
+        self._began_at = 0.0
         self._clear()
 
     def _clear(self) -> None:
@@ -82,6 +83,7 @@ class SnapshotReceiver:
         if not is_here and (name != self.name or isinstance(message, InstallSnapshot)):
             self.give_up()
             self.name = name
+            self._began_at = now
         self._link = info.link
         if isinstance(message, SnapshotPiece):
             self._on_piece(name, message, now)
@@ -191,7 +193,8 @@ class SnapshotReceiver:
         context.caught_up_by = "snapshot"
         context.count("snapshots_installed")
         context.event("snapshot-installed", name.leader_id)
-        context.log(f"Installed snapshot from {name.leader_id}: index {index}, term {term}, {name.total} bytes")
+        sender = context.display_name(name.leader_id, self._links.heard_addresses.get(name.leader_id))
+        context.orders.snapshots_installed.append(Transfer(sender, index, term, name.total, self._began_at))
         return state
 
     def resume_deferred(self, now: float) -> None:

@@ -14,7 +14,7 @@ from raftfast.config import Config
 from raftfast.core.consensus import Progress, ProgressState
 from raftfast.core.consensus.leading import Leadership
 from raftfast.core.context import Context
-from raftfast.core.orders import PieceRead, SnapshotOrder
+from raftfast.core.orders import PieceRead, SnapshotOrder, Transfer
 from raftfast.messages import InstallSnapshot, Message, SnapshotAck, SnapshotPiece
 
 from .links import Links
@@ -155,8 +155,7 @@ class SnapshotSender:
                 # wait before trying again, in case the snapshot was not new enough
                 self._end(peer, now + context.config.node_timeout)
                 self._lengthen_tail_after(transfer.source)
-                context.count("snapshots_sent")
-                context.event("snapshot-sent", peer)
+                self._report_sent(peer, transfer)
             elif not transfer.reading and transfer.must_ask(now, context.config.node_timeout / 4):
                 self._send_piece(peer, transfer.source, transfer.wanted, b"", now)
         for peer in peers:
@@ -174,6 +173,7 @@ class SnapshotSender:
         context = self._context
         transfer = self.running[peer] = SnapshotTransfer(source, now)
         source.was_offered = True
+        source.began_at.setdefault(peer, now)
         source.kept_until = math.inf  # so that the transfer can resume after any interruption
         leadership.on_snapshot_began(peer, source.index)
         if source.index < context.raft.last_applied:  # the entries after it may fill the log already
@@ -191,6 +191,16 @@ class SnapshotSender:
         progress = self._progress(peer)
         if progress is not None:
             progress.snapshot_index = 0
+
+    def _report_sent(self, peer: str, transfer: SnapshotTransfer) -> None:
+        context = self._context
+        source = transfer.source
+        context.count("snapshots_sent")
+        context.event("snapshot-sent", peer)
+        began_at = source.began_at.pop(peer)
+        if transfer.sent == source.total:  # otherwise the member has not needed it after all
+            name = context.display_name(peer)
+            context.orders.snapshots_sent.append(Transfer(name, source.index, source.term, source.total, began_at))
 
     def _progress(self, peer: str) -> Progress | None:
         leadership = self._context.raft.leadership

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from raftfast.core.context import Context
@@ -44,6 +44,8 @@ class OutgoingSnapshot:
     """Whether a transfer of it to a member has begun."""
     was_too_old: bool = False
     """Whether it was of no use to a member, because the log no longer had the entries after it."""
+    began_at: dict[str, float] = field(default_factory=dict)
+    """When the unfinished transfer to each member began. It may have resumed on other links since."""
 
 
 class OutgoingSnapshots:

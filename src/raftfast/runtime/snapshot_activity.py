@@ -1,0 +1,68 @@
+"""Logs and counts the compactions of a node, and the snapshots that it has sent or installed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from raftfast.core.histogram import Histogram
+from raftfast.core.member import Member
+from raftfast.core.orders import Transfer
+from raftfast.core.severity import INFO
+
+from .log_messages import NodeLog
+
+__all__ = ["LastCompaction", "SnapshotActivity"]
+
+_LINES_PER_MINUTE = 5
+"""Lines of one kind that are logged before the others are summed up. A start alone may cause two compactions."""
+
+
+class LastCompaction(NamedTuple):
+    """A compaction that has replaced `log_bytes` of log, up to `last_index`, by a state of `state_bytes`."""
+
+    last_index: int
+    log_bytes: int
+    state_bytes: int
+    seconds: float
+    ended_at: float
+
+
+class SnapshotActivity:
+    """The figures since the start of the node, for the metrics and for `raftfast status`."""
+
+    def __init__(self, member: Member, node_log: NodeLog, clock: Callable[[], float]) -> None:
+        self.last_compaction: LastCompaction | None = None
+        self.compaction_times = Histogram()
+        self.send_times = Histogram()
+        self.install_times = Histogram()
+        self._member = member
+        self._node_log = node_log
+        self._clock = clock
+
+    def on_compacted(self, index: int, log_bytes: int, state_bytes: int, began_at: float) -> None:
+        """Records a compaction that has just become durable."""
+        now = self._clock()
+        self.last_compaction = LastCompaction(index, log_bytes, state_bytes, now - began_at, now)
+        self._member.count("compactions")
+        self._member.count("compacted_bytes", log_bytes)
+        figures = f"index {index}, {log_bytes} bytes of log replaced by a state of {state_bytes} bytes"
+        self._record(self.compaction_times, "compacted the log", figures, now - began_at)
+
+    def on_sent(self, transfer: Transfer) -> None:
+        """Records that a member has installed a snapshot of this node, or that a client was sent the last piece."""
+        self._on_transfer(self.send_times, "snapshot_sent_bytes", f"sent a snapshot to {transfer.peer}", transfer)
+
+    def on_installed(self, transfer: Transfer) -> None:
+        """Records that this node has just installed a snapshot."""
+        what = f"Installed snapshot from {transfer.peer}"
+        self._on_transfer(self.install_times, "snapshot_installed_bytes", what, transfer)
+
+    def _on_transfer(self, times: Histogram, counter: str, what: str, transfer: Transfer) -> None:
+        self._member.count(counter, transfer.total)
+        figures = f"index {transfer.last_index}, term {transfer.last_term}, {transfer.total} bytes"
+        self._record(times, what, figures, self._clock() - transfer.began_at)
+
+    def _record(self, times: Histogram, what: str, figures: str, seconds: float) -> None:
+        times.add(seconds)
+        self._node_log.repeated(INFO, what, f"{figures}, in {seconds:.3f} s", self._clock(), lines=_LINES_PER_MINUTE)
