@@ -15,6 +15,7 @@ from raftfast.errors import Conflict, RaftError, Rejected
 from raftfast.messages import Module
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import is_ready
+from raftfast.runtime.tasks import start_task
 from raftfast.typed.containers.base import TableAccess
 from raftfast.typed.containers.tables.job_moves import names_of
 from raftfast.typed.program_names import Programs
@@ -68,7 +69,7 @@ class AdminRequests:
             task.cancel()
 
     def _on_question(self, link: int, message: Module) -> None:
-        task = self._engine.loop.create_task(self._answer(link, message.data))
+        task = start_task(self._answer(link, message.data), self._engine.loop)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

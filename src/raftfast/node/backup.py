@@ -11,6 +11,7 @@ from typing import Self
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.procedures import lend_snapshot
 from raftfast.runtime.storage import BackupHead, BackupWriter, SnapshotFile
+from raftfast.runtime.tasks import start_task
 from raftfast.runtime.wait_uncancelled import wait_uncancelled
 
 __all__ = ["Backup"]
@@ -58,7 +59,7 @@ class Backup:
             finally:
                 writer.abandon()
 
-        writing = asyncio.ensure_future(asyncio.to_thread(write))
+        writing = start_task(asyncio.to_thread(write))
         await wait_uncancelled(writing)
         return writing.result()
 

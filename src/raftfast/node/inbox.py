@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any
 
 from raftfast.runtime.caller_warnings import CALLING_THREAD
+from raftfast.runtime.tasks import start_task
 
 __all__ = ["Inbox", "ThreadCall"]
 
@@ -113,7 +114,7 @@ class Inbox:
         self._is_scheduled = False
         for _ in range(len(self._waiting)):
             call = self._waiting.popleft()
-            task = call.task = self._loop.create_task(call.work, context=call.context)
+            task = call.task = start_task(call.work, self._loop, context=call.context)
             task.add_done_callback(partial(self._on_done, call), context=call.context)
             if call.is_cancelled:
                 task.cancel()

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from raftfast.durations import Duration, checked_seconds
 from raftfast.errors import NodeClosed, TimedOut
+from raftfast.runtime.tasks import start_task
 
 from . import exiting, forked, signals
 from .inbox import Inbox, ThreadCall
@@ -162,7 +163,7 @@ class LoopThread:
                     self._left = self._ended
                     self._inbox = Inbox(loop)
                     self._loop = loop
-                self._ending = loop.create_task(self._end())
+                self._ending = start_task(self._end(), loop)
                 self._ready.set_result(None)
                 while not self._left:
                     # SystemExit and KeyboardInterrupt stop a loop. They were raised to the caller or have failed the

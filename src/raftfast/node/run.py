@@ -30,6 +30,7 @@ from raftfast.runtime.opening import Opened, give_up, new_id, open_member
 from raftfast.runtime.ready import waits_for
 from raftfast.runtime.state_comparison import Comparison
 from raftfast.runtime.storage import refuse_if_in_use
+from raftfast.runtime.tasks import KeptTask, start_task
 from raftfast.runtime.wait_uncancelled import wait_uncancelled
 from raftfast.typed.shared import Machine
 
@@ -115,6 +116,7 @@ class Run:
         self.meets: dict[tuple[str, int], asyncio.Future[None]] = {}
         self.clocks: ClockWatch | None = None
         self._tasks: list[asyncio.Task[None]] = []
+        self._kept: list[KeptTask] = []
         self._takeover: Takeover | None = None
         self._taking_over: asyncio.Task[None] | None = None
         self._listener: Listener | None = None
@@ -213,7 +215,7 @@ class Run:
         if self.engine is None:
             self._connect_in_child()
         # Runs in its own task, which releases everything even if the caller is cancelled repeatedly.
-        starting = self._starting = asyncio.get_running_loop().create_task(self._start())
+        starting = self._starting = start_task(self._start())
         starting.add_done_callback(self._start_ended)
         try:
             await asyncio.wait([starting])
@@ -254,7 +256,7 @@ class Run:
             self._takeover = Takeover(engine, client, setup.directory, address, bus, self._rng)
             self._taking_over = self._add_task(self._take_over(engine, self._takeover))
         elif not setup.names.listed:
-            self._add_task(keep_following(engine, client, setup.directory))
+            self._keep("follow the member of the folder", partial(keep_following, engine, client, setup.directory))
         engine.schedule()
         return engine
 
@@ -297,7 +299,8 @@ class Run:
         setup = self._setup
         leave = partial(leave_note, engine, setup.directory, setup.place.host, self.bus_port, self._machine.program)
         await leave()
-        self._add_task(repeat("leave a note in the folder", leave, _NOTE_SECONDS))
+        what = "leave a note in the folder"
+        self._keep(what, partial(repeat, what, leave, _NOTE_SECONDS))
 
     def _member_config(self, auth: PeerAuth | None) -> Config:
         config = self._setup.config
@@ -374,15 +377,19 @@ class Run:
             self._machine.begin(engine)
         engine.failed.add_done_callback(lambda _: self.subscribers.end())
         if auth is not None:
-            self._add_task(self._setup.access.watch(auth))
+            self._keep("watch the secrets", partial(self._setup.access.watch, auth))
         if engine.is_client and not self._machine.is_typed:
             self.submit = engine.member.proposals.intake.submit
         return engine
 
     def _add_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Starts background work. The end of the run cancels it, and waits for it before the engine stops."""
-        self._tasks.append(asyncio.get_running_loop().create_task(work))
+        self._tasks.append(start_task(work))
         return self._tasks[-1]
+
+    def _keep(self, what: str, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Does `_add_task` for a loop that must not end while the node runs."""
+        self._kept.append(KeptTask(what, work, asyncio.get_running_loop(), _log.log))
 
     def _allow_reads(self) -> None:
         if not self.is_readable:
@@ -500,7 +507,7 @@ class Run:
         if self.is_closed or self._releasing is not None or error is None:
             return
         loop = failed.get_loop()
-        self._releasing = loop.create_task(self._release_failed())
+        self._releasing = start_task(self._release_failed(), loop)
         if self.ends_process and not exiting.is_test():
             loop.call_later(exiting.CLOSE_SECONDS, self._end_process, error)
 
@@ -531,7 +538,7 @@ class Run:
             self.is_closed = True
             return  # only the parent may close it
         if self._closing is None:
-            self._closing = asyncio.get_running_loop().create_task(way())
+            self._closing = start_task(way())
         closing = self._closing
         try:
             await asyncio.wait([closing])
@@ -580,12 +587,15 @@ class Run:
         await self._end_tasks()
 
     async def _end_tasks(self) -> None:
-        for task in self._tasks:
+        for kept in self._kept:
+            kept.is_kept = False
+        tasks = [*self._tasks, *(kept.task for kept in self._kept)]
+        for task in tasks:
             task.cancel()
         try:
             await self._machine.background.stop(0.0)
         finally:
-            for task in self._tasks:
+            for task in tasks:
                 await wait_uncancelled(task)
 
     async def _end(self, reason: str) -> None:

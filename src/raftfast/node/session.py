@@ -18,6 +18,7 @@ from raftfast.durations import Duration, checked_timeout
 from raftfast.errors import Busy, Dropped, Expired, ProposalTimeout, RaftError, TimedOut
 from raftfast.hot import batch
 from raftfast.runtime.engine import Engine
+from raftfast.runtime.tasks import start_task
 
 __all__ = ["Session", "error_of_many", "gave_up"]
 
@@ -112,7 +113,7 @@ class Session:
             async with asyncio.timeout(timeout):
                 for command in commands:
                     sequence = await self._take_sequence(wait=True)
-                    call = asyncio.ensure_future(self._decide(sequence, command, True, sent))
+                    call = start_task(self._decide(sequence, command, True, sent))
                     call.add_done_callback(functools.partial(self._on_call_ended, sequence))
                     calls.append(call)
                 await asyncio.gather(*calls, return_exceptions=True)

@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
+from functools import partial
 from traceback import format_exception
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeVar
 
 from raftfast.errors import (
     Busy,
@@ -23,11 +24,11 @@ from raftfast.errors import (
     UnknownOutcome,
 )
 
-__all__ = ["NODE_LOG", "RETRY_PAUSE", "Errands", "Failures", "Log", "repeat", "run_until", "until_done"]
+from .tasks import KeptTask, Log, start_task
+
+__all__ = ["NODE_LOG", "RETRY_PAUSE", "Errands", "Failures", "Log", "repeat", "repeat_until", "run_until", "until_done"]
 
 _T = TypeVar("_T")
-
-Log: TypeAlias = Callable[[int, str], object]
 
 RETRY_PAUSE = 0.5
 """Seconds until a command that failed is tried again."""
@@ -71,10 +72,17 @@ class Failures:
         await asyncio.sleep(RETRY_PAUSE)
 
 
-def run_until(end: asyncio.Future[None], work: Coroutine[Any, Any, None]) -> None:
-    """Runs `work` in a task, which is cancelled when `end` is done."""
-    task = end.get_loop().create_task(work)
-    end.add_done_callback(lambda _: task.cancel())
+def run_until(end: asyncio.Future[None], what: str, work: Callable[[], Coroutine[Any, Any, None]], log: Log) -> None:
+    """Runs `work` in a `KeptTask`, which is cancelled when `end` is done."""
+    kept = KeptTask(what, work, end.get_loop(), log)
+    end.add_done_callback(lambda _: kept.cancel())
+
+
+def repeat_until(
+    end: asyncio.Future[None], what: str, step: Callable[[], Awaitable[bool | None]], pause: float, log: Log
+) -> None:
+    """Does `repeat` in a task of its own, until `end` is done."""
+    run_until(end, what, partial(repeat, what, step, pause, log), log)
 
 
 async def repeat(what: str, step: Callable[[], Awaitable[bool | None]], pause: float, log: Log = NODE_LOG) -> None:
@@ -127,7 +135,7 @@ class Errands:
         if key not in self._tasks:
             if not is_optional:
                 self.owed[key] = what
-            self._tasks[key] = asyncio.get_running_loop().create_task(self._run(what, call, key))
+            self._tasks[key] = start_task(self._run(what, call, key))
         return self._tasks[key]
 
     async def _run(self, what: str, call: Callable[[], Awaitable[object]], key: Hashable) -> None:

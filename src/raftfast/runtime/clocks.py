@@ -12,7 +12,7 @@ import time
 from raftfast.messages import Module
 from raftfast.version import since
 
-from .background import repeat, run_until
+from .background import repeat_until
 from .engine import Engine
 from .module_messages import Modules
 
@@ -46,7 +46,7 @@ class ClockWatch:
         self._reported: dict[str, float] = {}
         """The last large offset of each member that the log has warned about."""
         modules.handlers[_MODULE] = self._on_message
-        run_until(engine.closing, repeat("compare the clocks", self._ask, _INTERVAL, engine.log))
+        repeat_until(engine.closing, "compare the clocks", self._ask, _INTERVAL, engine.log)
 
     async def _ask(self) -> None:
         member = self._member

@@ -13,7 +13,7 @@ from functools import partial
 from raftfast.messages import Module
 from raftfast.statemachine import LiveSnapshot, StateMachine
 
-from .background import repeat, run_until
+from .background import repeat_until
 from .engine import Engine
 from .module_messages import Modules
 from .ready import is_ready, leads
@@ -59,7 +59,7 @@ class Comparison:
         self._others: dict[str, bytes] = {}
         """Digests of other members that are not compared yet."""
         modules.handlers[_MODULE] = self._receive
-        run_until(engine.closing, repeat("compare the states", self._ask_if_due, _PAUSE, engine.log))
+        repeat_until(engine.closing, "compare the states", self._ask_if_due, _PAUSE, engine.log)
 
     async def _ask_if_due(self) -> None:
         raft = self._member.raft

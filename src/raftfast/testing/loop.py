@@ -57,6 +57,9 @@ class NodeLoop:
     def time(self) -> float:
         return self._node.clock()
 
+    def get_task_factory(self) -> None:
+        return None
+
     def get_debug(self) -> bool:
         return False
 

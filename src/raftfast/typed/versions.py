@@ -69,7 +69,7 @@ class Versions:
         tables.listen(_TABLE, self._changed, facts.closing)
         tables.listen(PROGRAM, self._changed, facts.closing)
         self._changed()
-        run_until(facts.closing, self._keep_publishing())
+        run_until(facts.closing, "publish the program", self._keep_publishing, facts.log)
 
     @property
     def is_published(self) -> bool:

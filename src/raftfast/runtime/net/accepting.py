@@ -12,6 +12,8 @@ import socket
 from collections.abc import Callable
 from ssl import SSLContext
 
+from raftfast.runtime.tasks import start_task
+
 from .link import reason_of
 
 __all__ = ["Acceptor"]
@@ -105,7 +107,7 @@ class Acceptor:
                 return
             self._in_shortage = False
             if connection is not None:
-                task = self._loop.create_task(self._connect(connection))
+                task = start_task(self._connect(connection), self._loop)
                 self.connecting[task] = None
                 task.add_done_callback(lambda done: self.connecting.pop(done, None))
 

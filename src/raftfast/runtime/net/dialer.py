@@ -16,6 +16,7 @@ from typing import Protocol
 from raftfast.config import Config
 from raftfast.errors import NodeClosed
 from raftfast.runtime import descriptors
+from raftfast.runtime.tasks import start_task
 
 from .handshake import ANOTHER_SECRET, CLOSED, Handshake
 from .link import BEFORE_HI, Link, LinkOwner, call_owner, reason_of
@@ -198,7 +199,7 @@ class Dialer:
         return [*handshakes, *(link.descriptor for link in self._links)]
 
     def _start(self, target: _Target) -> _Target:
-        task = asyncio.get_running_loop().create_task(self._keep_dialing(target), name=f"raftfast dial {target.key}")
+        task = start_task(self._keep_dialing(target), name=f"raftfast dial {target.key}")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         target.task = task

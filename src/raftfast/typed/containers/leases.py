@@ -16,6 +16,7 @@ from weakref import ref
 from raftfast.errors import LeaseLost
 from raftfast.runtime.background import Failures
 from raftfast.runtime.facts import NodeFacts
+from raftfast.runtime.tasks import start_task
 
 from .base import TableAccess
 
@@ -135,7 +136,7 @@ class Held:
         """
         facts = self._access.running()
         interval = min(self._ttl / _CHECKS, facts.config.heartbeat_interval)
-        renewal = asyncio.ensure_future(self._propose_renewal())
+        renewal = start_task(self._propose_renewal())
         keys: set[bytes] = set()
         try:
             while not (await asyncio.wait([renewal], timeout=interval))[0]:
@@ -220,7 +221,7 @@ def _start_renewing(weak: ref[Held], facts: NodeFacts) -> None:
     """Renews something that is still held. The weak reference frees a lock if its caller gave up waiting."""
     held = weak()
     if held is not None and not facts.closing.done():
-        held._renewing = facts.loop.create_task(_renew(held, facts))
+        held._renewing = start_task(_renew(held, facts), facts.loop)
 
 
 async def _renew(held: Held, facts: NodeFacts) -> None:

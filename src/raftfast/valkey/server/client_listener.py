@@ -22,6 +22,7 @@ from raftfast.errors import ConfigError
 from raftfast.node import Node
 from raftfast.runtime.net import Acceptor
 from raftfast.runtime.pubsub import PubSub
+from raftfast.runtime.tasks import start_task
 from raftfast.typed.containers.tables.expiry import sweep
 from raftfast.valkey.resp import Row, put
 from raftfast.valkey.store import COMMANDS, KeyValueStore, encode_command
@@ -109,7 +110,7 @@ class ClientListener:
         self._upkeep: list[asyncio.Task[None]] = []
         if port.store is not None:
             upkeep = _sweep(port.node, port.store), sentinel_commands.announce_switches(port)
-            self._upkeep = [asyncio.ensure_future(each) for each in upkeep]
+            self._upkeep = [start_task(each) for each in upkeep]
 
     def _new_connection(self) -> Connection:
         connection = Connection(self._port, next(self._numbers), self._connections, tls=self._acceptor.ssl is not None)

@@ -30,6 +30,7 @@ from raftfast.errors import (
 )
 from raftfast.node import Node
 from raftfast.runtime.pubsub import KINDS, PubSub, Receiver
+from raftfast.runtime.tasks import start_task
 from raftfast.valkey.resp import Encoded, ReplyError, Row, encode_reply
 from raftfast.valkey.store import KeyValueStore
 
@@ -170,7 +171,7 @@ class PortState:
         loop share one barrier.
         """
         if self.next_barrier is None:
-            self.next_barrier = asyncio.ensure_future(self._pass_barrier())
+            self.next_barrier = start_task(self._pass_barrier())
         return self.next_barrier
 
     async def _pass_barrier(self) -> ReplyError | None:

@@ -22,6 +22,7 @@ from typing import Any, cast
 
 from raftfast.errors import Busy
 from raftfast.runtime.pubsub import Delivery
+from raftfast.runtime.tasks import start_task
 from raftfast.valkey.resp import ReplyError, Row, encode_reply, find
 from raftfast.valkey.store import Over
 
@@ -463,7 +464,7 @@ class Connection(asyncio.Protocol):
             reply = refusal_of(fault)
         self._dequeue()
         if isinstance(reply, CoroutineType):
-            self._task = asyncio.ensure_future(reply)
+            self._task = start_task(reply)
             self._task.add_done_callback(self._on_task)
         else:
             self._reply(reply)

@@ -20,6 +20,7 @@ from typing import Any
 
 from raftfast.runtime.background import RETRY_PAUSE, Failures
 from raftfast.runtime.facts import NodeFacts
+from raftfast.runtime.tasks import start_task
 
 __all__ = ["BackgroundWork", "Runner", "Work", "check_function", "name_of"]
 
@@ -79,7 +80,7 @@ class Runner:
         """Set by the step once it has something to finish. Until then a stop cancels it at once."""
         self._is_stopping = False
         self._calls: queue.SimpleQueue[tuple[Future[BaseException | None], tuple[Any, ...]] | None] | None = None
-        self.task = facts.loop.create_task(self._repeat(facts), context=context.copy())
+        self.task = start_task(self._repeat(facts), facts.loop, context=context.copy())
 
     async def _repeat(self, facts: NodeFacts) -> None:
         failures = Failures(f"run {self.work.title}", facts.log)

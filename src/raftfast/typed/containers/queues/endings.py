@@ -6,6 +6,7 @@ import asyncio
 from functools import partial
 from typing import Any, NamedTuple
 
+from raftfast.runtime.tasks import start_task
 from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.version import since
 
@@ -38,7 +39,7 @@ class Confirmations:
         loop = asyncio.get_running_loop()
         if self._batch is None or len(self._batch) == _MAX_BATCH:
             self._batch = []
-            task = loop.create_task(self._send(self._batch))
+            task = start_task(self._send(self._batch), loop)
             self._tasks.add(task)
             task.add_done_callback(partial(self._on_done, self._batch))
         future = loop.create_future()

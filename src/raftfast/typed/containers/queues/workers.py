@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 
 from raftfast.errors import NodeClosed, RaftError
 from raftfast.runtime.background import Failures
+from raftfast.runtime.tasks import start_task
 from raftfast.typed.containers.base import TableAccess
 from raftfast.typed.containers.tables.job_moves import names_of
 from raftfast.typed.containers.tables.retries import RetryPolicy
@@ -222,7 +223,7 @@ class Workers(Watcher):
         if is_trial:
             self._tables.trial = fetch
         self._fetching[fetch] = waiters
-        fetch.task = self._loop.create_task(self._serve(fetch, waiters, self._asked))
+        fetch.task = start_task(self._serve(fetch, waiters, self._asked), self._loop)
         self._asked += len(waiters)
         return len(waiters)
 

@@ -80,7 +80,7 @@ class JobTables(JobMoves):
         self._begin_process()  # the process may have been forked before the start
         self.is_closing = False
         super().begin(facts)
-        run_until(facts.closing, self.ages.keep(facts))
+        run_until(facts.closing, "record the age of keys", lambda: self.ages.keep(facts), facts.log)
         self.errands.cancel()  # those of an earlier run
         self.errands.log = facts.log
         facts.closing.add_done_callback(lambda _: self.errands.cancel())

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 from raftfast.runtime.background import run_until
@@ -308,10 +309,10 @@ class Tables(State):
         """Starts the clock and the deletion of expired keys, until the node closes."""
         began = facts.loop.time() - self.clock()
         self.clock = lambda: facts.loop.time() - began
-        sweeping = sweep(
-            self.over, lambda: facts.led_term > 0, self.end, lambda item: len(item[0]) + len(item[1]), facts.log
+        sweeping = partial(
+            sweep, self.over, lambda: facts.led_term > 0, self.end, lambda item: len(item[0]) + len(item[1]), facts.log
         )
-        run_until(facts.closing, sweeping)
+        run_until(facts.closing, "remove expired keys", sweeping, facts.log)
 
         def on_closing(_: object) -> None:
             for watcher in self._all_watchers():

@@ -21,6 +21,7 @@ from typing import cast
 
 from raftfast.messages import Publish
 from raftfast.runtime.pubsub import CHANNELS, new_message
+from raftfast.runtime.tasks import start_task
 from raftfast.valkey.resp import OK, KeyCount, ReplyError, Row, Value, find, integer, size_of, text
 from raftfast.valkey.server.command import Client, ClientCommand, PortState, commands, refusal_of, refuse_if_not_allowed
 from raftfast.valkey.server.request_parser import Reply
@@ -108,7 +109,7 @@ class ScriptRunner:
             self._waiting[first].append(job)
         else:
             self._waiting[first] = [job]
-            task = asyncio.ensure_future(self._run_waiting(first))
+            task = start_task(self._run_waiting(first))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
         return await job.done

@@ -1,0 +1,79 @@
+"""Starts the tasks of raftfast on a loop that belongs to the program, and keeps those running that must not end."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from contextvars import Context
+from traceback import format_exception
+from typing import Any, TypeAlias, TypeVar
+
+__all__ = ["KeptTask", "Log", "start_task"]
+
+_T = TypeVar("_T")
+
+Log: TypeAlias = Callable[[int, str], object]
+
+_RESTART_PAUSE = 1.0
+"""Seconds until a task that has ended is started again."""
+
+
+def start_task(
+    work: Coroutine[Any, Any, _T],
+    loop: asyncio.AbstractEventLoop | None = None,
+    *,
+    name: str | None = None,
+    context: Context | None = None,
+) -> asyncio.Task[_T]:
+    """Does `loop.create_task`, but the coroutine never begins before this call has returned.
+
+    With `asyncio.eager_task_factory` it would: before the caller has stored the task, or in the middle of a turn.
+    """
+    loop = loop or asyncio.get_running_loop()
+    if loop.get_task_factory() is None:
+        return loop.create_task(work, name=name, context=context)
+    return asyncio.Task(work, loop=loop, name=name, context=context)
+
+
+class KeptTask:
+    """A task that is logged and started again if it raises, or if the program cancels it. It may return."""
+
+    def __init__(
+        self, what: str, work: Callable[[], Coroutine[Any, Any, None]], loop: asyncio.AbstractEventLoop, log: Log
+    ) -> None:
+        """`what` completes the words "the task to …"."""
+        self._what = what
+        self._work = work
+        self._loop = loop
+        self._log = log
+        self.is_kept = True
+        """The owner clears this to let the task end."""
+        self._start()
+
+    def _start(self) -> None:
+        self.task = start_task(self._work(), self._loop)
+        self.task.add_done_callback(self._on_done)
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled():
+            error = task.exception()
+            if error is None:
+                return
+            if not isinstance(error, SystemExit | KeyboardInterrupt):  # asyncio has raised these to the program
+                trace = "".join(format_exception(error)).rstrip()
+                self._log(logging.ERROR, f"the task to {self._what} has failed:\n{trace}")
+        if self.is_kept:
+            # Not at once: a program that stops may cancel all tasks first, and then close its node.
+            self._loop.call_later(_RESTART_PAUSE, self._restart)
+
+    def _restart(self) -> None:
+        if self.is_kept:
+            how = "was cancelled" if self.task.cancelled() else "has ended"
+            self._log(logging.WARNING, f"the task to {self._what} {how} while its node runs, so it starts again")
+            self._start()
+
+    def cancel(self) -> None:
+        """Ends the task for good."""
+        self.is_kept = False
+        self.task.cancel()
