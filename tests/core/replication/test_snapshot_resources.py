@@ -134,6 +134,7 @@ def test_new_joiner_does_not_end_the_transfer_to_another_member() -> None:
     world.run(1.0)
     assert len(handles.kept) <= 1
     assert world.leader is a
+    write(world, 250)  # the newest snapshot is kept until the log passes it
     world.isolate("a")
     world.until(lambda: not a.member.raft.is_leader)
     assert handles.kept == []
@@ -270,6 +271,51 @@ def test_member_that_refuses_each_snapshot_does_not_raise_the_log_limit_further(
         world.run(0.1)
     assert c.member.counters["snapshots_refused"] > 5
     assert log_limit(world) <= 4000
+
+
+def install_in_silence(world: Wiring, seconds: int, bytes_per_second: int) -> None:
+    """Lets `c` install the next snapshot while it has no link, as if its `restore` kept the GIL."""
+    c = world["c"]
+    installed = c.member.counters["snapshots_installed"]
+    c.install_held = True
+    world.heal()
+    world.until(lambda: c.member.installing)
+    world.isolate("c")
+    for _ in range(seconds):
+        write(world, bytes_per_second)
+        world.run(1.0)
+    c.install_held = False
+    world.until(lambda: c.member.counters["snapshots_installed"] > installed)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "bytes_per_second", "snapshots"),
+    [(1, 10_000, 4), (10, 1000, 4), (3, 500, 1)],
+    ids=["many writes", "long silence", "few writes"],
+)
+def test_member_catches_up_although_the_answer_to_each_snapshot_is_lost(
+    seconds: int, bytes_per_second: int, snapshots: int
+) -> None:
+    world = short_log()
+    a, c = world["a"], left_behind(world, 200)
+    for _ in range(snapshots):
+        assert c.member.raft.last_applied < a.member.raft.log.boundary_index
+        install_in_silence(world, seconds, bytes_per_second)
+    assert c.member.raft.last_applied >= a.member.raft.log.boundary_index
+    world.heal()
+    world.until(lambda: c.machine.applied == a.machine.applied)
+
+
+def test_log_limit_returns_if_a_member_dies_during_an_install() -> None:
+    world = short_log()
+    c = left_behind(world, 200)
+    install_in_silence(world, 1, 10_000)
+    install_in_silence(world, 1, 1000)
+    assert log_limit(world) > 2000
+    c.crash()
+    write(world, 10_000)
+    world.run(6.0)
+    assert log_limit(world) == 2000
 
 
 def test_entries_between_an_older_snapshot_and_its_transfer_leave_room_for_later_ones() -> None:

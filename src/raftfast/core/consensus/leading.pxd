@@ -14,6 +14,8 @@ cdef class Progress:
     cdef public uint64_t match_index, next_index, sent_index, sent_commit, refusals, sent_round, newest_end
     cdef public uint64_t acked_round, told_commit, knew_commit, inflight_bytes
     cdef public uint64_t begun_after, awaited_index, snapshot_index, hold_index
+    cdef public bint may_be_installing
+    cdef public object claimed_index
     cdef public bint linked, is_streamed, unanswered, answered_link, applies_voters, takes_pieces, lost_log
     cdef public double fresh_at, silent_since
     cdef public object state, echoes_rounds, heard_at, repl_offset, _inflight

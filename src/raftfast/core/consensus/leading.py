@@ -123,6 +123,10 @@ class Progress:
 
         A broken link does not reset it, so that the transfer can resume on the next link.
         """
+        self.may_be_installing = False
+        """Whether a link has ended after a whole snapshot was sent, and the peer has not answered since."""
+        self.claimed_index = 0
+        """The index in the newest success that a whole turn has handled. It may exceed what was sent on this link."""
 
     def has_window(self, max_count: int, max_bytes: int) -> bool:
         """Returns whether another AppendEntries with entries may be in flight."""
@@ -378,7 +382,9 @@ class Leadership:
         first_on_link = not progress.answered_link
         was_unanswered = progress.unanswered
         self.record_ack(progress, ack, now)
+        progress.may_be_installing = False
         if ack.success:
+            progress.claimed_index = ack.index
             return None
         if first_on_link and ack.index < progress.match_index:
             progress.lost_log = True
@@ -669,7 +675,8 @@ class Leadership:
     def min_needed_index(self, now: float) -> int:
         """Returns the index up to which no member needs the log.
 
-        A silent member counts while the log can still bring it up to date, and is smaller than a snapshot.
+        A silent member counts while the log can still bring it up to date, and is smaller than a snapshot. If the
+        member may be installing a snapshot, the log may also be larger.
         """
         boundary = self._log.boundary_index
         is_cheaper = self._log.nbytes <= self.snapshot_bytes
@@ -680,7 +687,8 @@ class Leadership:
             needed = progress.snapshot_index or progress.hold_index or progress.match_index
             # A member that has not answered this leader probably has most of what the leader had at the beginning.
             fits_log = (needed or progress.begun_after) >= boundary
-            if progress.snapshot_index or self.is_live(peer, now) or (is_cheaper and fits_log):
+            is_awaited = fits_log and (is_cheaper or progress.may_be_installing)
+            if progress.snapshot_index or self.is_live(peer, now) or is_awaited:
                 least = min(least, needed)
         return least
 

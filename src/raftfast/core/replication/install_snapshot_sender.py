@@ -110,6 +110,8 @@ class SnapshotSender:
         """The stored state, if a link has ended after all of it was sent."""
         self._not_before: dict[str, float] = {}
         """When the next transfer to a member may start."""
+        self._unanswered: dict[str, tuple[OutgoingSnapshot, int]] = {}
+        """For each member, the oldest snapshot whose answer was lost with a link, and the factor of the log then."""
         self._tail_factor = 1
         self._needed_at = -math.inf
         """When a member last needed a snapshot."""
@@ -123,6 +125,7 @@ class SnapshotSender:
         """Ends all transfers, because this node no longer leads."""
         self.running.clear()
         self._not_before.clear()
+        self._unanswered.clear()
 
     def reset(self) -> None:
         """Drops all snapshots, because the log was replaced."""
@@ -140,8 +143,10 @@ class SnapshotSender:
         newest = self._snapshots.newest
         # The log may have passed it while it was written. If it was sent and refused, a longer log would not help.
         if peers and newest is not None and not newest.was_offered:
-            self._lengthen_tail_after(newest)
+            self._lengthen_tail_after(newest, self._tail_factor)
         self._snapshots.release_unused(now)
+        if self._unanswered:
+            self._learn_lost_answers(now)
         if leadership is None or not (peers or self.running):
             if self._tail_factor > 1 and not self._needs_long_tail(leadership, now):
                 self._scale_tail(1)
@@ -154,14 +159,15 @@ class SnapshotSender:
             elif progress.state is not ProgressState.SNAPSHOT or progress.match_index >= transfer.source.index:
                 # wait before trying again, in case the snapshot was not new enough
                 self._end(peer, now + context.config.node_timeout)
-                self._lengthen_tail_after(transfer.source)
+                self._lengthen_tail_after(transfer.source, self._tail_factor)
                 self._report_sent(peer, transfer)
             elif not transfer.reading and transfer.must_ask(now, context.config.node_timeout / 4):
                 self._send_piece(peer, transfer.source, transfer.wanted, b"", now)
         for peer in peers:
-            is_waiting = peer in self.running or now < self._not_before.get(peer, 0.0)
+            progress = leadership.peers[peer]
+            is_waiting = peer in self.running or now < self._not_before.get(peer, 0.0) or progress.may_be_installing
             # a peer without rounds gets one message at a time, so that it is clear what it answers
-            if is_waiting or not leadership.peers[peer].may_heartbeat():
+            if is_waiting or not progress.may_heartbeat():
                 continue
             source = self._snapshots.newest
             if source is not None and peer in (context.state.nodes if source.stored else source.members):
@@ -262,13 +268,17 @@ class SnapshotSender:
     def on_link_down(self, peer: str) -> None:
         """Ends the transfer to `peer`, because the outbound link is gone. It resumes on the next link.
 
-        If everything had been sent, it waits first, because the receiver may have refused the snapshot and would refuse
-        it again.
+        If everything had been sent, it waits first, also for an answer to a heartbeat. The receiver may have refused
+        the snapshot and would refuse it again, or it may be silent because its `restore` keeps the GIL.
         """
         transfer = self.running.get(peer)
         if transfer is not None:
             is_sent = transfer.sent == transfer.source.total
             self._end(peer, self._context.now + self._context.config.node_timeout / 4 if is_sent else 0.0)
+            progress = self._progress(peer)
+            if is_sent and progress is not None:
+                progress.may_be_installing = True
+                self._unanswered.setdefault(peer, (transfer.source, self._tail_factor))
             if is_sent and transfer.source.stored is not None:
                 if self._refused is transfer.source:  # a snapshot of the state in memory may fare better
                     self._snapshots.give_up(transfer.source, "a member refuses its snapshot", self._context.now)
@@ -276,11 +286,25 @@ class SnapshotSender:
 
     # ------------------------------------------------------------------ the log after a snapshot
 
-    def _lengthen_tail_after(self, snapshot: OutgoingSnapshot) -> None:
-        """Doubles the limit of the log if the entries after `snapshot` are gone, once for all its receivers."""
+    def _learn_lost_answers(self, now: float) -> None:
+        """Finds the snapshots that were installed although their links have ended. Later answers show that."""
+        boundary = self._context.raft.log.boundary_index
+        for peer, (snapshot, factor) in list(self._unanswered.items()):
+            progress = self._progress(peer)
+            if progress is None:
+                del self._unanswered[peer]
+            elif progress.claimed_index >= snapshot.index:
+                del self._unanswered[peer]
+                if progress.claimed_index < boundary:
+                    self._lengthen_tail_after(snapshot, factor)
+            elif progress.may_be_installing and progress.hold_index >= boundary:
+                self._needed_at = now
+
+    def _lengthen_tail_after(self, snapshot: OutgoingSnapshot, factor: int) -> None:
+        """Doubles `factor` if the entries after `snapshot` are gone in spite of it, once for all its receivers."""
         if snapshot.index < self._context.raft.log.boundary_index and not snapshot.was_too_old:
             snapshot.was_too_old = True
-            self._scale_tail(min(2 * self._tail_factor, _MAX_TAIL_FACTOR))
+            self._scale_tail(min(max(2 * factor, self._tail_factor), _MAX_TAIL_FACTOR))
 
     def _needs_long_tail(self, leadership: Leadership | None, now: float) -> bool:
         """Returns whether a member has just needed a snapshot, or still lacks more than about `max_log_bytes`."""
