@@ -51,6 +51,9 @@ __all__ = [
     "describe",
 ]
 
+DIAL_TIMED_OUT = "no connection in time"
+"""The reason of a dial that ran out of time. The next dial gets more (PROTOCOL 1.1)."""
+
 MAX_ADDRESS_BYTES = 2048
 """Maximum length of the address in HELLO and HI (PROTOCOL 1)."""
 

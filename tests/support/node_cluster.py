@@ -239,7 +239,7 @@ async def meet(node: Node, other: Node) -> None:
             try:
                 return await node.meet(HOST, other.port, other.bus_port)
             except MeetError as error:
-                if "no connection in time" not in str(error):
+                if "did not answer MEET in time" not in str(error):
                     raise
 
 

@@ -6,6 +6,7 @@ from itertools import pairwise, permutations
 
 import pytest
 
+from raftfast.messages import DIAL_TIMED_OUT
 from wiring import Token, Wiring
 
 
@@ -40,3 +41,13 @@ def test_ring_of_fresh_nodes_becomes_one_cluster(ring: str) -> None:
 def test_fresh_nodes_that_all_meet_each_other_become_one_cluster() -> None:
     world = Wiring("abc")
     assert_one_cluster(world, [world[one].meet(world[other]) for one, other in permutations("abc", 2)])
+
+
+def test_meet_outlasts_a_dial_that_runs_out_of_time() -> None:
+    world = Wiring("ab")
+    a = world["a"]
+    token = a.meet(world["b"])
+    a.turn()
+    (target,) = a.wanted
+    a.driver.dial_failed(target, DIAL_TIMED_OUT)
+    world.done(token)

@@ -298,6 +298,50 @@ def test_dial_without_an_answer_fails_after_the_timeout(run: Any) -> None:
     run(main())
 
 
+def test_dial_gets_more_time_after_one_that_ran_out_of_it(run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    limits: list[float] = []
+    outcomes = [TimeoutError] * 4 + [ConnectionRefusedError, TimeoutError]
+
+    async def connect(dialer: Dialer, link: object, address: object, seconds: float) -> None:
+        limits.append(seconds)
+        if not outcomes:
+            await asyncio.Future()
+        raise outcomes.pop(0)
+
+    async def main() -> None:
+        dialer = new_dialer(Recorder(), connect_timeout=100.0)
+        dialer.want({"slow": (HOST, await closed_port())})
+        async with asyncio.timeout(PATIENCE):
+            while len(limits) < 7:
+                await asyncio.sleep(0.001)
+        await dialer.close()
+
+    monkeypatch.setattr(Dialer, "_connect", connect)
+    run(main())
+    assert limits == [100, 200, 400, 400, 400, 100, 200]
+
+
+def test_dialer_reaches_a_peer_that_needs_longer_than_the_first_limit(
+    run: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def slow_look_up(host: str) -> list[str]:
+        await asyncio.sleep(0.3)
+        return [host]
+
+    async def main() -> None:
+        ours = Recorder()
+        listener = await open_port(Recorder())
+        dialer = new_dialer(ours, connect_timeout=0.2)
+        dialer.want({"slow": (HOST, listener.port)})
+        await ours.until(lambda: "opened" in ours.told)
+        assert ours.failed[0] == ("slow", "no connection in time")
+        await dialer.close()
+        await listener.close()
+
+    monkeypatch.setattr("raftfast.runtime.net.dialer.look_up", slow_look_up)
+    run(main())
+
+
 def test_dial_that_is_given_up_is_not_reported_to_the_owner(run: Any) -> None:
     async def main() -> None:
         ours = Recorder()

@@ -17,7 +17,7 @@ from raftfast.core.replication.cluster_changes import PendingChanges
 from raftfast.core.replication.links import MEET_TARGET, LinkInfo, Links
 from raftfast.core.replication.proposals import Proposals
 from raftfast.errors import MeetError
-from raftfast.messages import AddMe, Meet, MeetRejected, Message, Welcome
+from raftfast.messages import DIAL_TIMED_OUT, AddMe, Meet, MeetRejected, Message, Welcome
 from raftfast.version import since
 
 from .lifecycle import FORGOTTEN, Lifecycle
@@ -101,8 +101,8 @@ class Meetings:
         return {target: address for target, address in targets.items() if address not in ours.values()} | ours
 
     def on_dial_failed(self, target: str, reason: str) -> None:
-        """Handles a failed attempt to dial the target of a MEET."""
-        if target in self.asked:
+        """Handles a failed attempt to dial the target of a MEET. If it ran out of time, the next one gets more."""
+        if target in self.asked and reason != DIAL_TIMED_OUT:
             self._finish(target, f"cannot connect to {self.asked[target].where}: {reason}")
 
     def on_link_bound(self, info: LinkInfo) -> None:

@@ -15,6 +15,7 @@ from typing import Protocol
 
 from raftfast.config import Config
 from raftfast.errors import NodeClosed
+from raftfast.messages import DIAL_TIMED_OUT
 from raftfast.runtime import descriptors
 from raftfast.runtime.tasks import start_task
 
@@ -28,6 +29,8 @@ __all__ = ["DialOwner", "Dialer", "backoff_delay"]
 
 _FIRST_DELAY = 0.050
 _MAX_DELAY = 1.0
+_MAX_DOUBLINGS = 2
+"""How often the time for a dial doubles. TCP repeats its SYN ever more rarely, so a long dial finds a peer late."""
 _DESCRIPTORS_PER_DIAL = 4
 """Descriptors needed for a dial: one for the link, the others temporarily for name resolution."""
 
@@ -87,12 +90,14 @@ async def _connect(
 class _Target:
     """An address to which a link is kept."""
 
-    __slots__ = ("address", "failures", "hint", "is_up", "key", "link", "logged_hint", "task")
+    __slots__ = ("address", "doublings", "failures", "hint", "is_up", "key", "link", "logged_hint", "task")
 
     def __init__(self, key: str, address: tuple[str, int]) -> None:
         self.key = key
         self.address = address
         self.failures = 0
+        self.doublings = 0
+        """How often the time for a dial has doubled, because dials ran out of time."""
         self.hint = ""
         """A hint about the secrets from the end of the last dial, or empty."""
         self.logged_hint = ""
@@ -108,7 +113,8 @@ class Dialer:
 
     - `auth`: if given, a link opens only after its peer has authenticated itself.
     - `rng`: varies the delays.
-    - `connect_timeout`: seconds for name resolution, TCP, TLS and authentication together. None means T / 2.
+    - `connect_timeout`: seconds for name resolution, TCP, TLS and authentication together. None means T. It doubles
+      after a dial that ran out of time, at most twice, until a dial ends within `connect_timeout` again.
     - `backoff`: the shortest and the longest delay between dials in seconds (PROTOCOL 9).
 
     Invariants:
@@ -238,15 +244,22 @@ class Dialer:
         )
         self._links.add(link)
         self.stats.dials += 1
+        clock = asyncio.get_running_loop().time
+        limit = self._connect_timeout or self._config.node_timeout
+        quick_until = clock() + limit
         try:
-            await self._connect(link, target.address)
+            await self._connect(link, target.address, limit * 2**target.doublings)
         except BaseException as exc:
             # any error is a failed dial that is tried again: refused, unknown name, invalid port, …
-            link.abort("no connection in time" if isinstance(exc, TimeoutError) else reason_of(exc))
+            link.abort(DIAL_TIMED_OUT if isinstance(exc, TimeoutError) else reason_of(exc))
             # if a connect is cancelled just as it succeeds, uvloop closes the socket without reporting it
             link.connection_lost(None)
             if not isinstance(exc, Exception):
                 raise
+        if link.close_reason == DIAL_TIMED_OUT:
+            target.doublings = min(target.doublings + 1, _MAX_DOUBLINGS)
+        elif clock() < quick_until:
+            target.doublings = 0
         if link.opened:
             await link.wait_released()
             is_mute = link.unanswered and (link.close_reason or "").endswith(BEFORE_HI)
@@ -264,10 +277,10 @@ class Dialer:
             _logger.warning("%s:%d %s", *target.address, hint)
         target.hint = hint
 
-    async def _connect(self, link: Link, address: tuple[str, int]) -> None:
-        """Connects a link, and authenticates its peer if required."""
+    async def _connect(self, link: Link, address: tuple[str, int], seconds: float) -> None:
+        """Connects a link, and authenticates its peer if required. Raises TimeoutError after `seconds`."""
         descriptors.ensure_free(_DESCRIPTORS_PER_DIAL)
-        async with asyncio.timeout(self._connect_timeout or self._config.node_timeout / 2):
+        async with asyncio.timeout(seconds):
             if self._auth is None:
                 link.unanswered = True
                 await _connect(lambda: link, *address, self.own_addresses)
