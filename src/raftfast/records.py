@@ -70,6 +70,15 @@ class Address:
         """Returns this address with `name` as the name of its process."""
         return replace(self, aux={**self.aux, "nodename": name})
 
+    @property
+    def is_invited(self) -> bool:
+        """Whether another node has proposed this address, and its own node has not become a member yet."""
+        return "invited" in self.aux
+
+    def invited(self) -> Address:
+        """Returns this address with the mark of `is_invited`."""
+        return replace(self, aux={**self.aux, "invited": "1"})
+
 
 class OpenSlots(NamedTuple):
     """Slots that are moving from or to one node, as pairs of a slot and the other node's id, sorted by slot."""

@@ -11,11 +11,11 @@ from raftfast.core.metadata.snapshot_format import node_lines
 from raftfast.messages import Role
 from raftfast.records import NodeRecord
 from raftfast.runtime.engine import Engine
-from raftfast.runtime.ready import waits_for
+from raftfast.runtime.ready import holding_back, waits_for
 from raftfast.status import LinkStatus, PeerStatus, Status
 from raftfast.typed.program_names import Programs
 
-__all__ = ["digest_steps", "folder_of", "holding_back", "members_of", "status_of", "unjoined_at"]
+__all__ = ["digest_steps", "folder_of", "members_of", "status_of", "unjoined_at"]
 
 
 def status_of(engine: Engine, clock_offsets: dict[str, float], programs: Programs | None) -> Status:
@@ -69,18 +69,6 @@ def folder_of(engine: Engine) -> dict[str, int]:
         "stored_state_bytes": storage.state_bytes,
         "stored_log_bytes": storage.log_bytes,
     }
-
-
-def holding_back(member: Member) -> Iterator[str]:
-    """Yields the members and clients that don't agree to a higher level, if this node does."""
-    level = member.state.level
-    if member.own_level <= level:
-        return
-    names = {node_id: node.place or node_id for node_id, node in sorted(member.state.nodes.items())}
-    yield from (name for node_id, name in names.items() if member.links.level_of(node_id) <= level)
-    for node_id, client in sorted(set(member.older_clients.all(member.node_id))):
-        if client.level <= level:
-            yield f"a client at {client.ip} of {names.get(node_id, node_id)}"
 
 
 def _peers(engine: Engine, clock_offsets: dict[str, float]) -> Iterator[PeerStatus]:

@@ -21,7 +21,7 @@ from raftfast.version import since
 
 from .client_requests import Caller, Requests, RequestsOwner
 from .client_stream import Stream, StreamOwner
-from .ready import is_ready, waits_for
+from .ready import holding_back, is_ready, waits_for
 from .world import Link
 
 __all__ = ["Feeds"]
@@ -178,6 +178,8 @@ class Feeds:
             trouble = waits_for(member, now)
         elif member.next_level < since.CLIENTS:
             trouble = f"waiting for the cluster to agree on level {since.CLIENTS}"
+            if holders := ", ".join(holding_back(member)):
+                trouble += f", which is held back by {holders}"
         learned_at, committed = (None if raft.is_leader else raft.lag.newest) or (raft.now, raft.commit_index)
         return FeedOffer(
             node_id=member.node_id,

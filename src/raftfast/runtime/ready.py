@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from raftfast.core.member import FeedClient, Member, Phase
 from raftfast.core.membership.lifecycle import FORGOTTEN
 
-__all__ = ["CATCHING_UP", "INSTALLING", "is_ready", "leads", "waits_for"]
+__all__ = ["CATCHING_UP", "INSTALLING", "holding_back", "is_ready", "leads", "waits_for"]
 
 CATCHING_UP = "catching up: "
 """The beginning of each text of `waits_for` that shows progress."""
@@ -120,3 +120,17 @@ def _replaced(member: Member) -> Iterator[str]:
         in_its_place = node.name and named[node.name] > 1
         if progress is not None and in_its_place and not (node.voter or node.failed):
             yield f"{node.name} is being replaced ({100 * progress.match_index // member.raft.log.last_index} %)"
+
+
+def holding_back(member: Member) -> Iterator[str]:
+    """Yields the members and clients that don't agree to a higher level, if this node does."""
+    level = member.state.level
+    if member.own_level <= level:
+        return
+    names = {node_id: node.place or node_id for node_id, node in sorted(member.state.nodes.items())}
+    for node_id, name in names.items():
+        if member.links.level_of(node_id) <= level and not member.state.nodes[node_id].is_abandoned:
+            yield name
+    for node_id, client in sorted(set(member.older_clients.all(member.node_id))):
+        if client.level <= level:
+            yield f"a client at {client.ip} of {names.get(node_id, node_id)}"

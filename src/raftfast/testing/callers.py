@@ -225,7 +225,6 @@ class Callers:
         """Checks that a key expires in time, although each member restarts more often than its time to live."""
         simulation = self.simulation
         level = since.KEY_AGES
-        simulation.operators.forget_abandoned(level)
         if not simulation.run_until(lambda: all(each.member.state.level >= level for each in self._alive()), 100.0):
             simulation.fail(f"the cluster does not reach level {level}")
         service = self._alive()[0]

@@ -9,7 +9,6 @@ from raftfast.errors import ClusterRestored
 from raftfast.messages import Message
 from raftfast.runtime.client_driver import ClientDriver
 from raftfast.runtime.ready import is_ready
-from raftfast.version import since
 
 from .client_readiness import ClientReadinessCheck
 from .invariants import BrokenInvariant, MachineWatch
@@ -210,7 +209,6 @@ class ClientSimulation(Simulation):
             if not client.is_up:
                 client.start()
         super().converge()
-        self.operators.forget_abandoned(since.CLIENTS)
         for client in self.clients:
             self._write_through(client)
         self.restores.check_numbers()

@@ -121,17 +121,6 @@ class Operators:
             if asked:
                 self.forget(simulation.rng.choice(asked), lost)
 
-    def forget_abandoned(self, level: int) -> None:
-        """Does what the manual tells an operator if the id of a joiner that gave up keeps the cluster below `level`."""
-        simulation = self._simulation
-        for _ in range(10):  # each step takes one replica or the slots from such a member
-            leader = simulation.leader()
-            if leader is None or leader.member is None or leader.member.state.level >= level:
-                return
-            for node_id in sorted(leader.member.state.nodes.keys() - {node.node_id or "" for node in simulation.nodes}):
-                self.forget(leader, node_id)
-            simulation.run_for(simulation.config.node_timeout)
-
     def forget(self, node: SimulatedNode, node_id: str) -> None:
         """Asks `node` to forget a member, or to do first what must come before that."""
         member = node.member

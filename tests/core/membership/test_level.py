@@ -13,7 +13,7 @@ from raftfast.core.consensus import Standing
 from raftfast.core.metadata.entries import DelVoter, Entry, Level, NodeForget, NodeJoin, SetReplicaOf, SlotChange
 from raftfast.errors import MeetError, Rejected
 from raftfast.messages import AppendEntries, InstallSnapshot, Propose, SnapshotPiece
-from raftfast.node.observe import holding_back
+from raftfast.runtime.ready import holding_back
 from raftfast.statemachine import LeveledMachine
 from raftfast.version import LEVEL, LEVELS
 from wiring import Host, Token, Wiring
@@ -96,6 +96,33 @@ def test_member_that_does_not_run_holds_the_level_back() -> None:
     world["c"].start()
     world.run(12.0)
     assert levels(world) == [LEVEL] * 3
+
+
+def with_fourth_node(*, is_reached: bool) -> Wiring:
+    """Returns a cluster at level 1 whose three voters were updated after `d` was invited and went down."""
+    world = Wiring("abcd", max_level=1, max_voters=3)
+    world.form("abc")
+    world.done(world["a"].propose(b"x"))
+    world.held = lambda sender, to, message: not is_reached and to.name == "d" and isinstance(message, AppendEntries)
+    world["d"].meet(world["a"])
+    world.run(0.5)
+    world["d"].crash()
+    for name in "abc":
+        update(world[name], Config(node_timeout=T, max_voters=3))
+    world.run(20.0)
+    assert world.leader.member.state.nodes[world["d"].id].failed
+    return world
+
+
+def test_id_that_never_joined_holds_no_level_back_under_a_later_leader() -> None:
+    world = with_fourth_node(is_reached=False)
+    assert levels(world) == [LEVEL] * 3
+
+
+def test_learner_that_has_joined_holds_the_level_back_while_it_is_down() -> None:
+    world = with_fourth_node(is_reached=True)
+    assert levels(world) == [1, 1, 1]
+    assert list(holding_back(world.leader.member)) == ["10.0.0.4:17000"]
 
 
 def test_new_leader_waits_for_ten_timeouts_again() -> None:

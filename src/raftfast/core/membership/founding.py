@@ -187,7 +187,7 @@ class Founding:
         context = self._context
         joins = [NodeJoin(context.node_id, context.identity.text, True)]
         for _, info in sorted(answers.items()):
-            join = self._peers.invitation(info)
+            join = self._peers.invitation(info, is_founder=True)
             if join is None:
                 return
             joins.append(replace(join, voter=len(joins) < context.config.max_voters))

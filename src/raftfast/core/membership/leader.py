@@ -428,7 +428,8 @@ class LeaderWork:
         if context.own_level <= context.state.level:
             return
         # the log may name nodes that Raft has not been told about yet
-        members = context.raft.members | self._whole_log_state().nodes.keys()
+        nodes = self._whole_log_state().nodes
+        members = (context.raft.members | nodes.keys()) - {node.id for node in nodes.values() if node.is_abandoned}
         is_new = not self._log_has_commands
         # The first command may come before a node that has just joined is dialled.
         level_of = self._links.last_level_of if is_new else self._links.level_of

@@ -81,16 +81,21 @@ class Peers:
 
     # ------------------------------------------------------------------ invitations
 
-    def invitation(self, info: LinkInfo) -> NodeJoin | None:
+    def invitation(self, info: LinkInfo, *, is_founder: bool = False) -> NodeJoin | None:
         """Returns the NODE_JOIN that adds the link's peer as a learner, or None if its address is incomplete.
 
         If the peer was dialled by name, the entry includes that name. Whether it may join says `refusal_of_join`.
+
+        With a state machine, the address is marked as `invited`, unless the peer is a founder. A node of any release
+        removes the mark once it is a member, because it then corrects its own address.
         """
         address = info.address
         if address is None or info.node_id is None or "shard-id" not in address.aux:
             return None
         if info.is_named:
             address = address.named(info.target or "")
+        if self._context.state_machine is not None and not is_founder:
+            address = address.invited()
         return NodeJoin(info.node_id, nodesconf.format_address(address), False)
 
     def _invite(self, now: float) -> None:
@@ -205,6 +210,8 @@ class Peers:
             return None
         if known.name and not announced.name:  # it was invited under that name, and has not learned it yet
             announced = announced.named(known.name)
+        if stored.is_invited:
+            announced = announced.invited()
         return NodeInfo(known.id, nodesconf.format_address(announced), known.nofailover)
 
     # ------------------------------------------------------------------ targets

@@ -47,6 +47,11 @@ class ClusterMember:
         return self.name or (f"{self.address.ip}:{self.address.cport}" if self.address.ip else "")
 
     @property
+    def is_abandoned(self) -> bool:
+        """Whether this node was invited, and fell silent before it had joined. It may have given up this id."""
+        return self.failed and not self.voter and self.address.is_invited
+
+    @property
     def is_primary(self) -> bool:
         """Whether this node is a primary, which is a node without a primary of its own."""
         return self.primary_id is None
