@@ -127,6 +127,13 @@ cdef Py_ssize_t chars_size(Chars chars) noexcept nogil:
     cdef const uint8_t* data = <const uint8_t*>chars.data
     cdef char text[MAX_CHAR_BYTES]
     cdef Py_ssize_t at, size = 0
+    cdef uint8_t doubled = 0, controls = 0
+    if chars.kind == 1 and chars.length < 256:
+        for at in range(chars.length):  # without a branch, so that the compiler takes many bytes in one step
+            doubled += (data[at] == 34) | (data[at] == 92) | (data[at] >= 0x80)
+            controls |= data[at] < 0x20
+        if not controls:
+            return chars.length + doubled
     if chars.kind != 1:
         for at in range(chars.length):
             size += put_char(text, PyUnicode_READ(chars.kind, chars.data, at)) - text
