@@ -162,7 +162,7 @@ class Feeds:
             return
         feed.program = poll.program[:64]
         feed.level = max(poll.level, since.CLIENTS)
-        stream.acknowledged = poll.received
+        stream.acknowledge(poll.received, now)
         if stream.after is None and poll.after is not None:
             stream.after = poll.after
             stream.needs_state = poll.needs_state

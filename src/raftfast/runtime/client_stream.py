@@ -14,6 +14,7 @@ from typing import Protocol
 from raftfast.core.member import Member
 from raftfast.core.orders import SnapshotOrder, Transfer
 from raftfast.core.replication.feed_messages import BEGIN, PIECE, WINDOW_BYTES, module
+from raftfast.core.replication.link_speed import LinkSpeed
 from raftfast.core.replication.outgoing_snapshots import OutgoingSnapshot
 from raftfast.messages import AppendEntries
 
@@ -24,7 +25,10 @@ from .world import Link, World
 __all__ = ["Stream", "StreamOwner"]
 
 _PART_BYTES = WINDOW_BYTES // 4
-"""Bytes of entries, or of a snapshot, in one message."""
+"""Bytes of entries in one message, and of the smallest piece of a snapshot."""
+
+_MAX_WINDOW_BYTES = 3 * WINDOW_BYTES
+"""The window during a snapshot on a fast link. A client may read all of it in one pass of its event loop."""
 
 
 class StreamOwner(Protocol):
@@ -58,14 +62,25 @@ class Stream:
         self._offset = 0
         self._is_reading = False
         self._began_at = 0.0
+        self._speed = LinkSpeed()
+        self._window = WINDOW_BYTES
 
     def stop(self) -> None:
         """Sends nothing more."""
         self.after = self.snapshot = None
 
+    def acknowledge(self, received: int, now: float) -> None:
+        """Notes how many bytes the client has taken. During a snapshot, the window follows the speed of the link."""
+        self._window = WINDOW_BYTES
+        if self.snapshot is not None:
+            self._speed.on_acknowledged(received - self.acknowledged, now)
+            recent_bytes = self._speed.recent_bytes(now, self._member.config.node_timeout)
+            self._window = min(max(WINDOW_BYTES, recent_bytes), _MAX_WINDOW_BYTES)
+        self.acknowledged = received
+
     @property
     def _has_window_space(self) -> bool:
-        return self.sent - self.acknowledged < WINDOW_BYTES
+        return self.sent - self.acknowledged < self._window
 
     def send(self) -> bool:
         """Sends what the client lacks, as far as its window allows. Returns whether there were entries."""
@@ -114,7 +129,10 @@ class Stream:
         if snapshot is not None and snapshot.handle is not None and not self._is_reading:
             self._is_reading = True
             then = partial(self._on_piece, snapshot)
-            self._driver.transfers.read(snapshot, self._check, self._offset, _PART_BYTES, then)
+            transfers = self._driver.transfers
+            # Large pieces for many clients at once would block the event loop.
+            size = _PART_BYTES if transfers.reads_running else self._window // 4
+            transfers.read(snapshot, self._check, self._offset, size, then)
 
     def _on_piece(self, snapshot: OutgoingSnapshot, data: bytes | None) -> None:
         self._is_reading = False

@@ -58,6 +58,8 @@ class SnapshotIO:
         self._in_use: list[SnapshotFile] = []
         self._checks: defaultdict[str, SnapshotCheck] = defaultdict(SnapshotCheck)
         """The check of what is sent to each member."""
+        self.reads_running = 0
+        """Number of pieces that `read` has ordered, and not handed over yet."""
         self.on_progress: Callable[[], None] = lambda: None
         """Called when a snapshot to send has begun, is written, or has failed."""
 
@@ -184,6 +186,7 @@ class SnapshotIO:
         """
 
         def done(data: bytes | Exception) -> None:
+            self.reads_running -= 1
             if isinstance(data, Exception) and not snapshot.has_failed:
                 self._world.log(WARNING, f"sending a snapshot was aborted: {data}")
                 reason = f"it can't read its snapshot: {data}"
@@ -192,6 +195,7 @@ class SnapshotIO:
                     self._store_again(snapshot.stored, data)
             then(None if isinstance(data, Exception) else data)
 
+        self.reads_running += 1
         self._jobs.run("pieces", partial(self._attempt, lambda: check.read(snapshot.handle, offset, size)), done)
 
     def _read_piece(self, order: PieceRead) -> None:

@@ -9,6 +9,7 @@ import pytest
 from lone_member import CLUSTER, FOUNDER, ME, address, alone
 from raftfast.config import Config
 from raftfast.core.replication.install_snapshot_sender import SnapshotTransfer
+from raftfast.core.replication.link_speed import LinkSpeed
 from raftfast.core.replication.outgoing_snapshots import OutgoingSnapshot
 from raftfast.messages import AppendEntries, Hi, PreVoteRequest, ReadIndexNo, Vote
 from wiring import Host, Wiring
@@ -152,3 +153,10 @@ def test_late_vote_does_not_count_as_an_answer_to_append_entries() -> None:
     assert 4 in links.infos
     links.tick(0.3 + T / 2)
     assert 4 not in links.infos
+
+
+def test_speed_of_a_link_counts_only_the_last_quarter_of_a_node_timeout() -> None:
+    speed = LinkSpeed()
+    for second in range(10):
+        speed.on_acknowledged(1000, second)
+    assert [speed.recent_bytes(now, node_timeout=10.0) for now in (9.0, 11.0, 12.0)] == [3000, 1000, 0]

@@ -6,7 +6,6 @@ The snapshots come from `OutgoingSnapshots`. The node reads the pieces that this
 from __future__ import annotations
 
 import math
-from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -17,6 +16,7 @@ from raftfast.core.context import Context
 from raftfast.core.orders import PieceRead, SnapshotOrder, Transfer
 from raftfast.messages import InstallSnapshot, Message, SnapshotAck, SnapshotPiece
 
+from .link_speed import LinkSpeed
 from .links import Links
 from .outgoing_snapshots import OutgoingSnapshot, OutgoingSnapshots
 
@@ -53,8 +53,7 @@ class SnapshotTransfer:
     wanted: int = 0
     sent: int = 0
     asking: bool = True
-    arrivals: deque[tuple[float, int]] = field(default_factory=deque)
-    """When the recent pieces were acknowledged, each with its offset."""
+    speed: LinkSpeed = field(default_factory=LinkSpeed)
     reading: set[int] = field(default_factory=set)
     """The offsets of the pieces that this node's disk has not read yet.
 
@@ -65,10 +64,10 @@ class SnapshotTransfer:
         if next_offset > self.source.total or not (self.asking or next_offset > self.wanted):
             return
         if self.wanted < next_offset <= self.sent:  # the pieces after it may still be on their way
-            self.arrivals.append((now, self.wanted))
+            self.speed.on_acknowledged(next_offset - self.wanted, now)
         else:
             self.sent = next_offset
-            self.arrivals.clear()
+            self.speed = LinkSpeed()
         self.wanted = next_offset
         self.asking = False
         self.progressed_at = now
@@ -85,9 +84,7 @@ class SnapshotTransfer:
     def next_reads(self, peer: str, config: Config, now: float) -> list[PieceRead]:
         """Returns the pieces that may be read and sent now."""
         reads: list[PieceRead] = []
-        while self.arrivals and now - self.arrivals[0][0] > config.node_timeout / 4:
-            self.arrivals.popleft()
-        recent_bytes = self.wanted - self.arrivals[0][1] if self.arrivals else 0
+        recent_bytes = self.speed.recent_bytes(now, config.node_timeout)
         piece_bytes = min(config.snapshot_piece_bytes, (_MIN_WINDOW_BYTES + recent_bytes) // config.snapshot_inflight)
         window = config.snapshot_inflight * piece_bytes
         while not self.asking and self.sent < self.source.total and self.sent - self.wanted < window:
