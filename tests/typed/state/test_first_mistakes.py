@@ -3,9 +3,11 @@
 # ruff: noqa: RUF012
 from __future__ import annotations
 
+import tracemalloc
 import warnings
 from collections import defaultdict
 from dataclasses import InitVar, dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -278,3 +280,30 @@ def test_a_key_that_is_no_str_is_missing_and_cannot_be_written(tmp_path: Path) -
                 with pytest.raises(TypeError, match="a key must be str, not int"):
                     call(1)
             assert not any(read(None) for read in reads)
+
+
+def test_settings_and_channels_that_can_have_no_effect_only_warn(tmp_path: Path, caplog) -> None:
+    with blocking.Node(tmp_path, config=raftfast.Config(max_level=9)) as node:
+        node.subscribe("a" * 1024)
+        assert "gets no messages" not in caplog.text
+        node.subscribe("news", "\n" * 1025)
+    assert "max_level=9 has no effect" in caplog.text
+    assert "the channel '\\n\\n" in caplog.text
+
+
+@pytest.mark.parametrize("kind", [str, bytes])
+def test_oversized_value_is_refused_before_it_is_encoded(tmp_path: Path, kind: type) -> None:
+    def take(self: Any, values: Any) -> None: ...
+
+    take.__annotations__["values"] = list[kind]
+    state = type("Taking", (blocking.State,), {"take": raftfast.command(take)})()
+    huge = bytes(20_000_000) if kind is bytes else "\0" * 20_000_000
+    with blocking.Node(tmp_path, state=state) as node:
+        for call in (state.take, partial(node.dict("a", list[kind]).set, "a"), node.queue("a", list[kind]).put):
+            tracemalloc.start()
+            try:
+                with pytest.raises(raftfast.EntryError, match="too large for a command"):
+                    call([huge])
+                assert tracemalloc.get_traced_memory()[1] < len(huge) / 4
+            finally:
+                tracemalloc.stop()

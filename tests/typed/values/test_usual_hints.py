@@ -11,6 +11,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, make_dataclass
 from datetime import date
 from enum import Enum
+from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, NotRequired, Protocol, Self, Union, runtime_checkable
 
@@ -20,6 +21,7 @@ import pytest
 from typing_extensions import ReadOnly, TypeAliasType, TypedDict, TypeVar
 
 import raftfast
+from raftfast import blocking
 from raftfast.testing.drawing import value_of
 from raftfast.typed.containers.texts import values_of
 from raftfast.typed.values import encoding
@@ -109,6 +111,20 @@ WEBHOOK = Webhook.model_validate(
     {"url": "https://example.com", "database": "postgres://a:1,b:2/c", "token": "t", "key": b"k", "pin": 1234}
     | {"address": "::1", "network": "192.0.2.0/24", "size": "1KiB"}
 )
+
+
+class SecretDate(pydantic.Secret[date]):
+    pass
+
+
+class SecretName(pydantic.Secret[str]):
+    pass
+
+
+class Site(pydantic.BaseModel, url_preserve_empty_path=True):
+    url: pydantic.HttpUrl
+
+
 OtherPaper = make_dataclass("Paper", [("width", int)])
 
 EXAMPLES = [
@@ -133,6 +149,8 @@ EXAMPLES = [
     (Format, [Format.A4]),
     (Patch, [Patch(), Patch("a")]),
     (Webhook, [WEBHOOK]),
+    (SecretDate, [SecretDate(DAY)]),
+    (Site, [Site(url="https://example.com"), Site(url="https://example.com/"), Site(url="https://example.com?a")]),
     (Paper | OtherPaper, [Paper(1), OtherPaper(1)]),
 ]
 
@@ -189,6 +207,43 @@ def test_hook_of_the_program_comes_first_and_keeps_its_stored_form(request: pyte
     value = (pydantic.SecretStr("t"), ipaddress.ip_address("0.0.0.9"), ["a", "b"])
     assert form.write(value) == '["t",9,["Sequence","a,b"]]'
     assert form.decode(form.write(value)) == value
+
+
+def test_subclass_of_a_secret_keeps_the_stored_form_of_any() -> None:
+    form = form_of(SecretName)
+    assert form.write(SecretName("a")) == '{"$secret":"a"}'
+    assert form.tree[1:] == form_of(pydantic.Secret).tree[1:]
+
+
+@pytest.mark.parametrize(
+    ("kind", "given", "stored"),
+    [
+        (ipaddress.IPv6Address, "::ffff:192.0.2.1", "::ffff:c000:201"),
+        (ipaddress.IPv6Address, "::ffff:0.0.0.0%eth0", "::ffff:0:0%eth0"),
+        (ipaddress.IPv6Address, "::ffff:1", "::ffff:1"),
+        (ipaddress.IPv6Address, "::ffff:1:2:3", "::ffff:1:2:3"),
+        (ipaddress.IPv6Interface, "::ffff:192.0.2.1/120", "::ffff:c000:201/120"),
+        (ipaddress.IPv6Network, "::ffff:192.0.2.0/120", "::ffff:c000:200/120"),
+    ],
+)
+def test_address_has_one_stored_form_in_all_pythons(kind: type, given: str, stored: str, monkeypatch) -> None:
+    value = kind(given)
+    monkeypatch.setattr(kind, "__str__", lambda _: given)
+    assert form_of(kind).write(value) == f'"{stored}"'
+
+
+@pytest.mark.parametrize("spelling", ["::ffff:192.0.2.1", "::ffff:c000:201"])
+def test_set_finds_an_address_that_another_python_has_stored(tmp_path: Path, spelling: str) -> None:
+    address = ipaddress.IPv6Address(spelling)
+    with blocking.Node(tmp_path) as node:
+        node.set("blocked", str).add(spelling)
+    with blocking.Node(tmp_path) as node:
+        blocked = node.set("blocked", ipaddress.IPv6Address)
+        assert blocked.has(address)
+        assert address in blocked
+        assert not blocked.add(address)
+        assert blocked.discard(address)
+        assert list(blocked) == []
 
 
 def test_errors_do_not_show_a_secret() -> None:

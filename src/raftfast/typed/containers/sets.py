@@ -40,13 +40,13 @@ class SharedSet(Typed[T]):
     async def has(self, value: T) -> bool:
         """Returns whether the set contains the value now. `value in tags` checks this member's copy."""
         key = self._values.key(value)
-        if not self._values.may_differ:
+        if not self._values.may_have_other_keys(key):
             await self._access.barrier()
         return bool(await self._current_others(key)) or key in self._table
 
     async def _current_others(self, key: str) -> list[str]:
         """Returns the keys under which other versions of the program have stored the same value."""
-        if not self._values.may_differ:
+        if not self._values.may_have_other_keys(key):
             return []
         await self._access.barrier()
         for _ in self._index.read_new_values(self._table):
@@ -62,7 +62,9 @@ class SharedSet(Typed[T]):
 
     def __contains__(self, value: Any) -> bool:
         key = self._values.key(value)
-        return key in self._local or (self._values.may_differ and bool(self._index.others(key, self._local)))
+        if key in self._local:
+            return True
+        return self._values.may_have_other_keys(key) and bool(self._index.others(key, self._local))
 
     def __iter__(self) -> Iterator[T]:
         return iter([self._read(item.text or key) for key, item in self._local.copy().items()])

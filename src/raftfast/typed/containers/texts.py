@@ -11,9 +11,11 @@ from functools import cached_property, lru_cache
 from itertools import takewhile
 from typing import Any
 
+from raftfast.hot import batch
 from raftfast.typed.values.encoding import MAX_DEPTH, MAX_STORED_DEPTH, Dialect, Form, Unreadable, form_of, parsed
 from raftfast.typed.values.fitting import read_fitted
-from raftfast.typed.values.shapes import Refused
+from raftfast.typed.values.library_types import MAPPED
+from raftfast.typed.values.shapes import Refused, TooLarge
 from raftfast.version import since
 
 from .tables.tables import Item
@@ -21,6 +23,8 @@ from .tables.tables import Item
 __all__ = ["SetIndex", "Values", "values_of"]
 
 _MARKED = " "
+
+_LIMIT = batch.MAX_COMMAND_BYTES
 
 _INDEX_STEP = 500
 """Number of values that `SetIndex.read_new_values` reads in one step."""
@@ -38,6 +42,10 @@ class Values:
         """The level from which all texts are the newest ones."""
         self._marked: Form | None = None
         """The form of the texts behind the mark, once one was needed. A `cached_property` would slow each call."""
+
+    def may_have_other_keys(self, key: str) -> bool:
+        """Returns whether another program, or raftfast 0.4 on another Python, may have another key for this value."""
+        return self.may_differ or (MAPPED in key and bool(self.form.builder.hooks))
 
     def _make_marked(self) -> Form:
         self._marked = form_of(self.form.hint, None, Dialect(is_marked=True))
@@ -57,9 +65,9 @@ class Values:
             form = self.form
         if level >= self.first_level and not form.may_lose:
             try:
-                text: str = form.codec.write(value, MAX_DEPTH)
+                text: str = form.codec.write(value, MAX_DEPTH, _LIMIT)
                 return mark + text
-            except Refused:
+            except (Refused, TooLarge):
                 pass  # the form makes the error
         return mark + _checked(form.at(level), value)
 
@@ -85,7 +93,7 @@ class Values:
 
 
 def _checked(form: Form, value: Any) -> str:
-    text = form.write(value)
+    text = form.write(value, limit=_LIMIT)
     form.check(value)
     return text
 

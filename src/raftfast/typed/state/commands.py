@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, get_type_hints
 
 from raftfast.errors import InvariantViolation
+from raftfast.hot import batch
 from raftfast.typed.values import codec
 from raftfast.typed.values.encoding import (
     MAX_DEPTH,
@@ -113,7 +114,8 @@ class CommandSpec(dispatch.Spec):
 
     def _texts(self, values: tuple[Any, ...], level: int) -> list[str]:
         named = zip(self.forms.items(), values, strict=True)
-        return [form.at(level).write(value, f"{self.verb}(): {name}") for (name, form), value in named]
+        limit = batch.MAX_COMMAND_BYTES
+        return [form.at(level).write(value, f"{self.verb}(): {name}", limit) for (name, form), value in named]
 
     def _joined(self, texts: list[str]) -> bytes:
         return self._prefix + packed(f"[{','.join(texts)}]")

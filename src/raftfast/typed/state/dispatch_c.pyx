@@ -19,7 +19,8 @@ from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 from itertools import chain as _chain
 from operator import attrgetter as _attrgetter
 
-from raftfast.typed.values.shapes import Refused, Unreadable
+from raftfast.hot import batch
+from raftfast.typed.values.shapes import Refused, TooLarge, Unreadable
 from .dispatch_py import OWN, STEP, TABLES, TIMERS
 
 __all__ = [
@@ -39,6 +40,7 @@ __all__ = [
 ]
 
 cdef bytes _OWN = OWN
+cdef object _MAX_COMMAND_BYTES = batch.MAX_COMMAND_BYTES
 cdef bytes _TABLES = TABLES
 cdef str _TIMERS = TIMERS
 cdef object _STEP = STEP
@@ -100,8 +102,8 @@ cdef class Spec:
             args = self.bound(args, kwargs)
         if level is None or <long>level >= self.first_level:
             try:
-                return self._prefix + self._encode_arguments(args, self._arguments_depth)
-            except Refused:
+                return self._prefix + self._encode_arguments(args, self._arguments_depth, _MAX_COMMAND_BYTES)
+            except (Refused, TooLarge):
                 pass  # the error needs the name of the argument
         return self._encode_each(args, self.first_level if level is None else level)
 

@@ -12,7 +12,8 @@ from threading import get_ident
 from time import perf_counter
 from typing import Any, final
 
-from raftfast.typed.values.shapes import Refused, Unreadable
+from raftfast.hot import batch
+from raftfast.typed.values.shapes import Refused, TooLarge, Unreadable
 
 __all__ = [
     "OWN",
@@ -30,8 +31,8 @@ __all__ = [
     "set_command",
 ]
 
-OWN = b"state "
-TABLES = b"tables "
+OWN: bytes = b"state "
+TABLES: bytes = b"tables "
 """The prefixes of commands: those of the user's own state, and those of the ready-made types."""
 
 TIMERS = "timers:"
@@ -78,9 +79,9 @@ class Spec:
             args = self.bound(args, kwargs)
         if level is None or level >= self.first_level:
             try:
-                text: bytes = self._arguments.encode(args, self._write_depth + 1)
+                text: bytes = self._arguments.encode(args, self._write_depth + 1, batch.MAX_COMMAND_BYTES)
                 return self._prefix + text
-            except Refused:
+            except (Refused, TooLarge):
                 pass  # the error needs the name of the argument
         return self._encode_each(args, self.first_level if level is None else level)
 

@@ -252,13 +252,13 @@ cdef class Codec:
     def __cinit__(self, shape):
         self.root = node_of(shape, {})
 
-    def write(self, value, int depth):
-        """Returns a value as JSON text. Raises Refused or Lacking."""
+    def write(self, value, int depth, Py_ssize_t limit=0):
+        """Returns a value as JSON text. Raises Refused or Lacking. `limit` works as in `encode`."""
         try:
-            return written(self.root, value, min(depth, MAX_DEPTH), 0, True)
+            return written(self.root, value, min(depth, MAX_DEPTH), limit, True)
         except RETRIED:
             pass
-        return self.root.shape.write(value, depth, _shapes.SizeBudget())
+        return self.root.shape.write(value, depth, _shapes.SizeBudget(limit) if limit else _shapes.SizeBudget())
 
     def encode(self, value, int depth, Py_ssize_t limit=0):
         """Returns a value as JSON in UTF-8. Raises Refused or Lacking.

@@ -24,9 +24,9 @@ class Codec:
     def __init__(self, shape: _shapes.Shape) -> None:
         self._shape = shape
 
-    def write(self, value: Any, depth: int) -> str:
-        """Returns a value as JSON text. Raises Refused or Lacking."""
-        return self._shape.write(value, depth, _shapes.SizeBudget())
+    def write(self, value: Any, depth: int, limit: int = 0) -> str:
+        """Returns a value as JSON text. Raises Refused or Lacking. `limit` works as in `encode`."""
+        return self._shape.write(value, depth, _shapes.SizeBudget(limit) if limit else _shapes.SizeBudget())
 
     def encode(self, value: Any, depth: int, limit: int = 0) -> bytes:
         """Returns a value as JSON in UTF-8. Raises Refused or Lacking.
@@ -34,9 +34,7 @@ class Codec:
         With a `limit`, it may raise TooLarge for a text of more bytes, and does so before the work is much more than
         that. Only a single string or number is never divided.
         """
-        return _shapes.packed(
-            self._shape.write(value, depth, _shapes.SizeBudget(limit) if limit else _shapes.SizeBudget())
-        )
+        return _shapes.packed(self.write(value, depth, limit))
 
     def decode(self, data: bytes | str, depth: int) -> Any:
         """Returns the value of a JSON text. Raises ValueError if it is no JSON, and Unreadable if it does not fit."""

@@ -21,6 +21,7 @@ from functools import cached_property, lru_cache, partial
 from types import ModuleType
 from typing import Any, TypeVar
 
+from raftfast.errors import EntryError
 from raftfast.version import since
 
 from . import codec
@@ -37,6 +38,7 @@ from .shapes import (
     PathKey,
     Refused,
     TooDeep,
+    TooLarge,
     Unreadable,
     packed,
     parsed,
@@ -122,10 +124,12 @@ class Form:
         except Refused as refused:
             raise self.error(refused, name) from None
 
-    def write(self, value: Any, name: str = "") -> str:
-        """Returns a value as JSON text."""
+    def write(self, value: Any, name: str = "", limit: int = 0) -> str:
+        """Returns a value as JSON text. Raises EntryError as soon as it sees that the text exceeds `limit` bytes."""
         try:
-            text: str = self.codec.write(value, MAX_DEPTH)
+            text: str = self.codec.write(value, MAX_DEPTH, limit)
+        except TooLarge:
+            raise EntryError(f"{name or 'the value'} is too large for a command: the limit is {limit} bytes") from None
         except Refused as refused:
             raise self.error(refused, name) from None
         return text

@@ -8,14 +8,17 @@ from __future__ import annotations
 import ipaddress
 import json
 import re
+import sys
 from collections import Counter, OrderedDict
 from contextlib import suppress
 from decimal import Decimal
-from typing import Any, TypedDict, get_args
+from functools import cache, partial
+from types import new_class
+from typing import Any, Generic, TypedDict, TypeVar, get_args, get_origin
 
 from .builtin_types import Hook
 
-__all__ = ["hook_for", "masked", "masked_command"]
+__all__ = ["MAPPED", "hook_for", "masked", "masked_command"]
 
 _SECRET = "$secret"
 """The only key of a stored secret. It lets tools without the program's classes mask the value."""
@@ -31,6 +34,17 @@ _ADDRESSES = {
     ipaddress.IPv6Network: "2001:db8::/32",
 }
 
+MAPPED = "::ffff:"
+"""Begins the text of an IPv6 address that stands for an IPv4 address. Python's versions spell the rest differently."""
+
+_T = TypeVar("_T")
+
+_GENERIC_SECRET: Any = new_class(
+    "stored",
+    (TypedDict, Generic[_T]),  # type: ignore[index]
+    exec_body=lambda body: body.update(__annotations__={_SECRET: _T}, __module__=__name__),
+)
+
 _SECRETS = {"SecretStr": str, "SecretBytes": bytes, "Secret": Any}
 _URLS = {"AnyUrl", "Url", "MultiHostUrl", "_BaseMultiHostUrl"}
 
@@ -39,7 +53,7 @@ def hook_for(kind: Any, hint: Any) -> Hook | None:
     """Returns the hook for a class, or None if it has none. `hint` is the class with its arguments."""
     arguments = get_args(hint)
     if kind in _ADDRESSES:
-        return Hook(kind, str, str, kind, (kind(_ADDRESSES[kind]),))
+        return Hook(kind, str, _address, kind, (kind(_ADDRESSES[kind]),))
     if kind is OrderedDict:
         return Hook(kind, dict[arguments or (str, Any)], dict, kind)  # type: ignore[misc]
     if kind is Counter:
@@ -49,10 +63,10 @@ def hook_for(kind: Any, hint: Any) -> Hook | None:
     of_pydantic = [base.__name__ for base in kind.__mro__ if base.__module__.startswith(("pydantic.", "pydantic_core"))]
     for name in of_pydantic:
         if name in _SECRETS:
-            return _secret(kind, arguments[0] if arguments else _SECRETS[name])
+            return _secret(kind, _stored_secret(kind, arguments[0] if arguments else _SECRETS[name]))
         if name in _URLS:
             schemes = getattr(getattr(kind, "_constraints", None), "allowed_schemes", None) or ["https"]
-            return Hook(kind, str, str, kind, _urls(kind, schemes[0]))
+            return Hook(kind, str, str, partial(_url, kind), _urls(kind, schemes[0]))
         if name == "NameEmail":
             return Hook(kind, tuple[str, str], lambda value: (value.name, value.email), lambda pair: kind(*pair))
     if hasattr(kind, "__get_pydantic_core_schema__"):
@@ -60,6 +74,33 @@ def hook_for(kind: Any, hint: Any) -> Hook | None:
             if issubclass(kind, base):
                 return Hook(kind, base, plain, kind)
     return None
+
+
+def _address(value: Any) -> str:
+    """Returns the text of an address, interface or network. It is the same in all versions of Python."""
+    text = str(value)
+    if not text.startswith(MAPPED):
+        return text
+    high, low = divmod(int(getattr(value, "network_address", value)), 1 << 16)
+    if high >> 16 != 0xFFFF:
+        return text
+    scope_and_prefix = re.sub("^[^%/]*", "", text)
+    return f"{MAPPED}{high & 0xFFFF:x}:{low:x}{scope_and_prefix}"
+
+
+def _url(kind: Any, text: str) -> Any:
+    """Returns a URL. It keeps an empty path, which only `url_preserve_empty_path` of pydantic 2.12 can have made."""
+    url = kind(text)
+    if str(url) == text:
+        return url
+    return _keeping_empty_paths(kind)(text)
+
+
+@cache
+def _keeping_empty_paths(kind: Any) -> Any:
+    if kind.__module__.startswith("pydantic_core"):
+        return partial(kind, preserve_empty_path=True)
+    return sys.modules["pydantic"].TypeAdapter(kind, config={"url_preserve_empty_path": True}).validate_python
 
 
 def _urls(kind: Any, scheme: str) -> tuple[Any, ...]:
@@ -73,8 +114,19 @@ def _pattern(pattern: re.Pattern[str]) -> tuple[str, int]:
     return pattern.pattern, pattern.flags
 
 
-def _secret(kind: Any, inner: Any) -> Hook:
-    stored = TypedDict("stored", {"$secret": inner})
+def _stored_secret(kind: Any, inner: Any) -> Any:
+    """Returns the `TypedDict` in which a secret is stored.
+
+    Release 0.4 takes the value of a subclass of `Secret[date]` for `Any`. An inherited key keeps that stored form.
+    """
+    bases = (base for each in kind.__mro__ for base in vars(each).get("__orig_bases__", ()))
+    real = next((get_args(base)[0] for base in bases if getattr(get_origin(base), "__name__", "") == "Secret"), _T)
+    if inner is not Any or isinstance(real, TypeVar):
+        return TypedDict("stored", {"$secret": inner})  # type: ignore[operator]
+    return new_class("stored", (_GENERIC_SECRET[real],))
+
+
+def _secret(kind: Any, stored: Any) -> Hook:
     return Hook(kind, stored, lambda value: {_SECRET: value.get_secret_value()}, lambda pair: kind(pair[_SECRET]))
 
 

@@ -139,8 +139,8 @@ def parsed(data: bytes | str) -> Any:
 
 
 def shown(name: str) -> str:
-    """Returns a name for an error. One that a program can't have declared is data, and so is quoted."""
-    return f"{name:.80}" if name.isidentifier() else f"{name!r:.80}"
+    """Returns a name for an error. It may be data, so it is quoted if it could break a line of a log."""
+    return f"{name:.80}" if name.isprintable() else f"{name!r:.80}"
 
 
 def must_be(wanted: str, value: Any) -> str:
@@ -252,6 +252,8 @@ class TextShape(Shape):
     def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         if type(value) is not self.kind and not (self._takes_subclasses and isinstance(value, self.kind)):
             raise Refused(must_be(self.name, value))  # a datetime is a date, but would lose its time
+        if isinstance(value, bytes) and len(value) > budget.left:
+            raise TooLarge
         text = self.to_text(value)
         budget.spend(len(text))
         return quoted(text)

@@ -87,6 +87,7 @@ cdef int put_str(Output* out, str text) except -1:
     cdef char escape[6]
     cdef const char* digits = "0123456789abcdef"
     cdef bytes encoded
+    check_limit(out, PyUnicode_GET_LENGTH(text))
     if PyUnicode_IS_ASCII(text):
         data = <const char*>PyUnicode_DATA(text)
         size = PyUnicode_GET_LENGTH(text)
@@ -178,6 +179,8 @@ cdef int write_value(Output* out, _Node node, object value, int depth) except -1
             return write_value(out, node.item, value, depth)
     elif kind == TEXT:
         if cls is node.cls:
+            if cls is bytes:
+                check_limit(out, PyBytes_GET_SIZE(value))
             return put_str(out, <str?>node.down(value))
     elif kind == CHOICE:
         text = node.texts.get(<size_t><void*>value)
