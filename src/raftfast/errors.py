@@ -225,3 +225,7 @@ class Unavailable(RaftError, IndexError):
 
 class InvariantViolation(RaftError):
     """The node observed a state that Raft rules out. It stops, because continuing could lose data."""
+
+
+class ProgramMismatch(InvariantViolation):
+    """The node's `State` does not fit the program that the cluster has agreed on. The stored data is sound."""

@@ -293,3 +293,16 @@ def test_failed_jobs_are_shown_retried_and_deleted(node: blocking.Node[Stock], c
     assert f"job {again} has the same key and waits or runs (retried 1, left 1)" in refusal
     assert cli("jobs", "delete", "mail", "all") == "deleted 1\n"
     assert (list(jobs), jobs.failed()) == (["b again", "d", "c"], [])
+
+
+def test_misspelt_queue_is_answered_with_the_queues_that_have_failed_jobs(node, cli, capsys) -> None:
+    for name in ("mail", "new\nline", "mended"):
+        jobs = node.queue(name, str)
+        id = jobs.put("a")
+        with pytest.raises(KeyError), jobs.take(max_attempts=1):
+            raise KeyError
+    jobs.retry(id)
+    others = "; these queues have some: 'mail', 'new\\nline'\n"
+    assert cli("jobs", "retry", "mails", "7", code=1).endswith(others)
+    assert run(["jobs", "retry", "mails", "all"]) == 0
+    assert capsys.readouterr() == ("retried 0\n", f"the queue 'mails' has no failed jobs{others}")

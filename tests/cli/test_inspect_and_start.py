@@ -56,6 +56,9 @@ DAMAGES: dict[str, tuple[Damage, str]] = {
     "blank lines": (conf_bytes(lambda data: b"\n\n"), "no line has the flag myself"),
     "only node lines": (conf_bytes(lambda data: data[: data.index(b"\nvars ") + 1]), "currentTerm is missing"),
     "CRLF": (conf_bytes(lambda data: data.replace(b"\n", b"\r\n")), "CRLF line ends"),
+    "byte order mark": (conf_bytes(lambda data: b"\xef\xbb\xbf" + data), "begins with a byte order mark"),
+    "UTF-16": (conf_bytes(lambda data: data.decode("latin-1").encode("utf-16")), "is in UTF-16"),
+    "UTF-16 without a mark": (conf_bytes(lambda data: data.decode("latin-1").encode("utf-16-be")), "is in UTF-16"),
     "no state file": (lambda folder: state_file(folder).unlink(), "can't open the app state file"),
     "empty state file": (lambda folder: state_file(folder).write_bytes(b""), "has 0 bytes"),
     "changed state file": (

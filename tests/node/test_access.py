@@ -14,7 +14,7 @@ import pytest
 import trustme
 
 from node_cluster import HOST, Cluster, cluster_of, error_of, meet
-from raftfast import ConfigError, MeetError, Node
+from raftfast import ConfigError, MeetError, Node, blocking
 from raftfast.cli.node_process import unused_ports
 from raftfast.node import access, watched
 
@@ -316,6 +316,16 @@ def test_relative_paths_keep_their_meaning_when_the_process_changes_directory(
         assert not list((tmp_path / "elsewhere").iterdir())
 
     run(main())
+
+
+@pytest.mark.parametrize(("is_own", "warnings"), [(True, 1), (False, 0)])
+def test_group_may_read_the_secret_file_of_another_user(tmp_path: Path, caplog, monkeypatch, is_own, warnings) -> None:
+    file = tmp_path / "secret"
+    file.write_text(OLD)
+    file.chmod(0o440)
+    monkeypatch.setattr("os.geteuid", lambda: file.stat().st_uid + (not is_own))
+    with blocking.Node(tmp_path / "n", host=HOST, port=1, bus_port=0, secret_file=file):
+        assert caplog.text.count("can read the secret") == warnings
 
 
 def test_secret_file_that_others_may_read_gives_one_warning(run, tmp_path: Path, caplog) -> None:

@@ -130,6 +130,9 @@ def test_an_operator_sees_and_confirms_the_update(run, tmp_path: Path, capsys, c
             service.program = OLD
             error = await error_of(restart_and_wait(service))
             assert "the cluster uses the field notes" in str(error), "now it is too late"
+            assert str(error).startswith("the cluster has agreed on another program")
+            assert str(error).endswith("is sound")
+            assert error.__cause__ is None
 
     async def restart_and_wait(service: Service) -> None:
         await (await service.restart(service.nodes[1])).wait_failed()

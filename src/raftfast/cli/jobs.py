@@ -8,12 +8,15 @@ import click
 
 from raftfast.node.access import Access
 
-from .bus import RequestRefused, Unanswered, access_options, at_most_one, open_bus
+from .bus import Bus, RequestRefused, Unanswered, access_options, at_most_one, open_bus
 
 __all__ = ["command"]
 
 _MAX_JOBS = 100_000
 """Number of jobs that `all` stands for. Their ids must fit into one message."""
+
+_MAX_QUEUES = 10
+"""Number of queues that a note names."""
 
 
 @click.group("jobs")
@@ -70,9 +73,24 @@ def _change(address: str | None, queue: str, which: str, access: Access, ask: st
                 count += answer
             else:
                 refusals.append(f"job {id} stays failed, because job {answer} has the same key and waits or runs")
+        others = "" if count or refusals else _other_queues(bus, address, queue)
     if refusals:
         raise click.ClickException(f"{refusals[0]} ({done} {count}, left {len(refusals)})")
     if which != "all" and not count:
-        raise click.ClickException(f"the queue {queue!r} has no failed job {which}")
+        raise click.ClickException(f"the queue {queue!r} has no failed job {which}{others}")
+    if not count:
+        click.echo(f"the queue {queue!r} has no failed jobs{others}", err=True)
     click.echo(f"{done} {count}")
     return 0
+
+
+def _other_queues(bus: Bus, address: str, queue: str) -> str:
+    """Returns a clause that names the queues with failed jobs, because the caller may have misspelt one."""
+    try:
+        names = bus.run(bus.ask(address, "failing", limit=_MAX_QUEUES + 1))
+    except (RequestRefused, Unanswered):  # raftfast 0.4 does not know the question
+        return ""
+    if not names or queue in names:
+        return ""
+    shown = [*map(repr, names[:_MAX_QUEUES]), *["..."] * (len(names) > _MAX_QUEUES)]
+    return f"; these queues have some: {', '.join(shown)}"

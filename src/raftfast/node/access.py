@@ -172,6 +172,8 @@ class Access:
         if secrets is None:
             (file,) = self._files
             secrets = secrets_of(file.read_bytes(), str(file))
-            if file.stat().st_mode & 0o044:
+            stat = file.stat()
+            needs_group = stat.st_uid != os.geteuid()  # as in Kubernetes, whose files belong to root
+            if stat.st_mode & (0o004 if needs_group else 0o044):
                 _log.warning("%s: other users of this machine can read the secret; restrict its permissions", file)
         return PeerAuth.by_secrets(tuple(map(key_of, secrets)))

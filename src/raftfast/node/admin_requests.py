@@ -101,6 +101,8 @@ class AdminRequests:
                 found = await self._write(*(question[name] for name in ("dict", "key", "text", "ttl", "if_rev")))
             case "failed":
                 found = await self._failed(question["queue"], question["limit"])
+            case "failing":
+                found = await self._failing_queues(question["limit"])
             case "retry" | "discard" as ask:
                 found = await self._end_failure(question["queue"], question["id"], retries=ask == "retry")
             case "backup":
@@ -158,6 +160,13 @@ class AdminRequests:
         access = self._access()
         await access.barrier()
         return [int(key) for key in islice(access.tables.table(names_of(queue).failed), limit)]
+
+    async def _failing_queues(self, limit: int) -> list[str]:
+        """Returns the names of queues that have failed jobs."""
+        access = self._access()
+        await access.barrier()
+        prefix = names_of("").failed
+        return sorted(name.removeprefix(prefix) for name in access.tables.names() if name.startswith(prefix))[:limit]
 
     async def _end_failure(self, queue: str, id: int, *, retries: bool) -> bool | int:
         """Retries or deletes a failed job. Returns whether it did, or the id of the job whose key prevents it."""

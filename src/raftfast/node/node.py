@@ -25,7 +25,7 @@ from raftfast.errors import ClusterReset, ConfigError, NodeClosed, StorageError
 from raftfast.records import NodeRecord, OpenSlots
 from raftfast.runtime import procedures
 from raftfast.runtime.engine import Engine
-from raftfast.runtime.pubsub import Messages, PubSub, encoded, new_message
+from raftfast.runtime.pubsub import MAX_CHANNEL_BYTES, Messages, PubSub, encoded, new_message
 from raftfast.runtime.ready import is_ready, leads
 from raftfast.statemachine import StateMachine
 from raftfast.status import Status
@@ -172,6 +172,12 @@ class Node(MembershipCalls, Shared[S]):
         self.host = self._place.host
         if given_host not in (None, self.host):
             _log.warning("host=%r is ignored, because listen=%r names the host too", given_host, listen)
+        if (self.config.max_level or 0) > self.config.known_level:
+            _log.warning(
+                "max_level=%d has no effect: this release knows no level above %d",
+                self.config.max_level,
+                self.config.known_level,
+            )
         self.port = self._place.port
         self._access.check(self.host, self._place.bus_port)
         ready_timeout = checked_ready_timeout(ready_timeout)
@@ -421,6 +427,9 @@ class Node(MembershipCalls, Shared[S]):
         A slow subscriber misses the oldest messages.
         """
         engine = self._running()
+        for name in (channel, *channels):
+            if len(encoded(name)) > MAX_CHANNEL_BYTES:
+                _log.warning("the channel %.80r gets no messages: nobody can publish to one above 1 KiB", name)
         return Messages(engine.pubsub, (channel, *channels), engine.closing)
 
     @property

@@ -20,6 +20,9 @@ _SILENCE = 60.0
 _FIRST_PAUSE = 1.0
 """Seconds after which a node that is not ready logs the reason for the first time."""
 
+_START_TIMEOUTS = 3
+"""Node timeouts for which an ordinary start may wait for its peers and an election."""
+
 _PROGRESS_PAUSE = 5.0
 """Seconds between two `not ready` lines at most while they show progress."""
 
@@ -62,6 +65,8 @@ class NodeLog:
         self._ready_at = self._said_at = now
         """When the node was last ready or started, and when its readiness was last logged or confirmed."""
         self._pause = _FIRST_PAUSE
+        self._ordinary_until = now + _START_TIMEOUTS * member.config.node_timeout
+        """Until then, a node that has not been ready yet is only starting."""
         self._reason = ""
         """The reason in the last `not ready` line."""
 
@@ -72,6 +77,8 @@ class NodeLog:
         serves = self._serves_in == self._member.raft.reset_count
         is_new = event.index > self._old and (serves or node_id == self._member.node_id)
         is_own_membership = node_id == self._member.node_id and event.kind in ("member-joined", "member-forgotten")
+        if event.kind == "node-failed" and node_id == self._member.node_id:
+            text = "{} was marked as failed while the leader could not reach it"
         if text is not None and is_new and not is_own_membership:  # those are logged where they happen
             self._log(INFO, text.format(self._called(node_id)))
         if event.kind == "member-forgotten":
@@ -122,8 +129,8 @@ class NodeLog:
         if is_ready(self._member):
             self._serves_in = self._member.raft.reset_count
             if self._said_at > self._ready_at:
-                self._log(WARNING, f"ready after {waited:.0f} s")
-            self._ready_at = self._said_at = now
+                self._log(INFO if now < self._ordinary_until else WARNING, f"ready after {waited:.0f} s")
+            self._ready_at = self._said_at = self._ordinary_until = now
             self._pause = _FIRST_PAUSE
             self._log_left_over()
             return

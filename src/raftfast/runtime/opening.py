@@ -16,7 +16,7 @@ from raftfast.config import Config
 from raftfast.core.member import FeedClient, Identity, Member, Origin, PeerNames
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.metadata.snapshot_format import split_sessions
-from raftfast.errors import SnapshotError, StorageError
+from raftfast.errors import ProgramMismatch, SnapshotError, StorageError
 from raftfast.records import Address, AppFile, NodesConf
 from raftfast.statemachine import Replacement, StateMachine, prepare_restore
 
@@ -164,6 +164,8 @@ def _restored(storage: Storage, app: AppFile | None, state_machine: StateMachine
     try:
         return restore_state(storage, app, state_machine, config)
     except SnapshotError as error:
+        if isinstance(error.__cause__, ProgramMismatch):
+            raise StorageError(f"{error}; the folder {storage.directory} is sound") from None
         path = storage.path if app is None else storage.file(app.name)
         raise StorageError(f"{path} can't be restored: {error}") from error
 
@@ -193,6 +195,8 @@ def restore_pieces(app: Iterable[bytes] | None, state_machine: StateMachine | No
         return Restored(sessions, prepare_restore(state_machine, rest))
     except (SnapshotError, StorageError, MemoryError):
         raise
+    except ProgramMismatch as error:
+        raise SnapshotError(f"the cluster has agreed on another program: {error}") from error
     except Exception as error:
         raise SnapshotError(f"the state machine refuses it: {error!r}") from error
 

@@ -23,6 +23,7 @@ from .patterns import MAX_PATTERN_BYTES, glob
 __all__ = [
     "CHANNELS",
     "KINDS",
+    "MAX_CHANNEL_BYTES",
     "MAX_TOTAL_PATTERN_BYTES",
     "PATTERNS",
     "SHARD_CHANNELS",
@@ -37,7 +38,7 @@ __all__ = [
 CHANNELS, PATTERNS, SHARD_CHANNELS = KINDS = b"", b"p", b"s"
 """Kinds of subscription, by the prefix of their commands: SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE."""
 
-_MAX_CHANNEL_BYTES = 1 << 10
+MAX_CHANNEL_BYTES = 1 << 10
 _MAX_MESSAGE_BYTES = 1 << 20
 """Maximum bytes of a channel and its message together. Heartbeats wait until a message that is being sent has left."""
 
@@ -71,7 +72,7 @@ This takes about a millisecond in the worst case, a pattern that almost matches 
 
 def new_message(sharded: bool, channel: bytes, data: bytes) -> Publish:
     """Returns a message to publish. Raises ProtocolError if it is too long."""
-    if len(channel) > _MAX_CHANNEL_BYTES or len(channel) + len(data) > _MAX_MESSAGE_BYTES:
+    if len(channel) > MAX_CHANNEL_BYTES or len(channel) + len(data) > _MAX_MESSAGE_BYTES:
         raise ProtocolError("a channel may have at most 1 KiB, and at most 1 MiB together with its message")
     return Publish(sharded, channel, data)
 
@@ -190,7 +191,7 @@ class PubSub:
         kind = SHARD_CHANNELS if message.sharded else CHANNELS
         if not self._matchers and message.channel not in self.subscribers[kind]:
             return
-        if len(message.channel) <= _MAX_CHANNEL_BYTES and self._has_capacity(kind, message.channel):
+        if len(message.channel) <= MAX_CHANNEL_BYTES and self._has_capacity(kind, message.channel):
             self._enqueue(message, _size(message))
 
     def _enqueue(self, message: Publish | Matching, size: int) -> None:

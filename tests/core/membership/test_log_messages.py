@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from test_founding import begun, is_one
 
 from raftfast.core.metadata.entries import NodeForget
@@ -100,6 +101,27 @@ def test_node_that_is_not_ready_logs_the_reason_and_when_it_is_ready_again() -> 
     world.until(lambda: is_one(world))
     assert len(lines(a, "ready after 24")) == 1
     assert a.warnings[-1].startswith("ready after 24"), "else a log of warnings alone never says that it is over"
+
+
+@pytest.mark.parametrize(("seconds", "is_warning"), [(1.1, False), (20.0, True)])
+def test_end_of_a_start_is_a_warning_only_if_it_was_late(seconds: float, is_warning: bool) -> None:
+    world = Wiring("abc", peers="abc")
+    world.start("a")
+    a = world["a"]
+    world.run(seconds)
+    world.start("bc")
+    world.until(lambda: bool(lines(a, "ready after")))
+    assert a.warnings[-1].startswith("ready after") == is_warning
+
+
+def test_member_that_comes_back_does_not_say_that_it_does_not_respond() -> None:
+    world = begun()
+    other = next(host for host in world.hosts.values() if host is not world.leader)
+    other.crash()
+    world.until(lambda: bool(lines(world.leader, "does not respond")))
+    other.start()
+    world.until(lambda: bool(lines(other, "this node responds again")))
+    assert lines(other, "marked as failed") == ["this node was marked as failed while the leader could not reach it"]
 
 
 def test_failed_member_that_is_no_longer_in_peers_is_logged_once() -> None:

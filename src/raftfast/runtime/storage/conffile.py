@@ -20,7 +20,13 @@ from .disk import PIECE_BYTES, error_at
 __all__ = ["app_of", "head_of", "inspect", "log_texts", "parse", "refusal_of", "salt_of", "stored_in"]
 
 _ID = re.compile("[0-9a-z]{40}")
-_CRLF_LINE = re.compile(rb"[^\n]*\r\n")
+
+_CONVERSIONS = {
+    rb"\xff\xfe|\xfe\xff|\0?(?:[ -~]\0){8}": "is in UTF-16",
+    rb"\xef\xbb\xbf": "begins with a byte order mark",
+    rb"[^\n]*\r\n": "has CRLF line ends",
+}
+"""How a file begins that a tool for texts has converted."""
 
 _OWN_VARS = frozenset(
     {
@@ -34,13 +40,14 @@ _MAX_STORED_INDEX = (1 << 63) - 1
 
 
 def parse(data: bytes) -> NodesConf:
-    """Parses the bytes of a `nodes.conf`. Raises ParseError, which says so if the line ends were converted."""
+    """Parses the bytes of a `nodes.conf`. Raises ParseError, which says so if the text was converted."""
     try:
         return nodesconf.parse(data)
     except ParseError as error:
-        if not _CRLF_LINE.match(data):
+        sign = next((sign for start, sign in _CONVERSIONS.items() if re.match(start, data)), None)
+        if sign is None:
             raise
-        cause = "the file has CRLF line ends, so an editor, Git or a transfer in text mode has changed it"
+        cause = f"the file {sign}, so an editor, Git or a transfer in text mode has changed it"
         raise ParseError(f"{error.reason}; {cause}", error.lineno) from error
 
 

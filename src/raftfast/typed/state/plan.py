@@ -9,7 +9,7 @@ from functools import partial
 from threading import Lock
 from typing import Any
 
-from raftfast.errors import InvariantViolation, SnapshotError
+from raftfast.errors import InvariantViolation, ProgramMismatch, SnapshotError
 from raftfast.typed.values import codec
 from raftfast.typed.values.encoding import (
     MAX_STORED_DEPTH,
@@ -261,7 +261,7 @@ class ClusterSchema:
         try:
             check(self.program, *args)
         except Changed as error:
-            raise InvariantViolation(f"{self._plan.name}: {error}; see docs/updating.md") from None
+            raise ProgramMismatch(f"{self._plan.name}: {error}; see docs/updating.md") from None
 
     def is_small(self, values: dict[str, Any]) -> bool:
         """Returns whether the fields can be written at once on the event loop. Takes no longer than that."""

@@ -77,7 +77,8 @@ def check_changes(own: Program, agreed: Program) -> None:
         _common_arguments(verb, own.commands[verb], agreed.commands[verb])
     gone = sorted(agreed.fields.keys() - own.fields.keys())
     if gone and own.version <= agreed.version and not agreed.is_first:  # other members' commands may write to it
-        raise Changed(f"the cluster uses the field {gone[0]}: start a release that has it, or raise the version")
+        advice = "start a release that has it. Only a release that removes it on purpose may raise the version instead"
+        raise Changed(f"the cluster uses the field {gone[0]}: {advice}")
 
 
 def check_methods(own: Program, before: int, agreed: Program) -> None:

@@ -50,6 +50,7 @@ def test_time_of_day_is_in_utc_unless_it_has_a_zone() -> None:
         ((None, "25:00", None), "time of day"),
         ((None, 3, None), "time of day"),
         ((None, "03:00", "Europe/Nowhere"), "not known"),
+        ((None, "03:00", "europe/berlin"), "did you mean 'Europe/Berlin'"),
         ((None, "03:00", 2), "tz must be"),
         ((None, "03:00+01:00", "UTC"), "leave out tz"),
     ],

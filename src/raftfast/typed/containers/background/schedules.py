@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, tzinfo
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from raftfast.durations import Duration, checked_seconds
 
@@ -80,7 +80,7 @@ def _time_of(at: str | time) -> time:
 
 def _zone_of(tz: str | tzinfo | None) -> tzinfo:
     name = getattr(tz, "zone", tz)  # a zone of pytz has a wrong offset in `combine`
-    if name is None or name == "UTC":  # needs no database of zones
+    if name is None or name in ("UTC", "utc"):  # needs no database of zones
         return tz if isinstance(tz, tzinfo) else UTC
     if isinstance(name, tzinfo):
         return name
@@ -89,4 +89,6 @@ def _zone_of(tz: str | tzinfo | None) -> tzinfo:
     try:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
-        raise ValueError(f"the time zone {name!r} is not known: check its name, or install tzdata") from None
+        meant = next((known for known in available_timezones() if known.lower() == name.lower()), None)
+        advice = "check its name, or install tzdata" if meant is None else f"did you mean {meant!r}?"
+        raise ValueError(f"the time zone {name!r} is not known: {advice}") from None
