@@ -87,6 +87,7 @@ class CommandSpec(dispatch.Spec):
             self.result.codec,
             max(form.first_level for form in (*self.forms.values(), self.result)),
             (MAX_DEPTH, MAX_STORED_DEPTH),
+            batch.MAX_COMMAND_BYTES,
         )
         if any(form.may_lose for form in self.forms.values()):
             self.encode = self._encode_checked  # type: ignore[method-assign]  # the others keep the compiled method

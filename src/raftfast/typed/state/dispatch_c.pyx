@@ -19,7 +19,6 @@ from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 from itertools import chain as _chain
 from operator import attrgetter as _attrgetter
 
-from raftfast.hot import batch
 from raftfast.typed.values.shapes import Refused, TooLarge, Unreadable
 from .dispatch_py import OWN, STEP, TABLES, TIMERS
 
@@ -40,7 +39,6 @@ __all__ = [
 ]
 
 cdef bytes _OWN = OWN
-cdef object _MAX_COMMAND_BYTES = batch.MAX_COMMAND_BYTES
 cdef bytes _TABLES = TABLES
 cdef str _TIMERS = TIMERS
 cdef object _STEP = STEP
@@ -77,16 +75,21 @@ cdef class Spec:
     cdef object _arguments_depth
     cdef object _write_depth
     cdef object _read_depth
+    cdef object _limit
 
-    def __init__(self, function, bytes prefix not None, Py_ssize_t count, arguments, result, long first_level, depths):
+    def __init__(
+        self, function, bytes prefix not None, Py_ssize_t count, arguments, result, long first_level, depths, limit=0
+    ):
         """`arguments` is the `Codec` of a tuple of `count` arguments, and `result` that of the return value.
 
         They serve from `first_level` on. `depths` has their limits for writing and for reading.
+        Arguments of more than `limit` bytes are left to `_encode_each`.
         """
         self.function = function
         self.count = count
         self.first_level = first_level
         self._prefix = prefix
+        self._limit = limit
         self._encode_arguments = arguments.encode
         self._decode_arguments = arguments.decode
         self._encode_answer = result.encode
@@ -102,7 +105,7 @@ cdef class Spec:
             args = self.bound(args, kwargs)
         if level is None or <long>level >= self.first_level:
             try:
-                return self._prefix + self._encode_arguments(args, self._arguments_depth, _MAX_COMMAND_BYTES)
+                return self._prefix + self._encode_arguments(args, self._arguments_depth, self._limit)
             except (Refused, TooLarge):
                 pass  # the error needs the name of the argument
         return self._encode_each(args, self.first_level if level is None else level)

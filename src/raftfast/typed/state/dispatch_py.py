@@ -12,7 +12,6 @@ from threading import get_ident
 from time import perf_counter
 from typing import Any, final
 
-from raftfast.hot import batch
 from raftfast.typed.values.shapes import Refused, TooLarge, Unreadable
 
 __all__ = [
@@ -57,15 +56,18 @@ class Spec:
         result: Any,
         first_level: int,
         depths: tuple[int, int],
+        limit: int = 0,
     ) -> None:
         """`arguments` is the `Codec` of a tuple of `count` arguments, and `result` that of the return value.
 
         They serve from `first_level` on. `depths` has their limits for writing and for reading.
+        Arguments of more than `limit` bytes are left to `_encode_each`.
         """
         self.function = function
         self.count = count
         self.first_level = first_level
         self._prefix = prefix
+        self._limit = limit
         self._arguments = arguments
         self._result = result
         self._write_depth, self._read_depth = depths
@@ -79,7 +81,7 @@ class Spec:
             args = self.bound(args, kwargs)
         if level is None or level >= self.first_level:
             try:
-                text: bytes = self._arguments.encode(args, self._write_depth + 1, batch.MAX_COMMAND_BYTES)
+                text: bytes = self._arguments.encode(args, self._write_depth + 1, self._limit)
                 return self._prefix + text
             except (Refused, TooLarge):
                 pass  # the error needs the name of the argument
