@@ -139,7 +139,7 @@ def test_lock_is_held_by_one_thread_at_a_time(node: blocking.Node[Counter]) -> N
             wait()
         assert not late.value.may_take_effect
     free.release()
-    with pytest.raises(LeaseLost, match="the lock x could not be renewed in time"):
+    with pytest.raises(LeaseLost, match="the lock 'x' could not be renewed in time"):
         free.check()
     with pytest.raises(LeaseLost), lock as lease:
         lease.release()  # as if it had expired

@@ -46,7 +46,7 @@ def test_lock_has_one_holder_at_a_time_with_increasing_tokens(run, tmp_path: Pat
             assert await two.lock("x").try_acquire() is None
             assert await two.lock("y").try_acquire() is not None
             await held.release()
-            with pytest.raises(LeaseLost, match="the lock x could not be renewed"):
+            with pytest.raises(LeaseLost, match="the lock 'x' could not be renewed"):
                 held.check()
             async with two.lock("x"):
                 assert await one.lock("x").try_acquire() is None

@@ -56,7 +56,7 @@ class Lease(Held):
         """The node's `disruptions` when this lease joined the queue."""
 
     def _lost(self) -> LeaseLost:
-        return LeaseLost(f"the lock {self._name.partition(':')[2]} could not be renewed in time")
+        return LeaseLost(f"the lock {self._name.partition(':')[2]!r} could not be renewed in time")
 
     async def release(self) -> None:
         """Releases the lock, so that the next task in the queue gets it at once.

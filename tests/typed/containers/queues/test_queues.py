@@ -65,7 +65,7 @@ def test_finished_job_is_removed_and_failed_job_returns_to_the_queue(run, tmp_pa
             async with jobs.take() as again:
                 assert (again.item, again.id) == (cancelled.item, cancelled.id)
                 assert again.token > cancelled.token > first.token
-                with pytest.raises(LeaseLost, match="a job of the queue jobs could not be renewed"):
+                with pytest.raises(LeaseLost, match="a job of the queue 'jobs' could not be renewed"):
                     cancelled.check()
             assert await taken(jobs) == "b"
             tables = node._machine.access().tables

@@ -378,7 +378,7 @@ class Job(Held, Generic[T]):
 
     def _lost(self) -> LeaseLost:
         why = "is given back, as its worker stops" if self._is_stopped else "could not be renewed in time"
-        return LeaseLost(f"a job of the queue {self._workers.queue} {why}: another worker may do it too")
+        return LeaseLost(f"a job of the queue {self._workers.queue!r} {why}: another worker may do it too")
 
     async def _propose_renewal(self) -> bool:
         return await self._write_lease(self._policy.pause_after(self._counted), self._ttl)
