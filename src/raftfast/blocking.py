@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import contextlib
+import contextvars
 import functools
 import logging
 import os
@@ -713,13 +714,13 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
             try:
                 with lease:
                     if not (has_returned or record.is_done):
-                        work(lease)
+                        contextvars.copy_context().run(work, lease)
                         has_returned = True
                     if not record.is_done:
                         self._thread.run(record.record())
                     return
-            except LeaseLost:
-                continue
+            except LeaseLost as lost:
+                locks.note_loss(lock._inner, lost)
             except BaseException:
                 lease._abandon()
                 raise

@@ -28,7 +28,7 @@ def test_library_creates_its_tasks_in_one_place() -> None:
         path for folder in ("node", "runtime", "typed", "valkey/server") for path in (package / folder).rglob("*.py")
     ]
     creating = {path.name for path in files if re.search(r"(create_task|ensure_future)\(", path.read_text("utf-8"))}
-    assert creating - {"calls.py"} == {"tasks.py"}  # the user's functions get the user's kind of task
+    assert creating == {"tasks.py"}
 
 
 @on_a_loop

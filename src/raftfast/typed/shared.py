@@ -158,6 +158,7 @@ class Shared(Generic[S]):
         """Runs `work` on one member at a time. Call it on every member that may do the work.
 
         If the running member stops or loses its connection, its `work` is cancelled, and another member starts `work`.
+        `work` runs in a task of its own. This call raises its errors, and RuntimeError if that task alone is cancelled.
 
         Without `once`, `work` should run until it is cancelled. If it returns, this call returns too, and the next
         member that waits in `singleton` runs the work again.

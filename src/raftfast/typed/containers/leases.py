@@ -82,7 +82,7 @@ class Held:
 
     def _has_lapsed(self) -> bool:
         """Returns whether the safe time has ended before the holder was done. Also works after the node has closed."""
-        return not (self._facts.lease_clock() < self._until or self._is_ended_in_time or self._is_inherited)
+        return not (self._is_ended_in_time or self._facts.lease_clock() < self._until or self._is_inherited)
 
     def _lost(self) -> LeaseLost:
         raise NotImplementedError

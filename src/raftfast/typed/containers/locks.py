@@ -7,6 +7,7 @@ the lock. Within a process it passes earlier: see `hand_over`.
 from __future__ import annotations
 
 import asyncio
+import logging
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -21,12 +22,13 @@ from raftfast.errors import EntryError, LeaseLost, NodeClosed, RaftError
 from raftfast.runtime.background import until_done
 
 from .base import TableAccess
+from .calls import call_in_task
 from .leases import Held
 from .open_blocks import OpenBlocks
 from .tables.hand_over import HandOver
 from .tables.job_tables import JobTables
 
-__all__ = ["Lease", "Lock", "Once", "abandon", "acquire_patiently", "singleton"]
+__all__ = ["Lease", "Lock", "Once", "abandon", "acquire_patiently", "note_loss", "singleton"]
 
 _MAX_REMOVED = 500
 """Number of entries that one command removes from the queue of a lock."""
@@ -326,14 +328,23 @@ async def singleton(lock: Lock, work: Callable[[Lease], Awaitable[None]], label:
     Returns when `work` returns, or once any member has done it under the same label.
     """
     once = Once(lock, label)
+    title = f"the singleton {lock._name.partition(':')[2]!r}"
     has_returned = False
     while not once.is_done:
         lease = await acquire_patiently(lock)
-        with suppress(LeaseLost):
+        try:
             async with lease:
                 if not (has_returned or once.is_done):
-                    await work(lease)
+                    await call_in_task(title, work, lease)
                     has_returned = True
                 if not once.is_done:
                     await once.record()
                 return
+        except LeaseLost as lost:
+            note_loss(lock, lost)
+
+
+def note_loss(lock: Lock, lost: LeaseLost) -> None:
+    """Logs why `singleton` waits for its lock again."""
+    name = lock._name.partition(":")[2]
+    lock._access.tables.errands.log(logging.WARNING, f"the singleton {name!r} waits for its turn again: {lost}")

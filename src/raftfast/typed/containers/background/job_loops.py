@@ -10,7 +10,7 @@ from typing import Any, Protocol, TypeVar
 
 from raftfast.errors import LeaseLost
 
-from .work import BackgroundWork, Runner, Work, check_function, name_of
+from .work import BackgroundWork, Holding, Runner, Work, check_function, name_of
 
 __all__ = ["worker"]
 
@@ -19,9 +19,15 @@ _F = TypeVar("_F", bound=Callable[..., Any])
 _log = logging.getLogger("raftfast.node")
 
 
-class _Job(AbstractAsyncContextManager[object], Protocol):
+class _Job(AbstractAsyncContextManager[object], Holding, Protocol):
     id: int
     attempt: int
+
+    def _has_lapsed(self) -> bool: ...
+
+    def _enter_body(self) -> None: ...
+
+    def _exit_body(self, kind: type[BaseException] | None) -> None: ...
 
     async def finish(self, error: BaseException | None = None) -> None: ...
 
@@ -54,23 +60,22 @@ async def _do_job(
     job = await claim()
     runner.is_busy = True
 
-    async def call(argument: object) -> Exception | None:
-        error = await runner.call(argument)
-        if error is not None:
-            _log.error("%s has failed at job %d, attempt %d", runner.work.title, job.id, job.attempt, exc_info=error)
-        return error
-
-    error = None
+    title = runner.work.title
     try:
         if for_thread is not None:
-            await job.finish(await call(for_thread(job)))  # after a cancellation, the closing node gives the job back
+            error = await runner.call(job, for_thread(job))  # after a cancellation, the closing node gives the job back
         else:
-            async with job:
-                if (error := await call(job)) is not None:
-                    raise error
-    except Exception as raised:
-        if raised is error:
-            return
-        if not isinstance(raised, LeaseLost):
-            raise
-        _log.warning("%s has lost job %d: %s", runner.work.title, job.id, raised)
+            job._enter_body()  # `async with job` written out, which is quicker
+            try:
+                error = await runner.call(job, job)
+            except BaseException as interruption:
+                await job.__aexit__(type(interruption), interruption, None)
+                raise
+            job._exit_body(None)
+        if error is not None:
+            _log.error("%s has failed at job %d, attempt %d", title, job.id, job.attempt, exc_info=error)
+        await job.finish(error)
+        if job._has_lapsed():
+            raise job._lost()
+    except LeaseLost as lost:
+        _log.warning("%s has lost job %d: %s", title, job.id, lost)

@@ -142,14 +142,15 @@ class _Periodic:
             else:
                 async with lease:
                     await self._run_if_due(runner, lease)
-        except LeaseLost:
+        except LeaseLost as lost:
             if runner.is_busy:
-                _log.warning("%s has lost its lock, so another process may run it again", self.title)
+                _log.warning("%s has lost its lock, so another process may run it again: %s", self.title, lost)
 
     async def _hold_for_thread(self, runner: Runner, lease: Lease) -> None:
         """A thread can't be cancelled. So a cancellation leaves the lock to expire."""
         try:
             await self._run_if_due(runner, lease)
+            lease.check()
         except Exception:
             await lease.release()
             raise
@@ -165,7 +166,7 @@ class _Periodic:
             await self._record(runner, period, lambda record: record)  # a new task waits for its time of day
             return
         lease.check()
-        error = await runner.call(*self._arguments(lease))
+        error = await runner.call(lease, *self._arguments(lease))
         now = time.time()
         if error is None:
             await self._record(runner, period, lambda record: replace(record, last_run=now, last_success=now))

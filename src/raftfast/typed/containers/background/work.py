@@ -16,17 +16,31 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from itertools import chain
+from typing import Any, Protocol
 
+from raftfast.errors import LeaseLost
 from raftfast.runtime.background import RETRY_PAUSE, Failures
 from raftfast.runtime.facts import NodeFacts
-from raftfast.runtime.tasks import start_task
+from raftfast.runtime.tasks import KeptTask
+from raftfast.runtime.wait_uncancelled import wait_uncancelled
+from raftfast.typed.containers.calls import as_exception, log_error_after_cancel, stop_in
 
-__all__ = ["BackgroundWork", "Runner", "Work", "check_function", "name_of"]
+from .databases import drop_broken_connections, drop_old_connections
+
+__all__ = ["BackgroundWork", "Holding", "Runner", "Work", "check_function", "name_of"]
 
 _NEEDS_PLAIN_DEF = "must be a plain `def`, because a blocking node runs it in a thread"
 
 _log = logging.getLogger("raftfast.node")
+
+
+class Holding(Protocol):
+    """The lease or the job under which a function runs."""
+
+    _is_body_cancelled: bool
+
+    def _lost(self) -> LeaseLost: ...
 
 
 @dataclass(eq=False)
@@ -72,58 +86,115 @@ def check_function(function: Callable[..., Any], counts: tuple[int, ...], *, in_
 
 
 class Runner:
-    """A task that repeats the step of a work. No error ends it."""
+    """Repeats the step of a work, each time in a new task and context. So nothing that its function does can last.
+
+    The function may cancel the task of its step. So a stop is told by the runner's own task, which no function sees.
+    """
 
     def __init__(self, work: Work, facts: NodeFacts, context: contextvars.Context) -> None:
         self.work = work
         self.is_busy = False
         """Set by the step once it has something to finish. Until then a stop cancels it at once."""
-        self._is_stopping = False
+        self._facts = facts
+        self._context = context
+        self._failures = Failures(f"run {work.title}", facts.log)
         self._calls: queue.SimpleQueue[tuple[Future[BaseException | None], tuple[Any, ...]] | None] | None = None
-        self.task = start_task(self._repeat(facts), facts.loop, context=context.copy())
+        self._has_failed = False
+        self._step: asyncio.Task[None] | None = None
+        self._kept = KeptTask(f"run {work.title}", self._watch_steps, facts.loop, facts.log)
 
-    async def _repeat(self, facts: NodeFacts) -> None:
-        failures = Failures(f"run {self.work.title}", facts.log)
+    @property
+    def task(self) -> asyncio.Task[None]:
+        """The runner's own task, which ends after the last step."""
+        return self._kept.task
+
+    def _may_go_on(self) -> bool:
+        kept = self._kept
+        return kept.is_kept and not (kept.task.cancelling() or self._facts.closing.done())
+
+    async def _watch_steps(self) -> None:
+        """Starts a step whenever one has ended without a successor."""
         try:
-            while not (self._is_stopping or facts.closing.done()):
-                try:
-                    await self.work.step(self)
-                    failures.clear()
-                except Exception as error:
-                    failures.note(error)
-                    self.is_busy = False
-                    await asyncio.sleep(0 if self._is_stopping else RETRY_PAUSE)
+            while self._may_go_on():
+                ended: asyncio.Future[asyncio.Task[None]] = self._facts.loop.create_future()
+                self._start_step(ended.set_result)
+                await wait_uncancelled(ended)
                 self.is_busy = False
+                error = None if ended.result().cancelled() else ended.result().exception()
+                if error is not None and not isinstance(error, SystemExit | KeyboardInterrupt):  # the program has these
+                    raise error
         finally:
+            self.is_busy = False
             if self._calls is not None:
                 self._calls.put(None)
+                self._calls = None
+
+    def _start_step(self, on_end: Callable[[asyncio.Task[None]], None]) -> None:
+        context = self._context
+        # Like `start_task`, this is never eager. It is quicker, also because the task needs no generated name.
+        self._step = asyncio.Task(
+            self._do_step(on_end), loop=self._facts.loop, name=self.work.title, context=context.copy()
+        )
+        self._step.add_done_callback(on_end, context=context)
+
+    async def _do_step(self, on_end: Callable[[asyncio.Task[None]], None]) -> None:
+        """Starts the next step too, because waking the runner's task would make an empty job a tenth slower."""
+        try:
+            if self._has_failed:  # only now, because this may wait for long, and the failure must be reported first
+                self._has_failed = False
+                await drop_broken_connections()
+            await self.work.step(self)
+            self._failures.clear()
+        except Exception as error:
+            self._failures.note(error)
+            self.is_busy = False
+            await asyncio.sleep(RETRY_PAUSE if self._may_go_on() else 0)
+        self.is_busy = False
+        if self._step is not None and self._may_go_on():
+            self._step.remove_done_callback(on_end)
+            self._start_step(on_end)
 
     def stop(self) -> None:
-        """Ends the task as soon as it is not busy."""
-        self._is_stopping = True
+        """Ends the runner as soon as it is not busy."""
+        self._kept.is_kept = False
         if not self.is_busy:
-            self.task.cancel()
+            self.cancel()
 
-    async def call(self, *args: Any) -> Exception | None:
-        """Calls the user's function, and returns what it has raised. A thread goes on if this is cancelled."""
+    def cancel(self) -> None:
+        """Ends the runner, and cancels its function."""
+        self._kept.cancel()
+        if self._step is not None:
+            self._step.cancel()
+
+    async def call(self, held: Holding, *args: Any) -> Exception | None:
+        """Calls the user's function, and returns its error. A thread goes on if this is cancelled.
+
+        Raises LeaseLost if `held` has cancelled the function, and CancelledError if the program or the node stops.
+        """
+        work = self.work
         error: BaseException | None = None
-        if self.work.in_thread:
+        if work.in_thread:
             error = await asyncio.wrap_future(self._call_in_thread(args))
-        else:
-            cancellations = self.task.cancelling()  # some libraries leave a timeout of an earlier call counted
-            try:
-                await self.work.function(*args)
-            except (Exception, SystemExit) as raised:
-                error = raised
-            except asyncio.CancelledError as raised:
-                if self.task.cancelling() > cancellations:
-                    raise
-                error = raised  # the function has awaited something that was cancelled
-        if error is None or isinstance(error, Exception):
-            return error
-        failure = RuntimeError(f"the function raised {error!r}")
-        failure.__cause__ = error
-        return failure
+            return None if error is None else as_exception(error)
+        try:
+            await work.function(*args)
+        except BaseException as raised:
+            error = raised
+            if (stop := stop_in(raised)) is not None and self._step is not None:
+                # The program stops at once, as if the signal had come between two tasks. The call is cancelled.
+                self._facts.loop.call_soon(_raise, stop)
+                self._step.cancel()
+                await asyncio.sleep(0)
+        if held._is_body_cancelled:
+            log_error_after_cancel(work.title, error)
+            raise held._lost()
+        if error is None:
+            return None
+        if self.task.cancelling():
+            log_error_after_cancel(work.title, error)
+            raise asyncio.CancelledError
+        self._has_failed = True
+        return as_exception(error)
 
     def _call_in_thread(self, args: tuple[Any, ...]) -> Future[BaseException | None]:
         # Always the same thread, because programs keep a connection to their database for each. It is a daemon, unlike
@@ -140,7 +211,7 @@ class Runner:
     def _serve(self, calls: queue.SimpleQueue[Any]) -> None:
         for ended, args in iter(calls.get, None):
             try:
-                self._call_plainly(args)
+                contextvars.copy_context().run(self._call_plainly, args)
             except BaseException as error:
                 ended.set_result(error)
             else:
@@ -148,10 +219,18 @@ class Runner:
             del ended, args  # a job renews itself while something refers to it
 
     def _call_plainly(self, args: tuple[Any, ...]) -> None:
-        result = self.work.function(*args)
+        drop_old_connections()
+        try:
+            result = self.work.function(*args)
+        finally:
+            drop_old_connections()
         if inspect.iscoroutine(result):  # a decorator has hidden an `async def`, so nothing was done
             result.close()
             raise TypeError(f"{name_of(self.work.function)} {_NEEDS_PLAIN_DEF}")
+
+
+def _raise(error: BaseException) -> None:
+    raise error
 
 
 class _Crew:
@@ -180,15 +259,15 @@ class _Crew:
         """Begins nothing more. Cancels what still runs after `patience` seconds."""
         self._is_stopping = True
         try:
-            for runner in self._alive().values():
+            for runner in chain.from_iterable(self._runners.values()):
                 runner.stop()
             if patience and (busy := [task for task, runner in self._alive().items() if runner.is_busy]):
                 await asyncio.wait(busy, timeout=patience)
                 for title in sorted({runner.work.title for runner in self._alive().values() if runner.is_busy}):
                     _log.warning("%s is cut short: it has not ended within shutdown_timeout (%g s)", title, patience)
         finally:
-            for task in self._alive():
-                task.cancel()
+            for runner in self._alive().values():
+                runner.cancel()
         if ending := self._alive():  # with a limit, because a function may ignore its cancellation
             await asyncio.wait(ending, timeout=self.facts.config.node_timeout)
 

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from raftfast.runtime.tasks import start_task
+from raftfast.typed.containers.calls import stop_in
 from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.version import since
 
@@ -98,7 +99,7 @@ def note_interruption(tables: JobTables, queue: str, key: str, token: int, error
     use up its attempts. So only the closing of the node shows what it was.
     """
     is_cancelled = isinstance(error, asyncio.CancelledError)
-    is_exit = isinstance(error, SystemExit) and error.code in _STOP_CODES
+    is_exit = isinstance(error, SystemExit) and (error.code in _STOP_CODES or stop_in(error) is not None)
     if is_cancelled or is_exit or isinstance(error, KeyboardInterrupt):
         now = asyncio.get_running_loop().time()
         _forget_old(tables, now)

@@ -1,0 +1,80 @@
+"""Background work recovers after Django has lost its database connection. Each case has its own process and Django."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from node_cluster import PATIENCE
+
+BEGIN = """
+import asyncio, sys
+import raftfast
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.db import connection
+
+def query(number):
+    with connection.cursor() as cursor:
+        cursor.execute("select 1")
+    if number == 0:
+        connection.connection.close()  # as a server that restarts does
+
+def configure():
+    settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1] + "/db"}})
+"""
+
+IN_A_THREAD = """
+from raftfast import blocking
+{setup}
+with blocking.Node(sys.argv[1] + "/node") as node:
+    jobs = node.queue("jobs", int)
+    done = node.counter("done")
+
+    @jobs.worker(max_attempts=1)
+    def work(job):
+        {query}
+        done.add()
+
+    for number in range(4):
+        jobs.put(number)
+    node.wait_for(lambda: done.value + len(jobs.failed()) == 4)
+    print(done.value)
+"""
+
+IN_A_TASK = """
+configure()
+async def main():
+    async with raftfast.Node(sys.argv[1] + "/node") as node:
+        jobs = node.queue("jobs", int)
+        done = node.counter("done")
+
+        @jobs.worker(max_attempts=2, pause=0)
+        async def work(job):
+            await sync_to_async(query)(job.item)
+            await done.add()
+
+        for number in range(4):
+            await jobs.put(number)
+        await node.wait_for(lambda: done.value + len(jobs.failed()) == 4)
+        print(done.value)
+asyncio.run(main())
+"""
+
+PROGRAMS = {
+    "thread": IN_A_THREAD.format(setup="configure()", query="query(job.item)"),
+    "only imported": IN_A_THREAD.format(setup="", query=""),
+    "task": IN_A_TASK,
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", PROGRAMS)
+def test_later_jobs_are_done(tmp_path: Path, kind: str) -> None:
+    command = [sys.executable, "-c", BEGIN + PROGRAMS[kind], tmp_path]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert ended.stdout == "4\n", ended.stderr
+    assert "can't close" not in ended.stderr
