@@ -11,7 +11,6 @@ import pytest
 
 from node_cluster import PATIENCE, Cluster, cluster_of, error_of, meet
 from raftfast import ClusterMember, DataPlane, Dropped, Node, Rejected
-from raftfast.core.membership.roles import WritePause
 from raftfast.core.metadata.entries import Failover
 from raftfast.node.cluster_calls import _Call, _wait_for_writes
 from raftfast.records import OpenSlots
@@ -173,21 +172,28 @@ def test_former_primary_that_fails_back_accepts_writes_at_once(run, tmp_path: Pa
     run(main())
 
 
-def test_failback_keeps_a_pause_that_was_promised_during_its_read(run, tmp_path: Path, monkeypatch) -> None:
-    """A node that lags may have been promoted and asked, and still see itself as a replica after that read."""
-    wait_for_commits = _Call._wait_for_commits
-
-    async def promise_meanwhile(call: _Call) -> None:
-        call.member.roles.pause = WritePause(call.loop.time() + 60)
-        await wait_for_commits(call)
+def test_failover_asks_again_if_the_primary_resumes_before_the_replica_has_caught_up(run, tmp_path: Path) -> None:
+    """The replica has the longer node timeout, so it still waits when the pause ends."""
 
     async def main() -> None:
-        async with shard(tmp_path) as (cluster, (primary, replica, _), (_, data, _)):
+        async with shard(tmp_path) as (cluster, (_, primary, replica), (_, ahead, behind)):
             await replica.replicate(primary.node_id)
-            monkeypatch.setattr(_Call, "_wait_for_commits", promise_meanwhile)
-            await replica.failover()
-            await cluster.until(lambda: data.told[-1] == ((0, 9),), "it leads")
-            assert data.paused.is_set()
+            await replica.announce(nofailover=True)
+            replica.set_node_timeout(60)
+            primary.set_node_timeout(0.3)
+            ahead.at = 100
+            roles = primary._engine.member.roles
+            waiting = asyncio.create_task(replica.failover())
+            await ahead.paused.wait()
+            await cluster.until(lambda: roles.pause is None, "the pause has ended")
+            ahead.at = 200
+            behind.at = 150
+            asker = replica._engine.member.roles
+            await cluster.until(lambda: waiting.done() or asker.paused_at == 200, "the replica has asked again")
+            assert replica.cluster.primary_of(replica.node_id) == primary.node_id
+            behind.at = 200
+            primary.set_node_timeout(30)
+            await waiting
 
     run(main())
 

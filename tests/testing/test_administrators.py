@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from raftfast.core.membership.roles import Roles
+from raftfast.core.replication.cluster_changes import PendingChanges
 from raftfast.errors import Expired, RaftError, Rejected
 from raftfast.node import cluster_calls
 from raftfast.testing import SimulationFailure
@@ -86,29 +87,27 @@ def failover(node: str, began: int, *, name: str = "failover", returned: float =
 
 
 @pytest.mark.parametrize(
-    ("failed_until", "others", "reliable_since", "excuse"),
+    ("is_by_leader", "others", "reliable_since", "excuse"),
     [
-        (0, [], 1, ""),
-        (0, [failover(C, 4, name="failover by force")], 1, ""),
-        (0, [failover(B, 1, name="failover by force", returned=3)], 1, ""),
-        (6, [], 1, ""),
-        (7, [], 1, "the primary had failed"),
-        (0, [failover(B, 4, name="failover by force")], 1, "by force"),
-        (0, [], 2, "a process was interrupted"),
+        (False, [], 1, ""),
+        (False, [failover(C, 4, name="failover by force")], 1, ""),
+        (False, [failover(B, 1, name="failover by force", returned=3)], 1, ""),
+        (True, [], 1, "by the leader"),
+        (False, [failover(B, 4, name="failover by force")], 1, "by force"),
+        (False, [], 2, "a process was interrupted"),
     ],
-    ids=["plain", "force of another", "force of an earlier epoch", "failed before", "failed", "force", "restart"],
+    ids=["plain", "force of another", "force of an earlier epoch", "by the leader", "force", "restart"],
 )
 def test_lost_write_is_excused_only_by_what_concerns_that_failover(
-    failed_until: int, others: list[ChangeCall], reliable_since: int, excuse: str
+    is_by_leader: bool, others: list[ChangeCall], reliable_since: int, excuse: str
 ) -> None:
-    between = ["NOOP"] * 3
-    if failed_until:
-        between[0] = f"NODE_FAIL {A}"
-        between[failed_until - 5] = f"NODE_RECOVER {A}"
-    log = log_of(*SHARD, *between, f"FAILOVER {B} {A} {A} 1")
+    """A primary that is marked as failed during the call is no excuse."""
+    entry = f"FAILOVER {B} {A} {A} 1"
+    log = log_of(*SHARD, "NOOP", "NOOP", f"NODE_FAIL {A}", entry)
     calls = [ChangeCall("replicate", 2, (Goal("primary", B, A),), 3, 4), failover(B, 6), *others]
+    by_leaders = [entry.encode()] if is_by_leader else []
     with nullcontext() if excuse else pytest.raises(BrokenInvariant, match="at index 8 lost 3 writes"):
-        assert check_history(calls, log, {8: Loss(3, reliable_since)}) == {excuse: 1}
+        assert check_history(calls, log, {8: Loss(3, reliable_since)}, by_leaders) == {excuse: 1}
 
 
 def test_replicate_may_move_a_replica_again_that_has_come_back() -> None:
@@ -132,7 +131,12 @@ def pause_only_once(call: Any, *args: Any, wait: Callable[..., Any] = cluster_ca
     return wait(call, *args) if is_first else do_not_wait()
 
 
+def add_without_basis(changes: PendingChanges, *args: Any, add: Callable[..., None] = PendingChanges.add) -> None:
+    add(changes, *args[:4])
+
+
 BROKEN = {
+    "no basis": (PendingChanges, "add", add_without_basis, SHARDS, 27, r"lost \d+ writes"),
     "no barrier": (cluster_calls._Call, "_wait_for_commits", do_not_wait, SLOTS, 0, "never held then"),
     "no second pause": (cluster_calls, "_wait_for_writes", pause_only_once, SHARDS, 0, r"lost \d+ writes"),
     "no longer pause": (Roles, "_extend_pause", lambda roles, pause, now: None, SHARDS, 90, r"lost \d+ writes"),

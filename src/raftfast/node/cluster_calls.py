@@ -25,6 +25,7 @@ from raftfast.core.metadata.entries import (
     SlotChange,
 )
 from raftfast.core.metadata.members import ClusterMember, ranges_of
+from raftfast.core.replication.cluster_changes import Basis
 from raftfast.errors import ClusterReset, Conflict, Dropped, NotLinearizable, RaftError, Rejected, UnknownOutcome
 from raftfast.runtime.engine import Engine
 
@@ -144,7 +145,7 @@ class ValkeyCluster:
         call = _Call(self._running())
         member = call.member
         first_primary = member.state.primary_of(member.node_id)
-        earlier_pause = member.roles.pause
+        deadlines: dict[Failover, float] = {}
 
         async def attempt() -> None:
             nonlocal first_primary
@@ -154,14 +155,13 @@ class ValkeyCluster:
                 raise Rejected("no primary to fail over")
             if mine.primary_id is None:
                 return  # the leader has chosen this node meanwhile
-            member.roles.end_pause(earlier_pause)  # a read after that promise has shown this node as a replica
             entry = Failover(mine.id, mine.primary_id, mine.shard_id, call.epoch_of(mine.id))
             if force and mine.primary_id == first_primary:
                 await call.propose(entry)
             else:
-                deadline = call.loop.time() + member.config.node_timeout
-                await _wait_for_writes(call, entry, deadline)
-                await call.propose(entry, deadline)
+                deadline = deadlines.setdefault(entry, call.loop.time() + member.config.node_timeout)
+                basis = await _wait_for_writes(call, entry, deadline)
+                await call.propose(entry, deadline, basis)
 
         await call.run(attempt)
 
@@ -350,11 +350,11 @@ class _Call:
                 raise copy(error).once_sent(True) from None  # other callers may have got the same object
             raise
 
-    async def propose(self, entry: Entry, send_by: float = math.inf) -> None:
-        """Proposes an entry, and waits until this node has applied it. It does not leave after `send_by`."""
+    async def propose(self, entry: Entry, send_by: float = math.inf, basis: Basis | None = None) -> None:
+        """Proposes an entry as `PendingChanges.add` says, and waits until this node has applied it."""
         self.check_node()
         future = self.loop.create_future()
-        self.member.propose_entry(entry, future, self.loop.time(), send_by)
+        self.member.propose_entry(entry, future, self.loop.time(), send_by, basis)
         self.schedule()
         await future
         self._has_changed = True
@@ -417,8 +417,8 @@ async def _move(call: _Call, bits: int, to: str | None) -> None:
     await call.run(attempt)
 
 
-async def _wait_for_writes(call: _Call, entry: Failover, deadline: float) -> None:
-    """Asks the primary to pause, and waits until this replica has all its writes.
+async def _wait_for_writes(call: _Call, entry: Failover, deadline: float) -> Basis:
+    """Asks the primary to pause, and waits until this replica has all its writes. Returns the basis of the FAILOVER.
 
     Raises Dropped at `deadline`, and Conflict if the shard changes meanwhile.
     """
@@ -427,16 +427,18 @@ async def _wait_for_writes(call: _Call, entry: Failover, deadline: float) -> Non
 
     async def wait_until(condition: Callable[[], bool]) -> None:
         while member.state.shard_epoch(entry.shard_id) == entry.shard_epoch:
-            if condition():
-                return
             if call.loop.time() > deadline:
                 raise Dropped("manual failover timed out")
+            if condition():
+                return
             await asyncio.sleep(_POLL_INTERVAL)
             call.check_node()
         raise Conflict("the shard has changed during the failover")
 
     await wait_until(lambda: not roles.awaits_pause)
-    if not roles.ask_for_pause(call.loop.time()):
+    basis = roles.ask_for_pause(call.loop.time())
+    if basis is None:
         raise Dropped("no link to primary")
     call.schedule()
     await wait_until(lambda: roles.has_all_writes)
+    return basis

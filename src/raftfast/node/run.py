@@ -408,7 +408,7 @@ class Run:
         loop = engine.loop
         auth = engine.auth
         member = engine.member
-        member.roles.data_plane = setup.data_plane
+        member.roles.start(setup.data_plane, loop.time())
         if _has_whole_copy(member):
             self._allow_reads()
         if not self._machine.is_typed:

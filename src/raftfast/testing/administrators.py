@@ -1,6 +1,7 @@
 """Administrators on simulated nodes, who use the real calls that change a cluster while single links are delayed.
 
-They compete for a few slots and for the roles in the shards. `change_history` checks their answers.
+They compete for a few slots and for the roles in the shards. The nodes have different node timeouts, and replicas lag.
+`change_history` checks their answers.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import count
 from math import inf
 from random import Random
 from typing import TYPE_CHECKING, cast
@@ -39,6 +41,9 @@ _SLOTS = range(3)
 _STEP = 0.05
 """Seconds between two writes of a primary."""
 
+_LONGEST_FACTOR = 4
+"""By how much the node timeout of a member may exceed that of the simulation."""
+
 _Plan = tuple[str, tuple[Goal, ...], Callable[[], Awaitable[None]]]
 """The name of a call, what it asks for, and how to make it."""
 
@@ -47,9 +52,11 @@ _Plan = tuple[str, tuple[Goal, ...], Callable[[], Awaitable[None]]]
 class _Write:
     """A write of a primary, with the epoch of its shard.
 
-    `reliable_since` is how many calls had begun at the primary's last start or long break.
+    `offset` is greater than that of all earlier writes. `reliable_since` is how many calls had begun at the primary's
+    last long break.
     """
 
+    offset: int
     epoch: int
     reliable_since: int
 
@@ -68,13 +75,21 @@ class _SimulatedServer(MembershipCalls, DataPlane):
         """The writes that this server has accepted since it last became a primary."""
         self.started = len(run.calls)
         """How many calls had begun when the process started."""
-        self._reliable_since = self.started
+        self._reliable_since = 0
         self._run = run
         self._primary_id = self.member.state.primary_of(self.node_id)
         mine = self.member.state.nodes.get(self.node_id)
         self._shard_id = "" if mine is None else mine.shard_id
         self._paused_until = 0.0
-        self.member.roles.data_plane = self
+        self._stream_number = 0
+        """Grows with each change of role, which ends the copies that are on their way."""
+        self.member.roles.start(self, self.loop.time())
+        self._add_as_leader = self.member.changes.add_as_leader
+        self.member.changes.add_as_leader = self._note_leaders_entry  # type: ignore[method-assign]
+
+    def _note_leaders_entry(self, entry: bytes, now: float) -> None:
+        self._run.wanted_by_leaders.add(entry)
+        self._add_as_leader(entry, now)
 
     def _running(self) -> Engine:
         return cast(Engine, self)
@@ -83,7 +98,7 @@ class _SimulatedServer(MembershipCalls, DataPlane):
         await asyncio.sleep(_STEP / 5)
 
     def offset(self) -> int:
-        return len(self.data)
+        return self.data[-1].offset if self.data else 0
 
     def pause_writes(self, seconds: float) -> None:
         self._paused_until = self.loop.time() + seconds
@@ -92,11 +107,13 @@ class _SimulatedServer(MembershipCalls, DataPlane):
         self._primary_id = primary.id
         self._shard_id = primary.shard_id
         self._paused_until = 0.0
+        self._stream_number += 1
         self.data = ()
 
     def lead(self, myself: ClusterMember) -> None:
         if self._primary_id is not None or self._shard_id != myself.shard_id:
             self.accepted = []
+        self._stream_number += 1
         self._primary_id = None
         self._shard_id = myself.shard_id
 
@@ -106,16 +123,27 @@ class _SimulatedServer(MembershipCalls, DataPlane):
 
     async def serve(self) -> None:
         """Accepts writes as a primary, or copies them with a lag as a replica."""
+        rng = self.node.simulation.rng
+        timeout = self.node.simulation.config.node_timeout  # no node has a shorter one
+        lag = arrives_at = 0.0
         while True:
             before = self.loop.time()
             await asyncio.sleep(_STEP)
-            if self.loop.time() - before > _STEP + self.member.config.node_timeout / 10:
+            now = self.loop.time()
+            if now - before > _STEP + timeout / 3:
                 self._reliable_since = len(self._run.calls)
+            if rng.random() < _STEP / timeout / 4:
+                lag = timeout * rng.choice((0.0, rng.uniform(0.0, 1.0), rng.uniform(2.0, _LONGEST_FACTOR)))
             primary = self._run.server_of(self._primary_id)
-            if self._primary_id is None and self.loop.time() >= self._paused_until:
+            if self._primary_id is None and now >= self._paused_until:
                 self._accept_write()
-            elif primary is not None and primary._serves(self._stream()) and self.node.simulation.rng.random() < 0.4:
-                self.data = primary.data
+            elif primary is not None and primary._serves(self._stream()) and rng.random() < 0.4:
+                arrives_at = max(arrives_at + 1e-6, now + lag)
+                self.loop.call_at(arrives_at, self._take_copy, self._stream_number, primary.data)
+
+    def _take_copy(self, stream_number: int, data: tuple[_Write, ...]) -> None:
+        if stream_number == self._stream_number:
+            self.data = data
 
     def _serves(self, stream: tuple[str, int]) -> bool:
         return self._primary_id is None and self._stream() == stream
@@ -124,14 +152,17 @@ class _SimulatedServer(MembershipCalls, DataPlane):
         _, epoch = self._stream()
         if self.accepted and self.member.state.primary_of(self.node_id) is not None:
             epoch = self.accepted[-1].epoch  # the node has not called `follow` yet
-        write = _Write(epoch, self._reliable_since)
+        write = _Write(next(self._run.offsets), epoch, self._reliable_since)
         self.accepted.append(write)
         self.data += (write,)
 
 
 @dataclass(frozen=True, slots=True)
 class _Promotion:
-    """The two servers of a FAILOVER at the time of its commit. `accepted` grows until the old primary hears of it."""
+    """The two servers of a FAILOVER at the time of its commit. `accepted` grows until the old primary hears of it.
+
+    `started` is how many calls had begun when the replica started.
+    """
 
     epoch: int
     started: int
@@ -168,6 +199,9 @@ class Administrators:
         self.calls: list[ChangeCall] = []
         self.failovers = Counter[str]()
         """After the run: how many failovers were judged, and how many were not for each reason."""
+        self.offsets = count(1)
+        self.wanted_by_leaders: set[bytes] = set()
+        """The entries that leaders have made by themselves."""
         self._promotions: dict[int, _Promotion] = {}
         self._next_index = 1
         self._rng = self.simulation.rng
@@ -179,6 +213,8 @@ class Administrators:
         topics = (slot_calls, shard_calls, member_calls, slot_calls + shard_calls + member_calls)
         self._planners = topics[seed // 2 % 4]
         self._rate = rng.choice((1.0, 3.0, 10.0))
+        self._per_node = rng.choice((1, 2))
+        """Administrators on each node. A second one often begins a new pause before the first one's has ended."""
 
     def server_of(self, node_id: str | None) -> _SimulatedServer | None:
         """Returns the running server with this id, or None."""
@@ -192,14 +228,17 @@ class Administrators:
             simulation.form()
             self._start_servers()
             self._delay_a_link()
+            self._change_timeouts()
             simulation.storm.begin()
             simulation.run_until(self._note_promotions, self._rng.uniform(15, 40) * timeout)
             simulation.storm.end()
             self._is_over = True
+            self._change_timeouts()
             simulation.heal()
-            simulation.run_until(self._note_promotions, 5 * timeout)
+            simulation.run_until(self._note_promotions, 5 * _LONGEST_FACTOR * timeout)
             losses = {index: promotion.loss() for index, promotion in self._promotions.items()}
-            self.failovers = check_history(self.calls, simulation.workload.truth.committed, losses)
+            log = simulation.workload.truth.committed
+            self.failovers = check_history(self.calls, log, losses, self.wanted_by_leaders)
         except BrokenInvariant as error:
             simulation.fail(str(error), error)
         finally:
@@ -216,8 +255,8 @@ class Administrators:
                 replica = self.server_of(entry.replica_id)
                 primary = self.server_of(entry.primary_id)
                 if replica is not None and primary is not None:
-                    started = max(replica.started, primary.started)
-                    self._promotions[index] = _Promotion(entry.shard_epoch, started, replica.data, primary.accepted)
+                    promotion = _Promotion(entry.shard_epoch, replica.started, replica.data, primary.accepted)
+                    self._promotions[index] = promotion
         self._next_index = len(committed)
         return False
 
@@ -234,9 +273,20 @@ class Administrators:
                 self._servers.pop(node.number).loop.end()
             if node.number not in self._servers and node.is_member and node.cluster_id == simulation.cluster_id:
                 server = self._servers[node.number] = _SimulatedServer(node, self)
-                for work in (server.serve(), self._administer(server), self._administer(server)):
-                    server.loop.spawn(work)
+                server.loop.spawn(server.serve())
+                for _ in range(self._per_node):
+                    server.loop.spawn(self._administer(server))
         simulation.timeline.at(simulation.timeline.now + 0.1 * self._rng.random(), self._start_servers)
+
+    def _change_timeouts(self) -> None:
+        """Gives each node a node timeout of its own, or the common one once the calls are over. Schedules itself."""
+        simulation = self.simulation
+        timeout = simulation.config.node_timeout
+        for node in simulation.nodes:
+            factor = 1 if self._is_over else self._rng.choice((1, 1, 2, _LONGEST_FACTOR, _LONGEST_FACTOR))
+            node.config.change_node_timeout(factor * timeout)
+        if not self._is_over:
+            simulation.timeline.at(simulation.timeline.now + self._rng.uniform(5, 20) * timeout, self._change_timeouts)
 
     def _delay_a_link(self) -> None:
         """Holds back what one node sends on one link, and may break another link of the two. Schedules itself again."""

@@ -6,8 +6,8 @@ A call lasts from the commit index at its start to the one at its end. The rules
 2. Each change in the log belongs to one call that lasted then, and no call has the same effect twice. A call with an
    unknown outcome lasts forever. One whose error says that it has no effect has none.
 3. If a node refuses a call by its own state, the reason holds at some index while the call lasts.
-4. A failover without force loses no write. It is not judged if a restart or a long break of a process during the call
-   may have ended the pause of writes, or if the leader may have made the same entry because the primary had failed.
+4. A failover without force loses no write. It is not judged if the replica has lost its data in a restart, if the
+   primary's process had a break of more than T / 3 or is down, or if a leader has made the same entry by itself.
 
 Changes that nodes make by themselves are left out.
 """
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
@@ -72,7 +72,7 @@ class Goal(NamedTuple):
 class Loss(NamedTuple):
     """How many writes of the old primary the replica lacked when a FAILOVER was committed.
 
-    `reliable_since` is the position of the first call after which both processes ran without a restart, and the primary
+    `reliable_since` is the position of the first call after which the replica ran without a restart, and the primary
     without a long break.
     """
 
@@ -106,10 +106,13 @@ class ChangeCall:
         return f"{self.name} ({goals}) on n{self.node}, from index {self.began} to {self.ended}"
 
 
-def check_history(calls: Sequence[ChangeCall], log: Sequence[bytes], losses: Mapping[int, Loss]) -> Counter[str]:
+def check_history(
+    calls: Sequence[ChangeCall], log: Sequence[bytes], losses: Mapping[int, Loss], by_leaders: Container[bytes] = ()
+) -> Counter[str]:
     """Raises BrokenInvariant if the calls break a rule.
 
     `log` has the committed lines by index. `losses` has the index of each FAILOVER whose two servers were running.
+    `by_leaders` has the entries that leaders have made by themselves.
     Returns how many failovers were "judged", and how many were not for each reason.
     """
     indexes = [0]
@@ -129,7 +132,9 @@ def check_history(calls: Sequence[ChangeCall], log: Sequence[bytes], losses: Map
         after = before.copy()
         if after.apply(index, entry).kind is not VerdictKind.VALID:
             continue
-        if isinstance(entry, Failover):
+        if isinstance(entry, Failover) and raw in by_leaders:
+            failovers["by the leader"] += 1
+        elif isinstance(entry, Failover):
             failovers[_check_failover(entry, index, calls, states_between, losses.get(index))] += 1
         indexes.append(index)
         states.append(after)
@@ -163,11 +168,7 @@ def _check_failover(
         return "by the leader"
     if any(call.name == "failover by force" for call in causes.values()):
         return "by force"
-    first = min(causes)
-    primaries = (state.nodes.get(entry.primary_id) for state in states_between(causes[first].began, index))
-    if any(primary is not None and primary.failed for primary in primaries):
-        return "the primary had failed"
-    if loss is None or first < loss.reliable_since:
+    if loss is None or min(causes) < loss.reliable_since:
         return "a process was interrupted"
     if loss.writes:
         raise BrokenInvariant(f"the failover at index {index} lost {loss.writes} writes")

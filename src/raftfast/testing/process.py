@@ -7,7 +7,7 @@ and requests come from outside.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, cast
 
 from raftfast.core.member import Event, FeedClient, Identity, Member, Orders, Origin, Path, PathOrders, Phase, StoreJob
@@ -136,7 +136,7 @@ class SimulatedNode:
         self.name = f"n{number}:17000"
         """How other nodes name this one in `peers`."""
         self.simulation = simulation
-        self.config = simulation.config
+        self.config = replace(simulation.config)  # a copy, because each node may have its own node timeout
         """The settings for the next start. Another `known_level` stands for another release."""
         self.disk = SimulatedDisk(simulation.rng)
         self.life = 0

@@ -1,13 +1,16 @@
-"""A replica takes no answer for a pause of its primary that may have ended (PROTOCOL 10)."""
+"""No failover relies on a pause of its primary that may have ended (PROTOCOL 10)."""
 
 from __future__ import annotations
 
+import pytest
 from test_failover import Data, owner, shard
 
 from raftfast.core.metadata.entries import Failover, NodeInfo
 from raftfast.core.metadata.members import ClusterMember
+from raftfast.core.replication.cluster_changes import Basis
+from raftfast.errors import Conflict
 from raftfast.messages import AppendEntries, FailoverPaused, FailoverPrepare, Module, Propose, ReplOffsets
-from wiring import Host, Wiring
+from wiring import Host, Token, Wiring
 
 
 class Server(Data):
@@ -53,10 +56,91 @@ def deliver_one(world: Wiring, to: Host) -> None:
     world.flow()
 
 
-def ask_for_pause(world: Wiring, name: str) -> None:
+def ask_for_pause(world: Wiring, name: str) -> Basis:
     roles = world[name].member.roles
-    assert roles.ask_for_pause(world.now)
+    basis = roles.ask_for_pause(world.now)
+    assert basis is not None
     world.until(lambda: roles.paused_at == 100)
+    return basis
+
+
+def outcome_of_failover(world: Wiring, basis: Basis) -> Exception | None:
+    """Lets `q` propose its FAILOVER, however late that is."""
+    q, p, token = world["q"], world["p"], Token()
+    entry = Failover(q.id, p.id, p.shard, q.member.state.shard_epoch(p.shard))
+    q.member.propose_entry(entry, token, world.now, basis=basis)
+    world.until(lambda: token.answered)
+    return token.error
+
+
+def hand_over(world: Wiring, to: str) -> None:
+    world.leader.member.transfer(world[to].id, world.now)
+    world.until(lambda: world.leader is world[to])
+    world.run(0.2)
+
+
+def restart(world: Wiring, name: str) -> Server:
+    world[name].crash()
+    world[name].start()
+    server = Server(world)
+    world[name].member.roles.start(server, world.now)
+    return server
+
+
+@pytest.mark.parametrize(
+    ("first", "second"), ["aa", "qq", "ar", "aq"], ids=["one leader", "replica leads", "election", "replica is elected"]
+)
+def test_failover_is_refused_after_its_pause_has_ended(first: str, second: str) -> None:
+    world, server = served_shard()
+    if first != "a":
+        hand_over(world, first)
+    basis = ask_for_pause(world, "q")
+    world.until(lambda: server.accepts_writes)
+    if second != first:
+        hand_over(world, second)
+    assert isinstance(outcome_of_failover(world, basis), Conflict)
+    assert owner(world) is world["p"]
+    assert outcome_of_failover(world, ask_for_pause(world, "q")) is None
+
+
+def test_primary_that_restarts_accepts_no_write_while_a_failover_may_take_effect() -> None:
+    world, _ = served_shard()
+    basis = ask_for_pause(world, "q")
+    world.isolate("p")
+    server = restart(world, "p")
+    assert not server.accepts_writes
+    assert outcome_of_failover(world, basis) is None
+    for _ in range(200):
+        world.run(0.02)
+        assert not server.accepts_writes
+    world.heal()
+    world.until(lambda: not server.leads)
+
+
+def test_primary_that_restarts_resumes_once_it_has_made_earlier_pauses_void() -> None:
+    world, _ = served_shard()
+    basis = ask_for_pause(world, "q")
+    server = restart(world, "p")
+    world.until(lambda: server.accepts_writes, 0.5)
+    assert isinstance(outcome_of_failover(world, basis), Conflict)
+
+
+def test_primary_without_replicas_needs_no_marker_after_a_restart() -> None:
+    world = Wiring("abc")
+    world.form("abc")
+    index = world.leader.member.raft.log.last_index
+    server = restart(world, "c")
+    world.until(lambda: server.accepts_writes, 0.5)
+    assert world.leader.member.raft.log.last_index == index
+
+
+def test_pause_outlasts_a_break_of_a_third_of_the_node_timeout() -> None:
+    world, server = served_shard()
+    ask_for_pause(world, "q")
+    world.isolate("p")
+    for _ in range(200):
+        world.run(0.02)
+        assert server.paused_until - world.now > 1 / 3
 
 
 def test_replica_asks_again_only_after_the_answer_to_its_last_request() -> None:

@@ -123,7 +123,7 @@ class LeaderWork:
     def append_changes(self, entries: list[bytes], now: float) -> None:
         """Appends this node's own cluster entries, in order."""
         for raw in entries:
-            self._handle_request(_ProposalRequest(raw, None, self._context.raft.last_applied), now)
+            self._handle_request(_ProposalRequest(raw, None, self._changes.since(raw)), now)
 
     def on_guarded(self, link: int, guarded: Guarded, now: float) -> None:
         """Takes a cluster entry that must be appended at most once. Its proposer sends it again in a later term."""

@@ -13,13 +13,17 @@ from functools import partial
 from raftfast.core.consensus.leading import Leadership
 from raftfast.core.context import Context
 from raftfast.core.metadata.members import ClusterMember
-from raftfast.core.replication.cluster_changes import PendingChanges
+from raftfast.core.phase import Phase
+from raftfast.core.replication.cluster_changes import Basis, PendingChanges
 from raftfast.core.replication.links import LinkInfo, Links
 from raftfast.core.replication.read_barriers import Barriers
 from raftfast.messages import FailoverPaused, FailoverPrepare, ReplOffsets
 from raftfast.records import OpenSlots
 
 __all__ = ["DataPlane", "Roles"]
+
+_SHORTEST_PAUSE = 0.001
+"""Seconds of the pause that ends a longer one. A data plane need not accept a pause of 0."""
 
 
 class DataPlane:
@@ -37,9 +41,10 @@ class DataPlane:
         return 0
 
     def pause_writes(self, seconds: float) -> None:
-        """Called when a replica is about to replace this primary. Accept no writes for `seconds`, or until `follow`.
+        """Called when a replica may soon replace this primary. Accept no writes for `seconds`, or until `follow`.
 
-        It is called again before that time is over if the failover may still take effect.
+        It is called again before that time is over if the failover may still take effect. It is also called after a
+        restart, until the node knows that no failover is under way. Each call may replace the time of the last one.
         """
 
     def lead(self, myself: ClusterMember) -> None:
@@ -58,22 +63,29 @@ class DataPlane:
 
 @dataclass(slots=True, eq=False)
 class WritePause:
-    """A pause of this primary's writes. It ends after a read and then a marker, and is the future of that read."""
+    """A pause of this primary's writes, and the future of its read (PROTOCOL 10).
+
+    - `until` is when the data plane's pause runs out, unless it is renewed.
+    - `marks_at` is when the replica has had its time, and the marker is due.
+    - `is_promised` is False for the pause after a start, which no replica has asked for.
+    - `read_index` is the result of the read. `is_waiting` is whether the read or the marker is under way.
+    """
 
     until: float
-    has_read: bool = False
+    marks_at: float = 0.0
+    is_promised: bool = True
+    read_index: int | None = None
     is_waiting: bool = False
-    """Whether the read or the marker is under way."""
 
     def done(self) -> bool:
         return False
 
-    def set_result(self, _: int) -> None:
-        self.has_read = True
+    def set_result(self, index: int) -> None:
+        self.read_index = index
         self.is_waiting = False
 
     def set_exception(self, _: Exception) -> None:
-        self.is_waiting = False  # no leader has answered in time, so the next tick asks again
+        self.is_waiting = False  # no leader has answered in time, so the next turn asks again
 
 
 class Roles:
@@ -84,7 +96,7 @@ class Roles:
         self._changes = changes
         self._barriers = barriers
         self.pause: WritePause | None = None
-        """The newest pause that this node has promised, while a failover may rely on it."""
+        """The newest pause of this node, while a failover may rely on it."""
         self._links = links
         self.data_plane = DataPlane()
         self._notified_role: object = None
@@ -97,9 +109,19 @@ class Roles:
         self._asked_at = 0
         """This replica's own offset at the last `ask_for_pause`."""
 
+    def start(self, data_plane: DataPlane, now: float) -> None:
+        """Connects the data plane. A node that restarts pauses it, because it may have promised a pause before."""
+        context = self._context
+        self.data_plane = data_plane
+        if type(data_plane) is not DataPlane and context.phase not in (Phase.ALONE, Phase.FREE):
+            self.pause = WritePause(now, is_promised=False)
+            self._renew_pause(self.pause, now)
+
     def notify_data_plane(self) -> None:
         """Tells the data plane if its role has changed. Called once per turn."""
         context = self._context
+        if self.pause is not None and context.phase.is_inside:
+            self._check_pause(self.pause)
         mine = context.state.nodes.get(context.node_id)
         if mine is None:
             return
@@ -113,7 +135,7 @@ class Roles:
                 context.open_slots = context.open_slots.of_owner(mine.slot_bits)
                 self.data_plane.lead(mine)
                 if self.pause is not None:  # while it lagged, it may have promised the pause for this time as primary
-                    self.data_plane.pause_writes(max(self.pause.until - context.now, context.config.node_timeout / 2))
+                    self._renew_pause(self.pause, context.now)
             else:
                 context.open_slots = OpenSlots()
                 self.data_plane.follow(primary)
@@ -172,15 +194,19 @@ class Roles:
         info = self._links.outbound.get(self._context.state.primary_of(self._context.node_id) or "")
         return info is not None and "pause" in info.waits
 
-    def ask_for_pause(self, now: float) -> bool:
+    def ask_for_pause(self, now: float) -> Basis | None:
         """Asks this replica's primary to pause its writes; `paused_at` is set when it answers.
 
-        Returns False if there is no link to the primary, or while `awaits_pause`.
+        Returns the basis for the FAILOVER: the marker that ends this pause comes after it in the log. Returns None if
+        there is no link to the primary, or while `awaits_pause`.
         """
+        raft = self._context.raft
         primary_id = self._context.state.primary_of(self._context.node_id) or ""
         self.paused_at = None
         self._asked_at = self.data_plane.offset()
-        return not self.awaits_pause and self._links.send_to(primary_id, FailoverPrepare(), now)
+        if self.awaits_pause or not self._links.send_to(primary_id, FailoverPrepare(), now):
+            return None
+        return Basis(raft.log.term_at(raft.last_applied), raft.last_applied)
 
     @property
     def has_all_writes(self) -> bool:
@@ -190,51 +216,71 @@ class Roles:
         offset = self.data_plane.offset()
         return self.paused_at is not None and (offset == self.paused_at or self._asked_at <= self.paused_at < offset)
 
-    def end_pause(self, pause: WritePause | None) -> None:
-        """Ends a pause on which no failover relies any more. A newer one stays."""
-        if self.pause is pause:
-            self.pause = None
+    def drop_pause(self) -> None:
+        """Forgets the pause, because this node has left its cluster."""
+        self.pause = None
 
     def on_failover_prepare(self, info: LinkInfo) -> None:
         """Pauses writes for a replica that is about to take over, and tells it the final offset."""
         context = self._context
         if context.state.primary_of(info.node_id or "") == context.node_id:
-            self.pause = WritePause(context.now + 2 * context.config.node_timeout)
-            self.data_plane.pause_writes(2 * context.config.node_timeout)
+            timeout = context.config.node_timeout
+            self.pause = WritePause(context.now + 2 * timeout, context.now + 1.25 * timeout)
+            self.data_plane.pause_writes(2 * timeout)
             offset = self.data_plane.offset()
             self._links.send(info, FailoverPaused(offset), context.now)
             self._links.send(info, ReplOffsets(((context.node_id, offset),)), context.now)  # for raftfast 0.1
 
+    def _check_pause(self, pause: WritePause) -> None:
+        """Begins the read of a pause. Ends the pause if this node has applied the read, and has no replica.
+
+        A FAILOVER that relies on the pause then has an old epoch, or is applied.
+        """
+        context = self._context
+        if pause.read_index is None and not pause.is_waiting:
+            pause.is_waiting = True
+            self._barriers.add_forwarded(pause, context.now)
+        elif self._has_read(pause) and not context.state.replicas_of(context.node_id):
+            self._end_pause(pause)
+
+    def _has_read(self, pause: WritePause) -> bool:
+        return pause.read_index is not None and pause.read_index <= self._context.raft.last_applied
+
     def _extend_pause(self, pause: WritePause, now: float) -> None:
         """Keeps writes paused until the replica's FAILOVER can't take effect any more (PROTOCOL 10). **(stricter)**
 
-        The replica sends it within T, but a slow link or an election may delay it for any time. So this node puts a
-        marker into the log. The FAILOVER is applied before the marker, or the leader refuses it. A read comes first,
-        because an old marker has the same bytes, and a node that lags would take it for the new one.
+        The FAILOVER may come at any time. So this node puts a marker into the log: the FAILOVER is applied before the
+        marker, or the leader refuses it. The read comes first, because an old marker has the same bytes, and a node
+        that lags would take it for the new one.
 
         A forgotten node never learns the outcome, so its pause lasts until it is reset.
         """
-        timeout = self._context.config.node_timeout
-        phase = self._context.phase
-        if phase.is_outside:
-            self.pause = None
-        elif now >= pause.until - timeout / 2:
-            if phase.is_inside and not pause.is_waiting and self._changes.may_mark:
-                pause.is_waiting = True
-                if pause.has_read:
-                    self._changes.add_marker(partial(self._on_marker, pause), now)
-                else:
-                    self._barriers.add_forwarded(pause, now)
-                    self._context.orders.busy = True
-            if now >= pause.until - timeout / 4:
-                pause.until = now + timeout / 2
-                if self._context.state.primary_of(self._context.node_id) is None:
-                    self.data_plane.pause_writes(timeout / 2)
+        is_due = now >= pause.marks_at and self._has_read(pause) and not pause.is_waiting
+        if is_due and self._context.phase.is_inside and self._changes.may_mark:
+            pause.is_waiting = True
+            self._changes.add_marker(partial(self._on_marker, pause), now)
+        if now >= pause.until - self._context.config.node_timeout / 2:
+            self._renew_pause(pause, now)
+
+    def _renew_pause(self, pause: WritePause, now: float) -> None:
+        seconds = max(pause.until - now, self._context.config.node_timeout)
+        pause.until = now + seconds
+        self._pause_if_primary(seconds)
+
+    def _pause_if_primary(self, seconds: float) -> None:
+        if self._context.state.primary_of(self._context.node_id) is None:
+            self.data_plane.pause_writes(seconds)
 
     def _on_marker(self, pause: WritePause, error: Exception | None) -> None:
         pause.is_waiting = False
-        if error is None:
-            self.end_pause(pause)
+        if error is None and self.pause is pause:
+            self._end_pause(pause)
+
+    def _end_pause(self, pause: WritePause) -> None:
+        """Stops renewing a pause. A promised one runs out by itself, because a Valkey leader ignores markers."""
+        self.pause = None
+        if not pause.is_promised:
+            self._pause_if_primary(_SHORTEST_PAUSE)
 
     def on_paused(self, info: LinkInfo, offset: int | None) -> None:
         """Takes the primary's answer to `ask_for_pause`."""

@@ -22,7 +22,7 @@ from raftfast.messages import ForgetVoter, Module, Propose, Reject
 from .links import LinkInfo, Links
 from .proposals import Proposals
 
-__all__ = ["GUARDED", "Guarded", "PendingChanges"]
+__all__ = ["GUARDED", "Basis", "Guarded", "PendingChanges"]
 
 GUARDED = int.from_bytes(b"raftonce")
 """The id of the MODULE message that carries a `Guarded` entry."""
@@ -31,6 +31,13 @@ _GUARDED_FORM = re.compile(rb"(\d{1,20}) (\d{1,20}) (.*)")
 
 ChangeCallback = Callable[[Exception | None], object]
 """Gets the outcome of an entry: None after a success, or the error."""
+
+
+class Basis(NamedTuple):
+    """The term and the index that a caller had applied when it began to prepare its entry. The guard has them."""
+
+    term: int
+    since: int
 
 
 class Guarded(NamedTuple):
@@ -62,6 +69,7 @@ class _PendingChange:
 
     - `callers` wait for it. If there are none, the node itself wants it.
     - `send_by` is the time after which no copy may leave.
+    - `basis` is set if what happens in the log after it may make the entry wrong.
     - `copies_flag` marks a NODE_INFO that must not change the flag of its node.
     - `leader_term` is the term in which this node made it as the leader, or None.
     - `term` and `link` say where the last copy went. `link` is None for this node's own log.
@@ -72,6 +80,7 @@ class _PendingChange:
     deadline: float
     callers: list[ChangeCallback] = field(default_factory=list)
     send_by: float = math.inf
+    basis: Basis | None = None
     copies_flag: bool = False
     leader_term: int | None = None
     term: int = 0
@@ -112,11 +121,19 @@ class PendingChanges:
 
     # ------------------------------------------------------------------ new proposals
 
-    def add(self, entry: bytes, done: ChangeCallback, now: float, send_by: float = math.inf) -> None:
-        """Adds the entry of a caller. It takes effect at most once, and no copy leaves after `send_by`."""
+    def add(
+        self, entry: bytes, done: ChangeCallback, now: float, send_by: float = math.inf, basis: Basis | None = None
+    ) -> None:
+        """Adds the entry of a caller. It takes effect at most once, and no copy leaves after `send_by`.
+
+        With a `basis`, the leader checks the entry against all that it has appended since, and `done` gets a Conflict
+        if another term begins first.
+        """
         change = self._add(entry, now)
         change.callers.append(done)
         change.send_by = min(change.send_by, send_by)
+        if basis is not None:
+            change.basis = min(change.basis or basis, basis)
 
     def add_wanted(self, entry: bytes, now: float) -> None:
         """Adds an entry that the node itself wants. It may be appended twice."""
@@ -170,6 +187,11 @@ class PendingChanges:
 
     # ------------------------------------------------------------------ sending
 
+    def since(self, entry: bytes) -> int:
+        """Returns the index after which a leader must look for entries that this one does not allow for."""
+        change = self._open.get(entry)
+        return self._context.raft.last_applied if change is None or change.basis is None else change.basis.since
+
     def take_own(self, now: float) -> list[bytes]:
         """Returns the entries that this node must append now, because it leads."""
         due = self._take_due(None, now)
@@ -183,7 +205,7 @@ class PendingChanges:
         for change in self._take_due(info, now):
             is_guarded = bool(change.callers) and not info.is_valkey
             if is_guarded:
-                self._links.send(info, Guarded(raft.current_term, raft.last_applied, change.entry).encode(), now)
+                self._links.send(info, Guarded(raft.current_term, self.since(change.entry), change.entry).encode(), now)
             # A leader that knows guards skips the PROPOSE. Any other gets only one in a term. **(stricter)**
             if not change.callers or change.term != raft.current_term:
                 self._links.send(info, Propose(change.entry), now)
@@ -220,10 +242,13 @@ class PendingChanges:
                 if self._may_send(change, now):
                     due.append(change)
             elif has_applied_term or (is_valkey and not change.copies):  # **(stricter)**
-                if self._may_send(change, now):
-                    due.append(change)
-                else:
+                if not self._may_send(change, now):
                     self.complete(change.entry, Dropped("no leader took the change in time"))
+                elif change.basis is not None and change.basis.term != term and not is_valkey:
+                    # This leader does not know what former ones have appended after the basis.
+                    self.complete(change.entry, Conflict("another leader was elected meanwhile"))
+                else:
+                    due.append(change)
         return due
 
     def _may_send(self, change: _PendingChange, now: float) -> bool:
