@@ -30,6 +30,7 @@ from raftfast.typed.router import Router  # noqa: E402
 from raftfast.typed.state import dispatch_c, dispatch_py  # noqa: E402
 from raftfast.typed.values import codec_c, codec_py  # noqa: E402
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, Unreadable, packed  # noqa: E402
+from raftfast.typed.values.pieces import PieceWriter  # noqa: E402
 
 TOP = (1 << 64) - 1
 
@@ -271,6 +272,7 @@ def _file(data: bytes) -> None:
 # The codec of values. The first byte selects the type, and the second the size of pieces.
 
 FORMS = [(Form(hint, twin=codec_c), Form(hint, twin=codec_py)) for hint, _ in CASES]
+MANY = [[Form(dict[str, hint], twin=twin) for twin in (codec_c, codec_py)] for hint, _ in CASES]
 
 
 def codec(data: bytes) -> None:
@@ -289,6 +291,21 @@ def codec(data: bytes) -> None:
         for form in forms:
             value = form.decode_pieces([results[0]], size)
             equal(b"".join(form.pieces(form.copy(value), size=size)), results[0])
+        for many in MANY[sum(data[:1]) % len(MANY)]:
+            _drafted(many, results[0], size)
+
+
+def _drafted(many: Form, text: bytes, size: int) -> None:
+    """Checks that the drafts of a dict with this value in it keep their text when the dict is gone."""
+    whole = b"{%b}" % b",".join(b'"%d":%b' % (at, text) for at in range(size))
+    size = size * (len(text) + 8) // 3
+    try:
+        values = many.decode_pieces([whole], size)
+    except Unreadable:  # one level too deep
+        return
+    parts = list(many.parts(values, size=size))
+    values.clear()
+    equal(b"".join(PieceWriter(codec_py, size).joined(parts)), whole)
 
 
 def _written_again(form: Form, read: Callable[..., Any], *arguments: Any) -> Any:

@@ -2,21 +2,14 @@
 
 from __future__ import annotations
 
-import math
-import zlib
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from typing import Any
 
 from .errors import StorageError
 
 __all__ = ["LeveledMachine", "LiveSnapshot", "Replacement", "StateMachine", "prepare_restore"]
-
-_MAX_PLAIN_BYTES = 64 << 20
-"""Bytes of a `LiveSnapshot` beyond which it is held compressed. That saves memory, but makes the pause longer."""
-
-_MIN_COMPRESSION = 3
-"""Compression ends once a piece shrinks by less than this factor: such data is also ten times slower to compress."""
 
 
 class StateMachine(ABC):
@@ -153,13 +146,18 @@ class LiveSnapshot:
 
     `fixed` is a part that later commands do not change. `live` follows it, and reads the state itself. So nothing may
     be applied until `freeze` has returned. A node calls that in another thread.
+
+    To keep that pause short, `live` may yield anything that later commands do not change. `finish` turns all of it into
+    bytes, while commands are applied again.
     """
 
-    def __init__(self, fixed: Iterable[bytes], live: Iterable[bytes]) -> None:
+    def __init__(
+        self, fixed: Iterable[bytes], live: Iterable[Any], finish: Callable[[Iterator[Any]], Iterable[bytes]] = iter
+    ) -> None:
         self._fixed = fixed
-        self._live: Iterable[bytes] | None = live
-        self._frozen: deque[tuple[bytes, bool]] = deque()
-        """The pieces, each with whether it is compressed."""
+        self._live: Iterable[Any] | None = live
+        self._finish = finish
+        self._frozen: deque[Any] = deque()
         self._error: Exception | None = None
 
     def freeze(self, is_cancelled: Callable[[], bool] = bool) -> None:
@@ -169,19 +167,11 @@ class LiveSnapshot:
         """
         live = self._live or ()
         self._live = None
-        room: float = _MAX_PLAIN_BYTES
         try:
             for piece in live:
                 if is_cancelled():
                     raise StorageError("writing the state was cancelled")
-                room -= len(piece)
-                if room >= 0:
-                    self._frozen.append((piece, False))
-                    continue
-                compressed = zlib.compress(piece, 1)
-                self._frozen.append((compressed, True))
-                if _MIN_COMPRESSION * len(compressed) > len(piece):
-                    room = math.inf
+                self._frozen.append(piece)
         except Exception as error:
             self._frozen.clear()
             self._error = error
@@ -195,6 +185,4 @@ class LiveSnapshot:
         if self._error is not None:
             raise self._error
         yield from self._fixed
-        while self._frozen:
-            piece, is_compressed = self._frozen.popleft()
-            yield zlib.decompress(piece) if is_compressed else piece
+        yield from self._finish(self._frozen.popleft() for _ in range(len(self._frozen)))

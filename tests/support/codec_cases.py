@@ -29,6 +29,12 @@ class Point:
     y: float = 0.5
 
 
+@dataclass(frozen=True)
+class Spot:
+    name: str
+    height: float | None = 0.5
+
+
 @dataclass
 class Branch:
     name: str
@@ -72,6 +78,7 @@ CASES: list[tuple[Any, Any]] = [
     (list[int | str | Point | list[int] | list[str] | None], [1, "a", Point(), [1], ["a"], None]),
     (deque[Right], deque([Right.READ, Right(0), Right(7)], 5)),
     (tuple[frozenset[Literal["a", 1]], ...], (frozenset({"a", 1}), frozenset())),
+    (list[Spot], [Spot("a name of more than eight bytes"), Spot("", None), Spot('12345678"', 3)]),
 ]
 
 ODD_TEXTS = [

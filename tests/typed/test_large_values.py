@@ -8,14 +8,12 @@ import sys
 import tracemalloc
 from collections.abc import Callable
 from dataclasses import dataclass
-from random import Random
 from typing import Any
 
 import pytest
 from test_updates import agree
 
 import raftfast
-from raftfast import statemachine
 from raftfast.typed import router as routers
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import OWN, TABLES, Router
@@ -41,23 +39,6 @@ def test_tables_are_not_held_twice_while_they_are_written_and_read() -> None:
     assert held > 32_000_000
     assert peak < 1.4 * held
     assert b"".join(other.snapshot()) == b"".join(router.snapshot())
-
-
-def test_frozen_state_is_held_compressed_beyond_a_size(monkeypatch) -> None:
-    def pieces() -> Any:
-        yield from (b"%d" % number * 100_000 for number in range(10))
-        yield from (Random(1).randbytes(1000), b"end")
-
-    monkeypatch.setattr(statemachine, "_MAX_PLAIN_BYTES", 200_000)
-    live = statemachine.LiveSnapshot([b"fixed"], pieces())
-    tracemalloc.start()
-    try:
-        live.freeze()
-        held, _ = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert 200_000 < held < 300_000
-    assert list(live) == [b"fixed", *pieces()]
 
 
 @pytest.mark.parametrize("size", [1, 7, 64])

@@ -20,10 +20,11 @@ from .containers.tables.job_tables import JobTables
 from .containers.tables.tables import Item, Lines
 from .sizes import MAX_STATE_BYTES, MAX_TABLES_BYTES, SizeWatch
 from .state import dispatch, stale
-from .state.plan import Conversion
+from .state.plan import ClusterSchema, Conversion
 from .state.program import Program, is_same
 from .state.replacement import NewAttributes, NewFields
 from .state.state import State
+from .values.pieces import Part
 
 __all__ = ["AGREED", "OWN", "PROGRAM", "TABLES", "Router", "split_snapshot", "state_command"]
 
@@ -175,12 +176,15 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         own = self.own
         tables = self._tables_size.measured(_with_size(self.tables.snapshot()))
         if own is not None and self.needs_pause():
-            return LiveSnapshot(tables, self._own_size.measured(self._live(own)))
+            return LiveSnapshot(tables, self._live(own), self._finished)
         return chain(tables, () if own is None else own.snapshot())
 
-    def _live(self, own: State) -> Iterator[bytes]:
+    def _live(self, own: State) -> Iterator[Part]:
         self._convert()
-        yield from own._inner.forms.write(vars(own))
+        yield from own._inner.forms.parts(vars(own))
+
+    def _finished(self, parts: Iterable[Part]) -> Iterator[bytes]:
+        return self._own_size.measured(ClusterSchema.finish(parts))
 
     def compared_state(self) -> tuple[str, Iterable[bytes]] | None:
         """Returns the state for the comparison of members, with the name of its form.

@@ -83,7 +83,7 @@ class CommandSpec(dispatch.Spec):
             function,
             packed(f"{verb} "),
             len(names),
-            codec.Codec(TupleShape([form.shape for form in self.forms.values()])),
+            codec.Codec(TupleShape([form.shape for form in self.forms.values()]), True),
             self.result.codec,
             max(form.first_level for form in (*self.forms.values(), self.result)),
             (MAX_DEPTH, MAX_STORED_DEPTH),

@@ -22,7 +22,7 @@ from raftfast.typed.values.encoding import (
     packed,
 )
 from raftfast.typed.values.freeing import free
-from raftfast.typed.values.pieces import PIECE_BYTES, PieceReader, PieceWriter
+from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceReader, PieceWriter
 from raftfast.typed.values.shapes import Refused, TooLarge
 from raftfast.typed.values.trees import common_tree
 from raftfast.version import since
@@ -37,6 +37,8 @@ _LEVEL = ""
 
 _SMALL_BYTES = 50_000
 """Size of a state that the pure codec writes in about two milliseconds."""
+
+_WRITER = PieceWriter(codec, PIECE_BYTES)
 
 
 class Plan:
@@ -280,10 +282,22 @@ class ClusterSchema:
 
         Raises SnapshotError if one has a value of the wrong type.
         """
-        names = sorted(name for name in self._fields if self.agreed is None or name in self.agreed.fields)
-        return PieceWriter(codec, PIECE_BYTES).joined(self._texts(names, values))
+        return self.finish(self.parts(values))
 
-    def _texts(self, names: list[str], values: dict[str, Any]) -> Iterator[bytes]:
+    def parts(self, values: dict[str, Any]) -> Iterator[Part]:
+        """Does the first stage of `write`, after which the fields may change. Raises what `write` raises."""
+        return _WRITER.gathered(self._parts(values))
+
+    @staticmethod
+    def finish(parts: Iterable[Part]) -> Iterator[bytes]:
+        """Does the second stage of `write`."""
+        try:
+            yield from _WRITER.joined(parts)
+        except (Refused, ValueError) as error:
+            raise SnapshotError(f"a field can't be written: {error}") from None
+
+    def _parts(self, values: dict[str, Any]) -> Iterator[Part]:
+        names = sorted(name for name in self._fields if self.agreed is None or name in self.agreed.fields)
         yield b"{"
         comma = ""
         if self._is_joined and self.level >= since.EXACT_VALUES:
@@ -295,7 +309,7 @@ class ClusterSchema:
                 if name in self._left_out and _is_same(form, values[name], self._left_out[name]):
                     continue
                 yield packed(f'{comma}"{name}":')
-                yield from form.at(self.level).pieces(values[name], f"{self._plan.name}.{name}")
+                yield from form.at(self.level).parts(values[name], f"{self._plan.name}.{name}")
             except (TypeError, ValueError) as error:
                 raise SnapshotError(f"a field can't be written: {error}") from None
             comma = ","

@@ -324,7 +324,7 @@ class State(StateMachine):
     order of a set: pass such values as arguments. If a command raises, the caller gets `CommandFailed`, or the
     exception itself if the command declares it. Changes made before the exception stay.
 
-    A node stores a large state in another thread, and applies no commands meanwhile. docs/limits.md says how long that
+    A node reads a large state in another thread, and applies no commands meanwhile. docs/limits.md says how long that
     takes. To store the state in your own way, override both `snapshot` and `restore`.
     """
 

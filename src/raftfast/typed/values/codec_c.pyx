@@ -18,11 +18,21 @@ from cpython.conversion cimport PyOS_double_to_string
 from cpython.float cimport PyFloat_AS_DOUBLE
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.mem cimport PyMem_Free, PyMem_Malloc, PyMem_Realloc
-from cpython.object cimport PyObject_GenericSetAttr
+from cpython.object cimport Py_TYPE, PyObject, PyObject_GenericSetAttr, PyObject_TypeCheck, PyTypeObject
+from cpython.ref cimport Py_INCREF, Py_XDECREF, Py_XINCREF
+from cpython.sequence cimport PySequence_Fast_ITEMS
+from cpython.type cimport PyType_Check
 from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.math cimport fabs, isfinite, llround
 from libc.string cimport memcmp, memcpy, strlen
 
+import datetime as _datetime
+import decimal as _decimal
+import gc as _gc
+import uuid as _uuid
+import zoneinfo as _zoneinfo
+
+from . import cycles as _cycles
 from . import records as _records
 from . import shapes as _shapes
 
@@ -32,6 +42,12 @@ cdef extern from "Python.h":
     bint PyUnicode_IS_ASCII(object text)
     void* PyUnicode_DATA(object text)
     Py_ssize_t PyUnicode_GET_LENGTH(object text)
+    bint PyType_IS_GC(PyTypeObject* kind)
+    bint PyObject_IS_GC(object value)
+    bint PyObject_GC_IsTracked(object value)
+    void PyObject_GC_Track(void* value)
+    void PyObject_GC_UnTrack(void* value)
+    PyObject* type_of "(PyObject*)Py_TYPE"(PyObject* value)
     int Py_DTSF_ADD_DOT_0
 
 cdef enum:
@@ -46,6 +62,11 @@ cdef int MARK_DEFAULT = _records.FieldRule.MARK_DEFAULT
 cdef object ABSENT = _shapes.ABSENT
 cdef object new_object = object.__new__
 cdef dict SCALARS = {type(None): NONE, bool: BOOL, int: INT, float: FLOAT, str: STR}
+cdef tuple LASTING = _cycles.LASTING
+cdef set EXPOSED = _cycles.EXPOSED
+cdef object datetime = _datetime.datetime
+cdef set FIXED_TEXTS = {_datetime.date, _decimal.Decimal, _uuid.UUID}
+cdef set FIXED_ZONES = {type(None), _datetime.timezone, _zoneinfo.ZoneInfo}
 
 
 class _Unusual(Exception):
@@ -89,6 +110,14 @@ cdef class _Node:
     """The JSON of each choice, by the `id` of its value. The shape keeps the values alive."""
     cdef dict choices
     cdef bint is_plain
+    cdef Py_ssize_t keys_size
+    cdef bint has_rules
+    cdef tuple types
+    """See `field_types`."""
+    cdef bint is_flat
+    """Whether the hints rule out a cycle through the values, however they change."""
+    cdef bint hides
+    """Whether the values that are read are hidden from the garbage collector, if they are flat."""
 
 
 cdef _Node node_of(object shape, dict made):
@@ -119,6 +148,7 @@ cdef _Node node_of(object shape, dict made):
         node.item = node_of(shape.item, made)
     elif isinstance(shape, _shapes.TupleShape):
         node.kind = FIXED
+        node.cls = tuple
         node.parts = tuple([node_of(item, made) for item in shape.items])
     elif isinstance(shape, _shapes.DictShape):
         node.kind = OBJECT if shape.is_object else PAIRS
@@ -133,7 +163,21 @@ cdef _Node node_of(object shape, dict made):
         node.down = None if shape.adapter.has_attributes else shape.adapter.values
         node.is_plain = shape.adapter.is_plain and not shape.constructs
         node.parts = tuple([field_of(field, made) for field in shape.fields.values()])
+        node.keys_size = sum([len(field.key) for field in shape.fields.values()])
+        node.has_rules = any([field.rule for field in shape.fields.values()])
+    node.is_flat = is_flat(node)
     return node
+
+
+cdef bint is_flat(_Node node) except -1:
+    """A node that contains itself is not, because it has not been found to be flat yet."""
+    if node.kind == OPTIONAL or node.kind == TUPLE:
+        return node.item.is_flat
+    if node.kind == FIXED:
+        return all([(<_Node>part).is_flat for part in node.parts])
+    if node.kind == RECORD:
+        return all([(<_Field>part).node.is_flat for part in node.parts])
+    return node.kind in (NONE, BOOL, INT, FLOAT, STR, TEXT, CHOICE) or node.shape.kinds == (_datetime.timedelta,)
 
 
 cdef _Field field_of(object source, dict made):
@@ -170,7 +214,23 @@ cdef inline object field_value(_Field field, object record, dict values):
     return getattr(record, field.name, ABSENT) if values is None else values.get(field.name, ABSENT)
 
 
+cdef inline bint is_scalar(Kind kind, object value) noexcept:
+    """Returns whether a value is a usual string, number or bool that a node of this kind can write."""
+    cdef int overflow = 0
+    if type(value) is str:
+        return kind == STR or kind == JSON
+    if type(value) is int:
+        PyLong_AsLongLongAndOverflow(value, &overflow)
+        return not overflow and (kind == INT or kind == FLOAT or kind == JSON)
+    if type(value) is float:
+        return (kind == FLOAT or kind == JSON) and isfinite(PyFloat_AS_DOUBLE(value))
+    return type(value) is bool and (kind == BOOL or kind == JSON)
+
+
+include "include/codec_hiding.pxi"
 include "include/codec_write.pxi"
+include "include/codec_draft.pxi"
+include "include/codec_fields.pxi"
 include "include/json_read.pxi"
 include "include/codec_read.pxi"
 
@@ -178,24 +238,12 @@ include "include/codec_read.pxi"
 cdef object copy_value(_Node node, object value, int depth):
     cdef Kind kind = node.kind
     cdef Py_ssize_t at
-    cdef int overflow = 0
     cdef _Field field
     cdef dict values
     cdef list items
+    if is_scalar(kind, value):
+        return value
     cls = type(value)
-    if cls is str:
-        if kind == STR or kind == JSON:
-            return value
-    elif cls is int:
-        PyLong_AsLongLongAndOverflow(value, &overflow)
-        if not overflow and (kind == INT or kind == FLOAT or kind == JSON):
-            return value
-    elif cls is float:
-        if (kind == FLOAT or kind == JSON) and isfinite(PyFloat_AS_DOUBLE(value)):
-            return value
-    elif cls is bool:
-        if kind == BOOL or kind == JSON:
-            return value
     if kind == OPTIONAL:
         if value is not None:
             return copy_value(node.item, value, depth)
@@ -225,7 +273,7 @@ cdef object copy_value(_Node node, object value, int depth):
             key = copy_value(node.key, key, depth - 1)
             values[key] = copy_value(node.item, item, depth - 1)
         return values
-    elif kind == RECORD and cls is node.cls and not has_rules(node):
+    elif kind == RECORD and cls is node.cls and not node.has_rules:
         values = None if node.down is None else node.down(value)
         items = []
         for at in range(len(node.parts)):
@@ -235,22 +283,22 @@ cdef object copy_value(_Node node, object value, int depth):
     return read_all(node, written(node, value, depth, 0, False), depth)
 
 
-cdef bint has_rules(_Node node) noexcept:
-    cdef Py_ssize_t at
-    for at in range(len(node.parts)):
-        if (<_Field>node.parts[at]).rule:
-            return True
-    return False
-
-
 @cython.final
 cdef class Codec:
-    """Converts the values of a shape. Any thread may use it."""
+    """Converts the values of a shape. Any thread may use it.
+
+    With `hides`, the garbage collector skips the flat records that it reads: see `cycles`.
+    """
 
     cdef _Node root
 
-    def __cinit__(self, shape):
-        self.root = node_of(shape, {})
+    def __cinit__(self, shape, bint hides=False):
+        cdef dict nodes = {}
+        cdef _Node node
+        self.root = node_of(shape, nodes)
+        for node in nodes.values():
+            node.hides = hides and node is not self.root  # which may be the tuple of a command's arguments
+            node.types = field_types(node) if hides and node.kind == RECORD else None
 
     def write(self, value, int depth, Py_ssize_t limit=0):
         """Returns a value as JSON text. Raises Refused or Lacking. `limit` works as in `encode`."""
@@ -271,6 +319,16 @@ cdef class Codec:
         except RETRIED:
             pass
         return packed(self.root.shape.write(value, depth, _shapes.SizeBudget(limit) if limit else _shapes.SizeBudget()))
+
+    def draft(self, keys, items, int depth, Py_ssize_t size):
+        """Takes about `size` / 2 bytes of a list, tuple or dict from iterators over its keys, if any, and its items.
+
+        Returns an iterable of their text, their number, and what was taken beyond them: the key, if any, and the item
+        that is longer than `size` or can't be written. Later changes of the items do not change the text.
+        """
+        if not (self.root.kind in (LIST, TUPLE) if keys is None else self.root.kind in (OBJECT, PAIRS)):
+            raise TypeError("the shape has no such items")
+        return draft_group(self.root, keys, items, min(depth, MAX_DEPTH) - 1, size)
 
     def decode(self, data, int depth):
         """Returns the value of a JSON text. Raises ValueError if it is no JSON, and Unreadable if it does not fit."""

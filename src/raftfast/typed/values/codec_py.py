@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Iterator
 from typing import Any, final
 
 from . import shapes as _shapes
@@ -19,9 +20,12 @@ _TOKENS = re.compile(rb'%b|[\[{](?:[^][{}"]++|%b)*+[]}]|[][{},:"]' % (_STRING, _
 
 @final
 class Codec:
-    """Converts the values of a shape. Any thread may use it."""
+    """Converts the values of a shape. Any thread may use it.
 
-    def __init__(self, shape: _shapes.Shape) -> None:
+    Only the compiled twin can do what `hides` asks for: see `cycles`.
+    """
+
+    def __init__(self, shape: _shapes.Shape, hides: bool = False) -> None:
         self._shape = shape
 
     def write(self, value: Any, depth: int, limit: int = 0) -> str:
@@ -35,6 +39,34 @@ class Codec:
         that. Only a single string or number is never divided.
         """
         return _shapes.packed(self.write(value, depth, limit))
+
+    def draft(
+        self, keys: Iterator[Any] | None, items: Iterator[Any], depth: int, size: int
+    ) -> tuple[Iterable[bytes], int, tuple[Any, ...]]:
+        """Takes about `size` / 2 bytes of a list, tuple or dict from iterators over its keys, if any, and its items.
+
+        Returns an iterable of their text, their number, and what was taken beyond them: the key, if any, and the item
+        that is longer than `size` or can't be written. Later changes of the items do not change the text.
+        """
+        shape: Any = self._shape
+        colon = ":" if keys is not None and shape.is_object else ","
+        texts: list[str] = []
+        left: tuple[Any, ...] = ()
+        room = size / 2
+        for item in items:
+            key = None if keys is None else next(keys)
+            budget = _shapes.SizeBudget(size)
+            try:
+                text = "" if keys is None else shape.key.write(key, depth - 1, budget) + colon
+                text += shape.item.write(item, depth - 1, budget)
+            except (_shapes.TooLarge, _shapes.Refused):
+                left = (item,) if keys is None else (key, item)
+                break
+            texts.append(text)
+            room -= len(text) + 1
+            if room <= 0:
+                break
+        return [_shapes.packed(",".join(texts))], len(texts), left
 
     def decode(self, data: bytes | str, depth: int) -> Any:
         """Returns the value of a JSON text. Raises ValueError if it is no JSON, and Unreadable if it does not fit."""

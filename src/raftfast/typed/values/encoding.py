@@ -26,10 +26,11 @@ from raftfast.version import since
 
 from . import codec
 from .builtin_types import HOOKS, SHAPES, Hook
+from .cycles import expose
 from .fitting import read_fitted
 from .hints import MAX_DEPTH, MAX_STORED_DEPTH, Builder, Dialect, Unwritten
 from .losses import LossCheck
-from .pieces import PIECE_BYTES, PieceReader, PieceWriter
+from .pieces import PIECE_BYTES, Part, PieceReader, PieceWriter
 from .records import RecordShape
 from .shapes import (
     Lacking,
@@ -90,6 +91,7 @@ class Form:
         """Whether `check` has anything to do."""
         self._check_losses = partial(LossCheck(losses, MAX_STORED_DEPTH).check, self.shape)
         self._earlier: dict[int, Form] = {}
+        expose(self.builder.records)
         self.codec = twin.Codec(self.shape)
 
     @cached_property
@@ -154,9 +156,15 @@ class Form:
 
         The value must not change meanwhile. An error does not show the keys of dicts, because it may be logged.
         """
-        writer = PieceWriter(self._twin, size)
         try:
-            yield from writer.joined(writer.texts(self.shape, value, MAX_STORED_DEPTH))
+            yield from PieceWriter(self._twin, size).joined(self.parts(value, name, size))
+        except Refused as refused:  # only the second stage finds that an int has too many digits
+            raise self.error(refused, name) from None
+
+    def parts(self, value: Any, name: str = "", size: int = PIECE_BYTES) -> Iterator[Part]:
+        """Does the first stage of `pieces`, after which the value may change. `PieceWriter.joined` does the rest."""
+        try:
+            yield from PieceWriter(self._twin, size).parts(self.shape, value, MAX_STORED_DEPTH)
         except Refused as refused:
             raise self.error(refused, name, shows_keys=False) from None
 

@@ -2,15 +2,19 @@
 
 Each step converts about `PIECE_BYTES`, however the value is nested: the items of a container go in groups, and an item
 that is too large by itself is opened in turn. Only a single string is never divided.
+
+Writing has two stages. The first reads the value, and gives *parts*: texts, and drafts that later changes of the value
+can't reach. The second turns the drafts into text, which is most of the work, and no longer needs the value.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from itertools import count as counter
+from itertools import islice, repeat
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeAlias
 
 from .records import RecordShape
 from .shapes import (
@@ -31,9 +35,12 @@ from .shapes import (
 )
 from .unions import UnionShape
 
-__all__ = ["PIECE_BYTES", "PieceReader", "PieceWriter"]
+__all__ = ["PIECE_BYTES", "Part", "PieceReader", "PieceWriter"]
 
 PIECE_BYTES = 1 << 18
+
+Part: TypeAlias = bytes | Iterable[bytes]
+"""A text, or a draft that yields its text once."""
 
 _JSON = JsonShape()
 
@@ -48,24 +55,33 @@ class _Pass:
 
     def _codec(self, shape: Shape) -> Any:
         if self._module not in shape.codecs:
-            shape.codecs[self._module] = self._module.Codec(shape)
+            shape.codecs[self._module] = self._module.Codec(shape, True)
         return shape.codecs[self._module]
 
 
 class PieceWriter(_Pass):
-    """Writes values in pieces. A value must not change until its last piece has been taken."""
+    """Writes values in pieces. A value must not change until its last part has been taken."""
 
-    def joined(self, texts: Iterable[bytes]) -> Iterator[bytes]:
-        """Joins short texts to pieces."""
+    def joined(self, parts: Iterable[Part]) -> Iterator[bytes]:
+        """Finishes the drafts, and joins short texts to pieces."""
+        return _finished(self.gathered(_finished(parts)))
+
+    def gathered(self, parts: Iterable[Part]) -> Iterator[Part]:
+        """Joins short texts to pieces, and leaves the drafts as they are."""
         piece: list[bytes] = []
         size = 0
-        for text in texts:
-            piece.append(text)
-            size += len(text)
-            if size >= self._size // 2:
+        for part in parts:
+            if isinstance(part, bytes):
+                piece.append(part)
+                size += len(part)
+                if size < self._size // 2:
+                    continue
+            if piece:
                 yield b"".join(piece)
                 piece = []
                 size = 0
+            if not isinstance(part, bytes):
+                yield part
         if piece:
             yield b"".join(piece)
 
@@ -77,7 +93,7 @@ class PieceWriter(_Pass):
             return None
         return text
 
-    def texts(self, shape: Shape, value: Any, depth: int) -> Iterator[bytes]:
+    def parts(self, shape: Shape, value: Any, depth: int) -> Iterator[Part]:
         """Yields the text of a value in parts. Raises Refused or Lacking."""
         text = self.whole(shape, value, depth)
         if text is None:
@@ -85,7 +101,7 @@ class PieceWriter(_Pass):
         else:
             yield text
 
-    def _opened(self, shape: Shape, value: Any, depth: int) -> Iterator[bytes]:
+    def _opened(self, shape: Shape, value: Any, depth: int) -> Iterator[Part]:
         """Yields the parts of a value that is too large. The attempt has checked its class and its depth."""
         match shape:
             case OptionalShape():
@@ -93,11 +109,11 @@ class PieceWriter(_Pass):
             case JsonShape():
                 yield from self._opened(shape.shape_of(value), value, depth)
             case ConvertedShape():
-                yield from self.texts(shape.inner, shape.converted(value), depth)
+                yield from self.parts(shape.inner, shape.converted(value), depth)
             case UnionShape():
                 chosen = self._chosen(shape, value, depth - 1)
                 yield packed(shape.opening(chosen))
-                yield from self.texts(shape.alternatives[chosen], value, depth - 1)
+                yield from self.parts(shape.alternatives[chosen], value, depth - 1)
                 yield b"]"
             case RecordShape():
                 yield from _enclosed(b"{}", self._fields(shape, value, depth - 1))
@@ -105,7 +121,7 @@ class PieceWriter(_Pass):
                 pairs = enumerate(zip(shape.items, value, strict=True))
                 yield from _enclosed(b"[]", (self._at(at, item, each, depth - 1) for at, (item, each) in pairs))
             case CollectionShape() if shape.is_set:
-                yield from _enclosed(b"[]", self._sorted(shape.item, value, depth - 1))
+                yield from (b"[", self._sorted(shape.item, value, depth - 1), b"]")
             case CollectionShape():
                 yield from _enclosed(b"[]", self._items(shape, value, depth))
             case DictShape():
@@ -113,11 +129,11 @@ class PieceWriter(_Pass):
             case _:
                 yield self._codec(shape).encode(value, depth)
 
-    def _at(self, step: str | int | PathKey, shape: Shape, value: Any, depth: int, key: bytes = b"") -> Iterator[bytes]:
+    def _at(self, step: str | int | PathKey, shape: Shape, value: Any, depth: int, key: bytes = b"") -> Iterator[Part]:
         """Yields a key and the parts of an item."""
         yield key
         try:
-            yield from self.texts(shape, value, depth)
+            yield from self.parts(shape, value, depth)
         except Refused as refused:
             refused.path.append(step)
             raise
@@ -128,14 +144,14 @@ class PieceWriter(_Pass):
         *others, last = shape.candidates(value)
         for each in others:
             try:
-                for _ in self.texts(shape.alternatives[each], value, depth):
+                for _ in self.parts(shape.alternatives[each], value, depth):
                     pass
             except Refused:
                 continue
             return each
         return last
 
-    def _fields(self, shape: RecordShape, record: Any, depth: int) -> Iterator[Iterable[bytes]]:
+    def _fields(self, shape: RecordShape, record: Any, depth: int) -> Iterator[Iterable[Part]]:
         for field, value in shape.entries(record):
             key = field.key
             if field.rule:
@@ -148,73 +164,70 @@ class PieceWriter(_Pass):
             if key:
                 yield self._at(field.name, field.shape, value, depth, packed(key))
 
-    def _items(self, shape: CollectionShape, items: Any, depth: int) -> Iterator[Iterable[bytes]]:
-        return self._groups(
-            shape, [items], shape.kind, depth, lambda at, item: self._at(at, shape.item, item, depth - 1)
-        )
+    def _items(self, shape: CollectionShape, items: Any, depth: int) -> Iterator[Iterable[Part]]:
+        return self._groups(shape, None, iter(items), depth, lambda at, item: self._at(at, shape.item, item, depth - 1))
 
-    def _pairs(self, shape: DictShape, items: dict[Any, Any], depth: int) -> Iterator[Iterable[bytes]]:
-        def alone(_: int, key: Any, item: Any) -> Iterator[bytes]:
+    def _pairs(self, shape: DictShape, items: dict[Any, Any], depth: int) -> Iterator[Iterable[Part]]:
+        def alone(_: int, key: Any, item: Any) -> Iterator[Part]:
             text = shape.write_key(key, depth - 1, SizeBudget()) + (":" if shape.is_object else ",")
             return self._at(PathKey(key), shape.item, item, depth - 1, packed(text))
 
-        # A tuple for each pair would make the garbage collector visit the whole state, again and again.
-        return self._groups(shape, [items, items.values()], lambda *both: dict(zip(*both, strict=True)), depth, alone)
+        return self._groups(shape, iter(items), iter(items.values()), depth, alone)
 
     def _groups(
         self,
         shape: Shape,
-        columns: list[Iterable[Any]],
-        kind: Callable[..., Any],
+        keys: Iterator[Any] | None,
+        items: Iterator[Any],
         depth: int,
-        alone: Callable[..., Iterable[bytes]],
-    ) -> Iterator[Iterable[bytes]]:
-        """Yields the texts of groups of items. An item that is too large, or is refused, goes to `alone`.
-
-        `columns` has the items of a list, or the keys and the values of a dict. `kind` makes a group of them.
-        """
-        rests = [iter(column) for column in columns]
-        taken: list[list[Any]] = [[] for _ in columns]
-        count = 1
+        alone: Callable[..., Iterable[Part]],
+    ) -> Iterator[Iterable[Part]]:
+        """Yields the drafts of groups of items. An item that is too large, or is refused, goes to `alone`."""
         at = 0
         while True:
-            for column, rest in zip(taken, rests, strict=True):
-                column += islice(rest, max(count - len(column), 0))
-            count = min(count, len(taken[0]))
-            if not count:
+            draft, count, left = self._codec(shape).draft(keys, items, depth, self._size)
+            if count:
+                yield [draft]
+                at += count
+            if left:
+                yield alone(at, *left)
+                at += 1
+            elif not count:
                 return
-            try:
-                text = self.whole(shape, kind(*[column[:count] for column in taken]), depth)
-            except Refused:
-                text = None
-            if text is None and count > 1:
-                count //= 2
-                continue
-            yield alone(at, *[column[0] for column in taken]) if text is None else [text[1:-1]]
-            for column in taken:
-                del column[:count]
-            at += count
-            if text is not None:
-                count = max(1, min(8 * count, 3 * count * self._size // (4 * len(text))))
 
-    def _sorted(self, shape: Shape, items: Iterable[Any], depth: int) -> Iterator[Iterable[bytes]]:
-        """Yields the items of a set. It sorts them in runs, because one sort would hold the GIL for too long."""
+    def _sorted(self, shape: Shape, items: Iterable[Any], depth: int) -> Part:
+        """Returns a draft of the items of a set. It sorts in runs, because one sort would hold the GIL for too long."""
         count = max(self._size // 64, 1)
-        texts = (self._member(at, shape, item, depth) for at, item in enumerate(items))
-        runs = []
-        while run := sorted(islice(texts, count)):
-            runs.append(run)
-        return ([text] for text in heapq.merge(*runs))
+        rest = iter(items)
+        runs: list[Iterable[bytes]] = []
+        while members := list(islice(rest, count)):
+            texts = map(self._member, counter(len(runs) * count), repeat(shape), members, repeat(depth))
+            can_wait = shape.as_is in (str, int) and set(map(type, members)) == {shape.as_is}
+            runs.append(texts if can_wait else sorted(texts))
+        return _merged(runs)
 
     def _member(self, at: int, shape: Shape, item: Any, depth: int) -> bytes:
         try:
             text = self.whole(shape, item, depth)
         except Refused:
             text = None
-        return text or b"".join(self._at(at, shape, item, depth))
+        return text or b"".join(_finished(self._at(at, shape, item, depth)))
 
 
-def _enclosed(brackets: bytes, items: Iterable[Iterable[bytes]]) -> Iterator[bytes]:
+def _finished(parts: Iterable[Part]) -> Iterator[bytes]:
+    for part in parts:
+        if isinstance(part, bytes):
+            yield part
+        else:
+            yield from part
+
+
+def _merged(runs: list[Iterable[bytes]]) -> Iterator[bytes]:
+    for at, text in enumerate(heapq.merge(*map(sorted, runs))):
+        yield b"," + text if at else text
+
+
+def _enclosed(brackets: bytes, items: Iterable[Iterable[Part]]) -> Iterator[Part]:
     yield brackets[:1]
     for at, item in enumerate(items):
         if at:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
+from inspect import getattr_static, isabstract, isdatadescriptor
 from typing import Any
 
 from .shapes import (
@@ -21,7 +22,7 @@ from .shapes import (
     shown,
 )
 
-__all__ = ["EXTRA", "FIELDS_SET", "MARK", "Adapter", "FieldRule", "RecordField", "RecordShape"]
+__all__ = ["EXTRA", "FIELDS_SET", "MARK", "Adapter", "FieldRule", "RecordField", "RecordShape", "is_frozen_with_dict"]
 
 MARK = "?"
 """Ends the stored name of a field that is at its default. A program that lacks the field may skip it."""
@@ -84,6 +85,13 @@ class Adapter:
         for name, value in values.items():
             _set(record, name, value)
         return record
+
+
+def is_frozen_with_dict(kind: Any, names: list[str]) -> bool:
+    """Returns whether a class is a frozen dataclass that keeps these attributes as any object does, without code."""
+    is_frozen = getattr(getattr(kind, "__dataclass_params__", None), "frozen", False)
+    has_code = kind.__getattribute__ is not object.__getattribute__ or hasattr(kind, "__del__") or isabstract(kind)
+    return is_frozen and not has_code and not any(isdatadescriptor(getattr_static(kind, name, None)) for name in names)
 
 
 class RecordField:

@@ -21,6 +21,19 @@ cdef object read_all(_Node node, object data, int depth):
     return value
 
 
+cdef inline Py_ssize_t plain_end(const char* data, Py_ssize_t at, Py_ssize_t stop) noexcept:
+    """Goes to the next quote, backslash or control character, but no further than into the last eight bytes."""
+    cdef uint64_t word
+    cdef int count
+    while at + 8 <= stop:
+        memcpy(&word, data + at, 8)
+        count = plain_bytes(word)
+        if count < 8:
+            return at + count
+        at += 8
+    return at
+
+
 cdef Py_ssize_t find_cut(const char* data, Py_ssize_t at, Py_ssize_t stop, Py_ssize_t step) noexcept:
     """See `cut`."""
     cdef Py_ssize_t found = -1, depth = 0, count = 0
@@ -28,9 +41,9 @@ cdef Py_ssize_t find_cut(const char* data, Py_ssize_t at, Py_ssize_t stop, Py_ss
     while at < stop:
         byte = data[at]
         if byte == b'"':
-            at += 1
+            at = plain_end(data, at + 1, stop)
             while at < stop and data[at] != b'"':
-                at += 2 if data[at] == b"\\" else 1
+                at = plain_end(data, at + (2 if data[at] == b"\\" else 1), stop)
         elif byte == b"[" or byte == b"{":
             depth += 1
         elif byte == b"]" or byte == b"}":
@@ -92,16 +105,16 @@ cdef object read_value(Input* source, _Node node, int depth):
             return node.shape.read(text, depth) if value is ABSENT else value
     elif byte == b"{" and depth > 0:
         if kind == RECORD:
-            return read_record(source, node, depth)
+            return hidden(node, read_record(source, node, depth))
         if kind == OBJECT or kind == JSON:
             return read_dict(source, <_Node>node.parts[1] if kind == JSON else node, depth - 1)
     elif byte == b"[" and depth > 0:
         if kind == LIST or kind == JSON:
             return read_items(source, <_Node>node.parts[0] if kind == JSON else node, depth - 1)
         if kind == TUPLE or kind == SET:
-            return node.cls(read_items(source, node, depth - 1))
+            return hidden(node, node.cls(read_items(source, node, depth - 1)))
         if kind == FIXED:
-            return read_fixed(source, node, depth - 1)
+            return hidden(node, read_fixed(source, node, depth - 1))
         if kind == PAIRS:
             return read_dict(source, node, depth - 1)
     elif byte == b"n":

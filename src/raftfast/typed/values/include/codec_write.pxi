@@ -12,21 +12,29 @@ cdef struct Output:
     char first[FIRST_BYTES]
 
 
-cdef object written(_Node node, object value, int depth, Py_ssize_t limit, bint as_text):
-    """Returns a value as JSON, in a str or in bytes."""
-    cdef Output out
+cdef inline void begin_output(Output* out, Py_ssize_t limit) noexcept:
     out.data = out.first
     out.size = 0
     out.capacity = FIRST_BYTES
     out.limit = limit
+
+
+cdef inline void end_output(Output* out) noexcept:
+    if out.data != out.first:
+        PyMem_Free(out.data)
+
+
+cdef object written(_Node node, object value, int depth, Py_ssize_t limit, bint as_text):
+    """Returns a value as JSON, in a str or in bytes."""
+    cdef Output out
+    begin_output(&out, limit)
     try:
         write_value(&out, node, value, depth)
         if as_text:
             return PyUnicode_DecodeUTF8(out.data, out.size, "surrogatepass")
         return PyBytes_FromStringAndSize(out.data, out.size)
     finally:
-        if out.data != out.first:
-            PyMem_Free(out.data)
+        end_output(&out)
 
 
 cdef int grow(Output* out, Py_ssize_t more) except -1:
@@ -96,7 +104,7 @@ cdef int put_str(Output* out, str text) except -1:
         data = PyBytes_AS_STRING(encoded)
         size = PyBytes_GET_SIZE(encoded)
     put_char(out, b'"')
-    for at in range(size):
+    for at in range(plain_end(data, 0, size), size):
         byte = data[at]
         if byte >= 0x20 and byte != b'"' and byte != b"\\":
             continue
@@ -279,4 +287,6 @@ cdef int write_record(Output* out, _Node node, object record, int depth) except 
             elif field.rule == REQUIRE_DEFAULT:
                 raise _Unusual
         end_item(out)
+    if node.is_flat and not PyObject_GC_IsTracked(record):
+        judge(node, record)  # it may have got a reference since it was hidden
     return close_items(out, b"}")
