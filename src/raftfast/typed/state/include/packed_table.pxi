@@ -6,14 +6,12 @@
 cdef extern from "Python.h":
     void* PyObject_Malloc(size_t size)
     PyObject* PyObject_Init(PyObject* memory, PyTypeObject* kind)
-    void* PyMem_RawCalloc(size_t count, size_t size) nogil
-    void PyMem_RawFree(void* memory) nogil
     uint32_t PyUnicode_MAX_CHAR_VALUE(object text)
 
 cdef enum:
     MAX_PACKED_BYTES = 476  # of a key and its text. Python's quick allocator ends at 512, and each read copies the text
     MIN_ENTRIES = 8
-    MAX_ENTRIES = 1 << 30  # so that a slot fits into an entry
+    MAX_ENTRIES = 1 << 28  # so that their bytes and each slot fit into 32 bits
     MIN_ENTRIES_WITHOUT_GIL = 1 << 18
 
 
@@ -122,8 +120,9 @@ cdef struct Entry:
     uint32_t slot  # one more than the slot of the item, or 0 if the entry is free
 
 
-cdef void enter_all(Entry* entries, size_t mask, const Entry* others, size_t count) noexcept nogil:
+cdef void fill_index(Entry* entries, size_t mask, const Entry* others, size_t count) noexcept nogil:
     cdef size_t other, at
+    memset(entries, 0, (mask + 1) * sizeof(Entry))  # after `calloc`, each page would fault twice: it is read first
     for other in range(count):
         if others[other].slot:
             at = others[other].hash & mask
@@ -157,20 +156,20 @@ cdef class PackedTable:
         self.resize(MIN_ENTRIES)
 
     def __dealloc__(self):
-        PyMem_RawFree(self.entries)
+        PyMem_Free(self.entries)
 
     cdef int resize(self, size_t size) except -1:
         """Moves the index to `size` entries. Other threads read the old one until the new one is complete."""
         cdef size_t before = 0 if self.entries == NULL else self.mask + 1
-        cdef Entry* entries = <Entry*>PyMem_RawCalloc(size, sizeof(Entry)) if size <= MAX_ENTRIES else NULL
+        cdef Entry* entries = <Entry*>PyMem_Malloc(size * sizeof(Entry)) if size <= MAX_ENTRIES else NULL
         if entries == NULL:
             raise MemoryError
         if before < MIN_ENTRIES_WITHOUT_GIL:
-            enter_all(entries, size - 1, self.entries, before)
+            fill_index(entries, size - 1, self.entries, before)
         else:
             with nogil:
-                enter_all(entries, size - 1, self.entries, before)
-        PyMem_RawFree(self.entries)
+                fill_index(entries, size - 1, self.entries, before)
+        PyMem_Free(self.entries)
         self.entries = entries
         self.mask = size - 1
         return 0
@@ -295,10 +294,10 @@ cdef class PackedTable:
     def copy(self):
         """Returns a table that shares the pages with this one, until either changes them."""
         cdef PackedTable other = PackedTable()
-        cdef Entry* entries = <Entry*>PyMem_RawCalloc(self.mask + 1, sizeof(Entry))
+        cdef Entry* entries = <Entry*>PyMem_Malloc((self.mask + 1) * sizeof(Entry))
         if entries == NULL:
             raise MemoryError
-        PyMem_RawFree(other.entries)
+        PyMem_Free(other.entries)
         other.entries = <Entry*>memcpy(entries, self.entries, (self.mask + 1) * sizeof(Entry))
         other.mask = self.mask
         other.count = self.count
