@@ -21,7 +21,7 @@ from .errors import NodeClosed
 from .node import Node
 from .node.internals import background_of, engine_of, tables_of
 from .node.observe import folder_of
-from .typed.containers.background.periodic import record_of
+from .typed.containers.background.records import record_of
 from .typed.containers.tables.job_moves import names_of
 from .typed.containers.tables.job_tables import JobTables
 from .version import VERSION

@@ -25,7 +25,7 @@ SHARED = """
 import asyncio, os, time
 import raftfast.blocking
 from raftfast.node.internals import tables_of
-from raftfast.typed.containers.background.periodic import record_of
+from raftfast.typed.containers.background.records import record_of
 
 def note(*words):
     with open("notes", "a") as notes:

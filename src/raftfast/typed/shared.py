@@ -192,6 +192,11 @@ class Shared(Generic[S]):
         Runs never overlap. After an outage, the function runs once for all periods that were missed. If it raises, the
         error is logged, and the period counts as done. If its process dies, another one runs it again.
 
+        A task with a new `at` or `tz` waits for the new time. While both programs run, each runs at its own time.
+
+        A clock that is ahead begins periods early, and no other process repeats them. If the last run is more than a
+        period in the future, a process waits for about one period, and then goes by its own clock.
+
         - `period`: the length of a period. With `at`, a whole number of days, by default one. 7 days mean each Sunday.
         - `at`, `tz`: the time of day, and its zone. The default zone is UTC.
         - `name`: names the task in the cluster. By default it is the name of the function.

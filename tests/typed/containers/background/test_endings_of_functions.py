@@ -24,7 +24,7 @@ from node_cluster import PATIENCE
 from raftfast import Config, Node, blocking
 from raftfast.node.internals import tables_of
 from raftfast.runtime import tasks
-from raftfast.typed.containers.background.periodic import record_of
+from raftfast.typed.containers.background.records import record_of
 
 KINDS = ["worker", "periodic", "singleton", "lock", "take"]
 BLOCKS = ("lock", "take")

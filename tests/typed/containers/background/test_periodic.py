@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import functools
+import json
 import logging
+import os
 import threading
+from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,26 +17,29 @@ from typing import Any
 import pytest
 from prometheus_client import CollectorRegistry
 
-from client_cluster import on_a_loop, site, until
+from client_cluster import Site, on_a_loop, site, until
 from node_cluster import PATIENCE
 from raftfast import Config, Lease, Node, blocking
 from raftfast.metrics import NodeCollector
 from raftfast.node.internals import tables_of
-from raftfast.typed.containers.background import periodic
+from raftfast.typed.containers.background import periodic, records
 
 DAY = 86400
+
+OFFSET = contextvars.ContextVar("OFFSET", default=0.0)
+"""Seconds by which the clock of a node is ahead. Its background work has the value from its start."""
 
 
 @pytest.fixture(autouse=True)
 def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
-    clock = SimpleNamespace(now=1000.0 * DAY, time=lambda: clock.now)
-    monkeypatch.setattr(periodic, "time", clock)
+    clock = SimpleNamespace(now=1000.0 * DAY, time=lambda: clock.now + OFFSET.get(), monotonic=lambda: clock.now)
+    monkeypatch.setattr(records, "time", clock)
     monkeypatch.setattr(periodic, "_MAX_SLEEP", 0.005)
     return clock
 
 
-def record(node: Node[Any]) -> periodic.Record:
-    return periodic.record_of(tables_of(node), "task")
+def record(node: Node[Any]) -> records.Record:
+    return records.record_of(tables_of(node), "task")
 
 
 async def done(period: float, *nodes: Node[Any]) -> None:
@@ -130,17 +137,135 @@ async def test_daily_task_waits_for_its_time_and_catches_up_after_a_restart(
     assert runs == [three + 5]
 
 
-@on_a_loop
-async def test_record_of_a_wrong_clock_does_not_stop_the_task(tmp_path: Path, clock: SimpleNamespace) -> None:
-    async with Node(tmp_path) as node:
+class Program:
+    """A program with one task, which may run in several processes. Its runs are noted by the true time."""
 
-        @node.every(60)
+    def __init__(self, clock: SimpleNamespace, *period: float, **options: Any) -> None:
+        self.runs: list[float] = []
+        self._clock = clock
+        self._period = period
+        self._options = options
+
+    async def start(self, s: Site, offset: float = 0.0) -> Node[Any]:
+        token = OFFSET.set(offset)
+        node = await s.client()
+        OFFSET.reset(token)
+
+        @node.every(*self._period, **self._options)
         async def task() -> None:
-            pass
+            self.runs.append(self._clock.now)
 
-        times = (clock.now + 365 * DAY, clock.now)
-        for clock.now in times:
-            await done(clock.now, node)
+        await settle(node)
+        return node
+
+
+async def settle(*nodes: Node[Any]) -> None:
+    """Waits until each node in turn has looked at the clock and the latest record, and has found nothing due."""
+    for node in nodes:
+        await node.barrier()
+        looked = asyncio.Event()
+        check_clock = records.Periods.check_clock
+
+        async def noting(
+            periods: records.Periods, node: Any = node, looked: Any = looked, check: Any = check_clock
+        ) -> float:
+            pause = await check(periods)
+            if periods._tables is tables_of(node) and periods.due() is None:
+                looked.set()
+            return pause
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(records.Periods, "check_clock", noting)
+            await until(looked.is_set)
+
+
+@pytest.mark.parametrize("ahead", [1200, 365 * DAY])
+@on_a_loop
+async def test_clock_that_was_ahead_holds_a_task_back_for_one_period_even_across_restarts(
+    tmp_path: Path, clock: SimpleNamespace, caplog: pytest.LogCaptureFixture, ahead: float
+) -> None:
+    program = Program(clock, 60)
+    began = clock.now
+    async with site(tmp_path, 1) as s:
+        await (await program.start(s, ahead)).close()
+        for clock.now in (began + seconds for seconds in (0, 30, 60, 70, 110, 120)):
+            await (await program.start(s)).close()
+    assert [each - began for each in program.runs] == [0, 70, 120]
+    assert f"pid {os.getpid()}', whose clock was at least {ahead:.1f} s ahead" in caplog.text
+
+
+@pytest.mark.parametrize("offset", [-365 * DAY, -30 * 3600, -2 * 3600, 2 * 3600, 30 * 3600])
+@pytest.mark.parametrize("options", [{"at": "03:00"}, {"period": DAY}], ids=["at", "period"])
+@on_a_loop
+async def test_one_wrong_clock_repeats_no_period(
+    tmp_path: Path, clock: SimpleNamespace, offset: float, options: dict[str, Any]
+) -> None:
+    program = Program(clock, **options)
+    clock.now += 12 * 3600
+    async with site(tmp_path, 1) as s:
+        nodes = [await program.start(s), await program.start(s, offset), await program.start(s)]
+        program.runs.clear()  # a clock that is ahead has begun its period
+        for _ in range(3 * 6):
+            clock.now += 4 * 3600
+            await settle(*nodes)
+    assert [later - earlier for earlier, later in pairwise(program.runs)] == [DAY, DAY]
+
+
+@on_a_loop
+async def test_task_goes_on_after_the_only_clock_was_set_back(tmp_path: Path, clock: SimpleNamespace) -> None:
+    program = Program(clock, at="03:00")
+    began = clock.now
+    async with site(tmp_path, 1) as s:
+        clock.now += 365 * DAY
+        node = await program.start(s)
+        for clock.now in (began, began + DAY + 3 * 3600, began + 2 * DAY + 3 * 3600):
+            await settle(node)
+    assert program.runs == [began + DAY + 3 * 3600, began + 2 * DAY + 3 * 3600]
+
+
+@pytest.mark.parametrize("side_by_side", [False, True])
+@pytest.mark.parametrize(
+    ("moved", "hour"), [({"at": "04:00"}, 4), ({"at": "02:00"}, 2), ({"at": "03:00", "tz": "Etc/GMT+5"}, 8)]
+)
+@on_a_loop
+async def test_moved_task_waits_for_its_new_time(
+    tmp_path: Path, clock: SimpleNamespace, moved: dict[str, str], hour: int, side_by_side: bool
+) -> None:
+    old = Program(clock, at="03:00")
+    new = Program(clock, **moved)
+    began = clock.now
+    async with site(tmp_path, 1) as s:
+        nodes = [await old.start(s)]
+        clock.now += 12 * 3600
+        await settle(*nodes)
+        if not side_by_side:
+            await nodes.pop().close()
+        nodes.append(await new.start(s))
+        for clock.now in (began + 3600 * hours for hours in (13, 26, 27, 28, 32, 50, 51, 52, 56)):
+            await settle(*nodes)
+    assert [(each - began) / 3600 for each in new.runs] == [24 + hour, 48 + hour]
+    assert [(each - began) / 3600 for each in old.runs] == ([12, 27, 51] if side_by_side else [12])
+
+
+@on_a_loop
+async def test_record_of_0_4_counts_and_a_moved_task_catches_up_after_a_restart(
+    tmp_path: Path, clock: SimpleNamespace
+) -> None:
+    began = clock.now
+    stored = {"period": began + 3 * 3600, "last_run": began + 3 * 3600, "last_success": 0.0, "errors": 7}
+    runs = []
+    async with site(tmp_path, 1) as s:
+        tables = tables_of(s.members[0])
+        await tables.write("periodic", {}, {"task": json.dumps(stored)}, 0.0)
+        for at, hours in (("03:00", 12), ("04:00", 13), ("04:00", 14), ("04:00", 29), ("03:00", 52), ("03:00", 76)):
+            clock.now = began + hours * 3600
+            program = Program(clock, at=at)
+            await (await program.start(s)).close()
+            runs += program.runs
+            if not runs:  # a program with 0.4 must still find its period
+                assert stored.items() <= json.loads(tables.table("periodic")["task"].text).items()
+        assert record(s.members[0]).errors == 7
+    assert [(each - began) / 3600 for each in runs] == [29, 76]
 
 
 @on_a_loop

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import math
+import re
 from dataclasses import dataclass
-from datetime import UTC, datetime, time, tzinfo
+from datetime import UTC, datetime, time, timedelta, tzinfo
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from raftfast.durations import Duration, checked_seconds
+from raftfast.runtime.caller_warnings import warn_caller
 
 __all__ = ["Days", "Interval", "schedule_of"]
 
 _DAY = 86400
+
+_SECONDS_WITH_FRACTION = re.compile(r"\d\d:?\d\d:?\d\d[.,]\d+")
 
 
 @dataclass(frozen=True)
@@ -72,10 +76,24 @@ def _time_of(at: str | time) -> time:
     wanted = f'at must be a time of day such as "03:00", not {at!r}'
     if not isinstance(at, str):
         raise TypeError(wanted)
+    text = re.sub(r"[.,]0+(?!\d)", "", f"0{at}" if at[1:2] == ":" else at)  # "15.00" is 15:00 however it is read
+    if re.search(r"[.,]", _SECONDS_WITH_FRACTION.sub("", text)):  # Python 3.11 reads "15.30" as 15:00:00.3
+        raise ValueError(wanted)
     try:
-        return time.fromisoformat(f"0{at}" if at[1:2] == ":" else at)
+        found = time.fromisoformat(text)
     except ValueError:
         raise ValueError(wanted) from None
+    offset = found.utcoffset() or timedelta()
+    if offset < timedelta() and _is_like_a_range(found, -offset):
+        meaning = f"{found:%H:%M} in the zone {found.tzname()}"
+        warn_caller(f"at={at!r} is no range of times, but means {meaning}: pass one time, and its zone as tz=")
+    return found
+
+
+def _is_like_a_range(begin: time, end: timedelta) -> bool:
+    """Returns whether `end` is later on the same day, or a few hours later on the next one."""
+    length = end - timedelta(hours=begin.hour, minutes=begin.minute)
+    return length > timedelta() or length + timedelta(days=1) <= timedelta(hours=4)
 
 
 def _zone_of(tz: str | tzinfo | None) -> tzinfo:

@@ -210,11 +210,11 @@ class SharedQueue(Typed[T]):
                 raise
             try:
                 return offer, self._read(offer.text)
-            except Exception as error:  # a class of the user may raise anything
-                self._workers.skip(offer, error)
-            except BaseException:
+            except (SystemExit, KeyboardInterrupt):
                 self._workers.give_back([offer])
                 raise
+            except BaseException as error:  # a class of the user may raise anything
+                self._workers.skip(offer, error)
 
     # ------------------------------------------------------------------ failed jobs
 

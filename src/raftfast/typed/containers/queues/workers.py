@@ -114,7 +114,7 @@ class Workers(Watcher):
         if offers:
             offers[0].fetch.give_back(offers)
 
-    def skip(self, offer: Offer, error: Exception) -> None:
+    def skip(self, offer: Offer, error: BaseException) -> None:
         """Returns a job that this program can't read. It stays in the queue for a program that can."""
         if len(self._unreadable) > 2 * sum(len(self._tables.table(name)) for name in self.names):
             self._unreadable.clear()  # most of them are gone
