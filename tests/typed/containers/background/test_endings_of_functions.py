@@ -14,6 +14,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -21,7 +22,7 @@ import pytest
 
 from client_cluster import on_a_loop, until
 from node_cluster import PATIENCE
-from raftfast import Config, Node, blocking
+from raftfast import Config, Job, Node, blocking
 from raftfast.node.internals import tables_of
 from raftfast.runtime import tasks
 from raftfast.typed.containers.background.records import record_of
@@ -376,3 +377,28 @@ async def test_work_goes_on_after_a_function_has_cancelled_all_tasks(
         register(kind, node, function)
         await until(lambda: len(calls) > 1)
     assert f"the task to run the {kind}" in caplog.text
+
+
+@dataclass
+class Parcel:
+    weight: int
+
+    def __post_init__(self) -> None:
+        if self.weight < 0:
+            raise Panic
+
+
+@on_a_loop
+async def test_item_whose_class_panics_holds_no_other_job_up(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    weights = []
+    async with Node(tmp_path) as node:
+        jobs = node.queue("jobs", Parcel)
+        await tables_of(node).push("queue:jobs", '{"weight":-1}')
+        await jobs.put(Parcel(1))
+
+        @jobs.worker()
+        async def work(job: Job[Parcel]) -> None:
+            weights.append(job.item.weight)
+
+        await until(lambda: weights == [1])
+    assert "(Panic): the job is kept" in caplog.text

@@ -59,7 +59,6 @@ async def _do_job(
 ) -> None:
     job = await claim()
     runner.is_busy = True
-
     title = runner.work.title
     try:
         if for_thread is not None:
