@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import shutil
@@ -298,6 +299,64 @@ def test_storage_goes_on_if_its_folder_is_removed_during_a_rewrite(tmp_path, cal
     storage.rewrite(state_of(3, 2), 3)
     storage.close()
     assert facts_of(folder) == (OLD_VOTE, 3, 2, None, (line(2, "d"),))
+
+
+def replace_folder(folder):
+    """Removes the folder, and leaves another node in its place, as a restore does. Returns the files of that node."""
+    shutil.rmtree(folder)
+    base(folder, QuickDisk(), vote_behind=False).close()
+    return files_beside_the_lock(folder)
+
+
+def files_beside_the_lock(folder):
+    return {path.name: path.read_bytes() for path in folder.iterdir() if path.name != "raftfast.lock"}
+
+
+@pytest.mark.parametrize("how", ["reclaim", "cut"])
+def test_storage_leaves_a_node_alone_that_was_put_in_the_place_of_its_folder(tmp_path, how):
+    folder = tmp_path / "node"
+    storage = base(folder, QuickDisk(), vote_behind=True)
+    files = replace_folder(folder)
+    call = storage.reclaim if how == "reclaim" else lambda: storage.append(NEW_VOTE, 3, 3, [line(3, "d")])
+    with pytest.raises(StorageError, match="was replaced while the node was running"):
+        call()
+    assert files_beside_the_lock(folder) == files
+    Storage.open(folder, claims=True)[0].close()  # it is neither locked nor marked as a copy
+    storage.close()
+
+
+@pytest.mark.parametrize("call", ["open", "names"])
+def test_rewrite_leaves_a_node_alone_that_is_put_in_the_place_of_its_folder_meanwhile(tmp_path, call):
+    """The process stalls before it creates the new file, or before it removes the old ones."""
+    folder = tmp_path / "node"
+    files = {}
+
+    def replacing(disk, *args):
+        if not files:
+            files.update(replace_folder(folder))
+        return getattr(Disk, call)(disk, *args)
+
+    storage = base(folder, QuickDisk(), vote_behind=True)
+    storage.disk = type("Replacing", (QuickDisk,), {call: replacing})()
+    with contextlib.suppress(StorageError):
+        storage.rewrite(state_of(2, 2), 2)
+    storage.close()
+    assert any(name.startswith("app-") for name in files)
+    assert files_beside_the_lock(folder) == files
+
+
+@pytest.mark.parametrize("left", ["own file", "empty file"])
+def test_storage_reclaims_a_folder_without_the_data_of_another_node(tmp_path, left):
+    folder = tmp_path / "node"
+    storage = base(folder, QuickDisk(), vote_behind=True)
+    (folder / "raftfast.lock").unlink()
+    if left == "empty file":
+        (folder / "nodes.conf").unlink()
+        (folder / "nodes.conf").touch()
+    storage.reclaim()
+    storage.rewrite(state_of(2, 2), 2)
+    assert storage.is_in_place
+    storage.close()
 
 
 def test_storage_cuts_its_log_after_its_folder_was_removed(tmp_path):

@@ -1,6 +1,6 @@
 """A node's folder: its lock, and its app state files.
 
-All calls block and may be made from any thread. This module knows neither the contents of the app state files nor
+All calls block and may be made from any thread. This module knows the contents of neither the app state files nor
 `nodes.conf`, and makes all system calls through `Disk`.
 """
 
@@ -169,6 +169,8 @@ class Folder:
         self.failed: StorageError | None = None
         """The error after which the content of the node's file is uncertain. Nothing more is written then."""
         self.current: AppFile | None = None
+        self._fd = -1
+        """Descriptor of `nodes.conf`, which `Storage` opens."""
         self._closed = False
         self._guard = threading.Lock()
         self._held: set[str] = set()
@@ -272,16 +274,44 @@ class Folder:
         """Creates and locks the folder again after it was removed or moved while the node was running.
 
         A moved folder stays locked while this node lives, and is marked as a copy. Raises StorageError if another
-        process is using the new folder.
+        process is using the new folder, or has left a node there.
         """
         self._make()
         if not self.disk.is_at(self.file(LOCK_NAME), self._lock_fd):
             new = self._take_lock()
+            try:
+                self._refuse_other_node()
+            except BaseException:
+                self.disk.close(new)
+                raise
             self._mark = b"made 0\n"
             self._write_lock_file(self._lock_fd)
             self._old_lock_fds.append(self._lock_fd)
             self._lock_fd = new
             self.claim(is_fresh=True)
+
+    def _refuse_other_node(self) -> None:
+        """Raises StorageError if the folder has a `nodes.conf` that is neither empty nor this node's."""
+        path = self.file(CONF_NAME)
+        try:
+            if not self.disk.is_at(path) or self.disk.is_at(path, self._fd):
+                return
+            fd = self.disk.open(path, os.O_RDONLY)
+            try:
+                size = self.disk.size(fd)
+            finally:
+                self.disk.close(fd)
+        except OSError as error:
+            raise error_at(path, error) from error
+        if size:
+            raise StorageError(
+                f"{self.directory} was replaced while the node was running, for example by a restore; "
+                "its new files were not changed"
+            )
+
+    def _is_own(self) -> bool:
+        """Returns whether the path still leads to this node's folder. If not, it may belong to another node."""
+        return self.disk.is_at(self.file(CONF_NAME), self._fd) or self.disk.is_at(self.file(LOCK_NAME), self._lock_fd)
 
     # App state files
 
@@ -405,7 +435,10 @@ class Folder:
         Errors are ignored, and the next sweep tries again.
         """
         with contextlib.suppress(OSError):
-            for name in sorted(self.disk.names(self.directory)):
+            names = sorted(self.disk.names(self.directory))
+            if not self._is_own():  # asked after the listing, so that the names are not those of another node
+                return
+            for name in names:
                 if _TEMPORARY.fullmatch(name) or (_APP_NAME.fullmatch(name) and not self.is_needed(name)):
                     self.remove(name)
 

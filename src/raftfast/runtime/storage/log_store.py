@@ -20,7 +20,7 @@ from raftfast.records import AppFile, HardState, NodesConf, StoredState
 
 from .conffile import head_of, log_texts, next_hard_state, parse, refusal_of, rewritten_hard_state, salt_of, stored_in
 from .disk import Disk, check_written, error_at, open_new, read_exactly, write_all
-from .folder import CONF_NAME, LOCK_NAME, Folder, check_app, refuse_if_copied, refuse_if_lost
+from .folder import CONF_NAME, Folder, check_app, refuse_if_copied, refuse_if_lost
 from .log_file import ConfFile
 from .snapshot_files import IncomingSnapshot, SnapshotFile
 
@@ -94,8 +94,6 @@ class Storage(Folder):
     def __init__(self, directory: str | os.PathLike[str], disk: Disk | None) -> None:
         super().__init__(directory, disk)
         self.path = self.file(CONF_NAME)
-        self._fd = -1
-        """Descriptor of the node's file."""
         self._made_here = False
         self._conf: ConfFile | None = None
         self._stored = StoredState(())
@@ -465,8 +463,7 @@ class Storage(Folder):
         disk = self.disk
         old = self._conf
         self._is_unchanged = True
-        if not (disk.is_at(self.path, self._fd) or disk.is_at(self.file(LOCK_NAME), self._lock_fd)):
-            raise FileNotFoundError("the folder was removed")  # until `reclaim`, it may belong to another node
+        self._refuse_if_removed()
         if stored.app is not None and stored.app != self.current and not disk.is_at(self.file(stored.app.name)):
             raise FileNotFoundError(f"{stored.app.name} was removed")
         path, fd = open_new(disk, f"{self.path}.tmp-{os.getpid()}-")
@@ -481,6 +478,7 @@ class Storage(Folder):
             for text in filter(None, texts):
                 new.add(text)
             new.finish()
+            self._refuse_if_removed()  # the new file may be in a folder that has replaced ours since the first check
             self._is_unchanged = False
             disk.rename(path, self.path)
         except BaseException as error:
@@ -500,6 +498,10 @@ class Storage(Folder):
         self._hard = hard
         self.adopt(stored.app)
         self.sweep()
+
+    def _refuse_if_removed(self) -> None:
+        if not self._is_own():
+            raise FileNotFoundError("the folder was removed")
 
     def _swap(self, new: ConfFile) -> None:
         """Makes `new` the current file, and closes the old one, which unlocks it."""
