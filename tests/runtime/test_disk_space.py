@@ -6,13 +6,18 @@ The tests set how much space there is. `test_disk_errors.py` tests how commands 
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from itertools import chain
 from pathlib import Path
 
 import pytest
 
 from node_cluster import Journal, cluster_of, error_of, meet, propose_apart, running
 from raftfast import Node, Rejected, StorageError
+from raftfast.runtime.disk_space import DiskSpace
 from raftfast.runtime.storage import Disk, Storage
+from raftfast.runtime.storage.snapshot_files import app_line
 from real_nodes import settled
 
 PLENTY = 1 << 30
@@ -269,5 +274,114 @@ def test_leader_without_disk_space_sends_its_snapshot_later(run, tmp_path: Path,
             room.set(leader, PLENTY)
             await cluster.until(lambda: newcomer.status().standing == "member", "the newcomer joins")
             await cluster.converge()
+
+    run(main())
+
+
+def test_file_system_without_a_size_does_not_count_as_full(run, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((4096, 4096, 0, 0, 0, 0, 0, 0, 0, 255)))
+
+    async def main() -> None:
+        async with cluster_of(tmp_path, 1) as cluster:
+            assert await cluster[0].propose(b"stored") == b"1"
+            assert not short(cluster[0])
+
+    run(main())
+
+
+# ---------------------------------------------------------------------- files are counted while they are written
+
+MIB = 1 << 20
+
+
+class SmallDisk(Disk):
+    """Has `total` bytes for one folder, and notes the least space that was ever free."""
+
+    def __init__(self, folder: Path, total: int) -> None:
+        self.folder = folder
+        self.total = self.least = total
+        self.looks = 0
+
+    def _free(self) -> int:
+        return self.total - sum(path.stat().st_size for path in self.folder.iterdir())
+
+    def free_bytes(self, path: str) -> int:
+        self.looks += 1
+        return self._free()
+
+    def pwrite(self, fd: int, data: bytes, offset: int) -> int:
+        written = super().pwrite(fd, data, offset)
+        self.least = min(self.least, self._free())
+        return written
+
+    def fsync(self, fd: int) -> None:
+        pass
+
+
+def store(storage: Storage, pieces: Iterable[bytes]) -> None:
+    storage.write_app(1, pieces)
+
+
+def send(storage: Storage, pieces: Iterable[bytes]) -> None:
+    storage.write_outgoing(b"nodes\n", pieces).close()
+
+
+def receive(storage: Storage, pieces: Iterable[bytes]) -> None:
+    head = b"nodes\n" + app_line(12 * MIB, 0)
+    incoming = storage.incoming(1, len(head) + 12 * MIB)
+    for piece in chain([head], pieces):
+        incoming.write(incoming.next_offset, piece)
+    incoming.abandon()
+
+
+@pytest.mark.parametrize("write", [store, send, receive])
+@pytest.mark.parametrize("taken", [0, 8 * MIB], ids=["too small", "filled meanwhile"])
+def test_state_file_is_given_up_before_the_disk_is_full(tmp_path: Path, write, taken: int) -> None:
+    disk = SmallDisk(tmp_path, 10 * MIB + taken)
+
+    def pieces() -> Iterator[bytes]:
+        for number in range(12):
+            if number == 2:
+                disk.total -= taken
+                space.check()
+            yield bytes(MIB)
+
+    with closing(Storage.open(tmp_path, disk=disk)[0]) as storage:
+        space = DiskSpace(storage, 32 * MIB)
+        with pytest.raises(StorageError, match="are left for the log"):
+            write(storage, pieces())
+        assert storage.failed is None
+    assert 2 * MIB <= disk.least < 4 * MIB
+    assert not list(tmp_path.glob("app-*"))
+
+
+@pytest.mark.parametrize("write", [store, send, receive])
+def test_roomy_disk_is_measured_once_for_a_state_file(tmp_path: Path, write) -> None:
+    disk = SmallDisk(tmp_path, PLENTY)
+    with closing(Storage.open(tmp_path, disk=disk)[0]) as storage:
+        DiskSpace(storage, 32 * MIB)
+        write(storage, [bytes(MIB)] * 12)
+    assert disk.looks == 1
+
+
+class Modest(Journal):
+    """Reports a tenth of its size."""
+
+    def snapshot_bytes(self) -> int:
+        return sum(map(len, self.commands)) // 10
+
+
+def test_size_that_a_state_reports_is_no_bound_for_its_compaction(run, tmp_path: Path, room: Room, caplog) -> None:
+    async def main() -> None:
+        async with cluster_of(tmp_path, 0, disk_reserve_bytes=RESERVE) as cluster:
+            (node,) = await cluster.start(0, state_machine=Modest())
+            await node.propose(b"x" * 400_000)
+            await settled(node._engine)
+            before = stored(node)
+            room.set(node, 400_000 + RESERVE // 32)
+            await cluster.until(lambda: "are left for the log" in caplog.text, "the compaction gives up")
+            assert stored(node) == before
+            assert running(node)
+            room.set(node, PLENTY)
 
     run(main())

@@ -9,6 +9,7 @@ import pytest
 
 from raftfast.config import Config
 from raftfast.core.membership.shortage import Shortage
+from raftfast.core.metadata.session_table import CLOSING
 from raftfast.errors import Rejected, StorageError
 from raftfast.messages import Propose
 from raftfast.runtime.compaction import Compaction
@@ -103,23 +104,29 @@ def test_commands_are_refused_and_the_leader_stays_if_a_majority_is_short(spared
     assert outcomes(write_everywhere(simulation, 0.5)) == {"done"}
 
 
+def let_all_use_the_reserve(simulation: Simulation) -> None:
+    for node in simulation.members():
+        node.machine.uses_reserve = True
+
+
 @pytest.mark.parametrize("returns", ["space", "voter"])
-def test_leader_does_not_fill_the_last_disk_of_its_majority(returns: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    simulation, leader, (short, down) = formed()
-    monkeypatch.setattr(type(leader.machine), "makes_room", lambda machine, command: b" less" in command)
+def test_leader_does_not_fill_the_last_disk_of_its_majority(returns: str) -> None:
+    simulation, _, (short, down) = formed()
+    simulation.padding = RESERVE  # no compaction fits
     down.crash()
-    short.fill_disk(RESERVE - 1)
+    short.fill_disk(RESERVE // 2)
     simulation.run_for(1.5)
+    assert outcomes(write_everywhere(simulation, 0.1)) == {StorageError}
+
+    let_all_use_the_reserve(simulation)
     writes = []
-    for number in range(100):
-        writes.append(simulation.propose(leader, b"large%d %b" % (number, b"x" * 400)))
+    for _ in range(40):
+        writes.append(simulation.propose(short, b"r0 " + b"x" * 400))
         simulation.run_for(0.05)
     assert short.is_up
-    assert outcomes(writes[:10]) == {"done"}
+    assert outcomes(writes[:5]) == {"done"}
     assert outcomes(writes[-10:]) == {StorageError}
-    deletion = simulation.propose(short, b"large0 less")
-    simulation.run_for(0.1)
-    assert deletion.state == "done"
+    assert short.disk.space_left > RESERVE // 8
 
     if returns == "space":
         short.fill_disk(None)
@@ -127,6 +134,37 @@ def test_leader_does_not_fill_the_last_disk_of_its_majority(returns: str, monkey
         down.start()
     simulation.run_for(2.0)
     assert outcomes(write_everywhere(simulation, 0.1)) == {"done"}
+
+
+@pytest.mark.parametrize("gets_space", [False, True])
+def test_new_leader_does_not_count_on_a_voter_that_is_down(*, gets_space: bool) -> None:
+    simulation, leader, others = formed(5)
+    simulation.padding = RESERVE
+    full, successor, _, down = others
+    down.crash()
+    full.fill_disk(RESERVE // 5)
+    simulation.run_for(1.5)
+    leader.crash()
+    assert simulation.run_until(lambda: simulation.leader() is not None, 10.0)
+    assert simulation.run_until(lambda: successor.member.raft.leader_id == simulation.leader().node_id, 1.0)
+    if gets_space:
+        assert simulation.run_until(lambda: simulation.leader().member.shortage.holds_commands, 0.1)
+        disk_sizes.leave(full, 100 * RESERVE)
+        assert outcomes(write_everywhere(simulation, 0.5)) == {"done"}
+    else:
+        assert "done" not in outcomes(write_everywhere(simulation, 0.5))
+
+
+@pytest.mark.parametrize(("room", "is_accepted"), [(RESERVE // 2, True), (RESERVE // 5, False)], ids=["short", "full"])
+@pytest.mark.parametrize("sequence", [b"0", b"%d -" % CLOSING], ids=["opening", "closing"])
+def test_sessions_may_use_the_reserve_only_down_to_its_last_quarter(
+    sequence: bytes, room: int, *, is_accepted: bool
+) -> None:
+    simulation, node, _ = formed(1)
+    simulation.padding = RESERVE
+    node.fill_disk(room)
+    simulation.run_for(1.5)
+    assert node.member.shortage.accepts(b"APP %b:%b" % (b"a" * 40, sequence)) is is_accepted
 
 
 def test_leader_keeps_its_role_if_the_others_have_a_release_that_says_nothing_about_disks() -> None:
@@ -196,6 +234,50 @@ def test_compaction_of_a_state_that_has_outgrown_the_disk_leaves_space_for_the_l
     assert "the state can't be stored now" in simulation.trace.text()
 
 
+def with_state_and_long_log(state_bytes: int) -> tuple[Simulation, SimulatedNode, SimulatedNode]:
+    """Returns a cluster of two, its leader and its follower. Both have a stored state, and a longer log after it."""
+    simulation, leader, (follower,) = formed(2)
+    simulation.propose(leader, b"large " + b"x" * state_bytes)
+    simulation.run_for(0.1)
+    for node in simulation.nodes:
+        node.now(node.compact)
+    simulation.run_for(1.5)
+    write_everywhere(simulation, 2.0, size=300)
+    return simulation, leader, follower
+
+
+def test_compaction_that_shrinks_the_folder_goes_on_when_all_commands_have_stopped() -> None:
+    simulation, leader, _ = with_state_and_long_log(RESERVE // 10)
+    room = leader.disk.state_bytes + RESERVE // 16 + 100
+    assert room < RESERVE // 4
+    leader.fill_disk(room)
+    simulation.run_for(1.5)
+    assert not leader.disk.lines
+
+
+def test_commands_stop_before_they_take_the_space_of_a_slow_compaction() -> None:
+    """The state is larger than the last quarter of the reserve. No later compaction would fit, so none would go on."""
+    simulation, leader, follower = with_state_and_long_log(RESERVE // 2)
+    let_all_use_the_reserve(simulation)
+    leader.compact_slowly(3.0)
+    leader.machine.is_large = False
+    disk_sizes.leave(leader, leader.disk.state_bytes + 4000)
+    disk_sizes.leave(follower, RESERVE - 1)
+    stored = leader.disk.stored_index
+    writes = []
+    for _ in range(40):
+        writes.append(simulation.propose(follower, b"r0 " + b"x" * 200))
+        simulation.run_for(0.05)
+    assert outcomes(writes[:2]) == {"done"}
+    assert outcomes(writes[-2:]) <= {StorageError, Rejected}
+    simulation.run_for(2.0)
+    assert leader.disk.stored_index > stored
+    assert simulation.leader() is leader
+    later = simulation.propose(follower, b"r0 x")
+    simulation.run_for(0.1)
+    assert later.state == "done"
+
+
 def test_file_of_a_compaction_in_progress_causes_no_shortage() -> None:
     simulation, node, _ = formed(1)
     simulation.propose(node, b"large " + b"x" * 50_000)
@@ -222,6 +304,14 @@ def test_check_finds_a_leader_that_does_not_hand_over(monkeypatch: pytest.Monkey
     monkeypatch.setattr(Shortage, "_hand_over", lambda shortage, of_majority, now: False)
     with pytest.raises(SimulationFailure, match="although a majority has"):
         disk_sizes.check_with_short_disks(simulation, [leader])
+
+
+def test_check_finds_commands_that_use_the_reserve_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    simulation, _, (short, down) = formed(disk_reserve_bytes=4000)
+    monkeypatch.setattr(Shortage, "accepts", lambda shortage, entry: True)
+    simulation.padding = 4000
+    with pytest.raises(SimulationFailure, match="own writes have filled the disk"):
+        disk_sizes.check_with_voters_down(simulation, [down], [short])
 
 
 def test_check_finds_a_log_that_is_too_short_to_be_compacted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -255,7 +345,7 @@ def test_end_of_a_shortage_ends_the_delay_after_a_failed_snapshot(*, is_short: b
         disk_sizes.leave(leader, RESERVE // 2)
     compaction.postpone(StorageError("no space left"), leader.clock() - 100)
     simulation.run_for(5.0)
-    assert not compaction.may_write_state(leader.clock(), 0)
+    assert not compaction.may_write_state(leader.clock())
     simulation.heal()
     simulation.run_for(5.0)
-    assert compaction.may_write_state(leader.clock(), 0) is is_short
+    assert compaction.may_write_state(leader.clock()) is is_short

@@ -120,6 +120,9 @@ class Compaction:
         """Since when a compaction has waited for its turn."""
         self._needs_pause = False
         """Whether the compaction that waits needs a pause. Asked once, because the answer takes work."""
+        self._margin: int | None = None
+        """Half of the space that was to spare when the present compaction became due. Negative if it did not fit."""
+        self._captured_app_bytes: int | None = None
         self._stored_app_bytes = self._app_bytes()
         """Size of the state machine's state when it was last stored or restored."""
 
@@ -147,6 +150,24 @@ class Compaction:
             self._start_in_turn()
         elif not self._wants_rewrite:
             self._waiting_since = None
+        self._claim_space()
+
+    def _claim_space(self) -> None:
+        """Stops commands before they take the space of a compaction that waits for its turn or is in progress.
+
+        They may use half of what is to spare. Deletions make more. A state that does not fit claims nothing, because
+        only commands can make it smaller.
+        """
+        space = self._space
+        is_waiting = self._waiting_since is not None and self._world.clock() >= self._retry_at
+        if space.free is None or not (is_waiting or self.in_progress):
+            self._margin = None
+            space.wanted_bytes = 0
+        elif not self._member.installing:
+            needed = space.needed_for(self._expected_bytes())
+            if self._margin is None:
+                self._margin = min((space.free + space.rewritten_bytes - needed) // 2, space.log_room)
+            space.wanted_bytes = needed + self._margin if self._margin >= 0 else 0
 
     def _start_in_turn(self) -> None:
         """Compacts, unless callers would notice it and it is not this member's turn. The next tick tries again."""
@@ -199,13 +220,12 @@ class Compaction:
         if space.free is None:
             return False
         gone, kept = storage.bytes_up_to(self._member.raft.last_applied)
-        growth = self._growth()
-        freed = gone - growth
+        freed = gone - self._growth()
         is_worth_it = freed > storage.state_bytes or self._world.clock() >= self._rested_at
         if not space.shortage:
             self._was_in_vain = False
             return is_worth_it and freed > space.spare_bytes
-        room = space.free - space.min_free_bytes - (storage.state_bytes + growth + kept)
+        room = space.free - space.needed_for(self._expected_bytes())
         if freed > max(0, room) and (room > 0 or is_worth_it):
             return True
         # If the state does not tell its size, only an attempt shows how much it has shrunk.
@@ -248,8 +268,7 @@ class Compaction:
         ready = not member.phase.is_outside and not member.installing
         moves = moves and not self._wants_rewrite
         began = self._world.clock()
-        max_bytes = self._max_state_bytes()
-        ready = ready and began >= self._retry_at and max_bytes > 0
+        ready = ready and began >= self._retry_at and self._may_fit()
         if self.in_progress is not None or not ready or member.raft.last_applied < self._storage.stored_index + moves:
             return False
         self._wants_rewrite = False
@@ -261,15 +280,19 @@ class Compaction:
         self._started_at = began
         self._paused = self._world.clock() - began
         self.replay_seconds = 0.0
-        self._stored_app_bytes = self._app_bytes()
+        self._captured_app_bytes = self._app_bytes()
         self.set_log_retention()
 
         def write() -> AppFile | None:
             if capture.app_pieces is None:
                 return None
-            pieces = self._counted(capture.app_pieces, max_bytes)
-            # No command is applied while a live state is read, so that must not wait for the disk.
-            return self._storage.write_app(capture.index, pieces, lambda: member.closed, syncs_parts=not capture.live)
+            pieces = self._counted(capture.app_pieces)
+            syncs_parts = not capture.live  # no command is applied while a live state is read
+            try:
+                return self._storage.write_app(capture.index, pieces, lambda: member.closed, syncs_parts=syncs_parts)
+            except StorageError:
+                self._space.end_rewrite()
+                raise
 
         def queue(app: AppFile | Exception | None) -> None:
             if capture.live:
@@ -287,32 +310,30 @@ class Compaction:
         self._jobs.run_state(lambda: try_storing(self._storage, write), queue, capture.live)
         return True
 
-    def _max_state_bytes(self) -> float:
-        """Returns how many bytes of state a compaction may write before it gives up. 0 if it must not begin.
+    def _may_fit(self) -> bool:
+        """Returns whether a compaction is worth an attempt. The smallest estimate decides, because the file is counted.
 
-        A state of unknown size has seldom grown by the whole log. So it is tried, but must leave space for the log.
+        A state of unknown size may have shrunk. It is tried, unless the disk is full and the stored one is too large.
         """
         space = self._space
         size = self._app_bytes()
-        if space.free is None or self._fits(size):
-            return math.inf
-        if size is not None or (space.is_full and not space.fits(2 * self._storage.state_bytes)):
-            return 0
-        return space.free - min(space.free // 2, space.min_free_bytes)
+        if size is None:
+            return not space.is_full or space.fits(self._storage.state_bytes)
+        return space.fits(min(size, self._expected_bytes(), self._storage.rewrite_bytes))
 
-    def _counted(self, pieces: Iterable[bytes], max_bytes: float) -> Iterator[bytes]:
-        """Yields the pieces of a state, and counts them for `DiskSpace`. Raises StorageError after `max_bytes`."""
+    def _counted(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
+        """Yields the pieces of a state, and counts them for `DiskSpace`."""
         for piece in pieces:
             self._space.rewritten_bytes += len(piece)
-            if self._space.rewritten_bytes > max_bytes:
-                raise StorageError(f"{self._storage.path}: the disk has space for only {max_bytes} bytes of it")
             yield piece
 
     def _end(self, error: Exception | None, app: AppFile | None) -> None:
         """Ends a compaction. After an `error` a later turn tries again."""
         self.in_progress = None
         self._space.rewritten_bytes = 0
+        self._claim_space()
         if error is None:
+            self._stored_app_bytes = self._captured_app_bytes
             self._may_shorten_at = self._started_at + _REPLAY_FACTOR * (self._world.clock() - self._started_at)
             self._rested_at = self._end_of_delay(self._started_at)
             self._was_in_vain = bool(self._space.shortage)
@@ -336,7 +357,7 @@ class Compaction:
 
     def _fill_ahead(self) -> None:
         """Makes the file a filled one now, because the next compaction may be far away. It needs no snapshot."""
-        if not self._is_filling and self.in_progress is None and self.may_write_state(self._world.clock(), None):
+        if not self._is_filling and self.in_progress is None and self.may_write_state(self._world.clock()):
             self._is_filling = True
             self._jobs.queue(Rewrite(None, None))
 
@@ -351,7 +372,7 @@ class Compaction:
             self._storage.retain_files()
         error: Exception | None = try_storing(self._storage, work)
         if rewrite.image is not None and error is None:
-            self._space.rewritten_bytes = 0
+            self._space.end_rewrite()
         self._space.check()
         return error
 
@@ -371,16 +392,9 @@ class Compaction:
 
     # ------------------------------------------------------------------ failed attempts
 
-    def may_write_state(self, now: float, app_bytes: int | None) -> bool:
-        """Returns whether a second copy of the state fits on the disk, and no attempt to write one has just failed.
-
-        `app_bytes` is the size of the state machine's part, or None if it is not known.
-        """
-        return now >= self._retry_at and self._fits(app_bytes)
-
-    def _fits(self, app_bytes: int | None) -> bool:
-        most = self._storage.rewrite_bytes
-        return self._space.fits(most if app_bytes is None else min(most, app_bytes))
+    def may_write_state(self, now: float) -> bool:
+        """Returns whether a second copy of the state fits on the disk, and no attempt to write one has just failed."""
+        return now >= self._retry_at and self._space.fits(self._storage.rewrite_bytes)
 
     def _end_of_delay(self, began: float) -> float:
         """Returns when the next attempt may begin. The longer this one took, the longer the delay."""
@@ -426,8 +440,13 @@ class Compaction:
 
     def on_state_replaced(self) -> None:
         """Remembers the size of the state machine's state, which was just restored."""
-        self._stored_app_bytes = self._app_bytes()
+        self._stored_app_bytes = self._captured_app_bytes = self._app_bytes()
         self.replay_seconds = 0.0
+
+    def _expected_bytes(self) -> int:
+        """Returns about how many bytes a compaction would write: the state and the unapplied log lines."""
+        _, kept = self._storage.bytes_up_to(self._member.raft.last_applied)
+        return max(0, self._storage.state_bytes + self._growth()) + kept
 
     def _growth(self) -> int:
         """Returns by how many bytes the state has grown since it was stored. 0 if it does not report its size."""

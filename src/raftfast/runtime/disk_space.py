@@ -26,7 +26,8 @@ class DiskSpace:
     """The free space of a folder's file system, compared with the reserve.
 
     There is a shortage while fewer than `reserve_bytes` would be left after the next rewrite, so that the rewrite that
-    frees space always has enough space itself.
+    frees space always has enough space itself. That size is an estimate. So each app state file is also counted while
+    it is written, and is given up before it takes the space of the log's next write.
 
     `check` runs in a worker thread. The attributes may be read in any thread.
     """
@@ -38,22 +39,41 @@ class DiskSpace:
         """Free bytes by the last check, less those appended since. None if checks are disabled."""
         self.rewritten_bytes = 0
         """Bytes that the compaction in progress has written. They are part of what its rewrite needs."""
+        self.wanted_bytes = 0
+        """Bytes that commands must leave for a compaction that is due or in progress, with `rewritten_bytes`."""
         self.shortage = ""
         """Describes the shortage for people. Empty if there is enough space."""
         self.is_lost = False
         """Whether files of the node were removed while it was running."""
+        storage.before_app_write = self._require_room
 
     def check(self) -> None:
         """Checks the free space.
 
         If the file system does not report it, nothing changes. Blocking; for any worker thread.
         """
-        if not self.reserve_bytes:
-            return
-        try:
+        if self.reserve_bytes:
             self.is_lost = not self._storage.is_in_place
+            self._judge(self._measure())
+
+    def end_rewrite(self) -> None:
+        """Stops counting a compaction's file, which is now stored or removed. Blocking; for any worker thread."""
+        free = self._measure()  # first, or the event loop would see the file as used space for a moment
+        self.rewritten_bytes = 0
+        self._judge(free)
+
+    def _measure(self) -> int | None:
+        """Updates `free` and returns it. Returns None if checks are disabled, or the file system does not tell."""
+        if not self.reserve_bytes:
+            return None
+        try:
             free = self.free = self._storage.free_bytes()
         except StorageError:
+            return None
+        return free
+
+    def _judge(self, free: int | None) -> None:
+        if free is None:
             return
         rewrite = self._storage.rewrite_bytes
         if free + min(self.rewritten_bytes, rewrite) >= self.reserve_bytes + rewrite:
@@ -80,18 +100,47 @@ class DiskSpace:
         return (self.free - self.reserve_bytes - self._storage.rewrite_bytes) / 2
 
     @property
-    def min_free_bytes(self) -> int:
-        """The last quarter of the reserve, which is kept for what the node must write."""
-        return self.reserve_bytes // 4
+    def is_full(self) -> bool:
+        """Whether no command may use the disk: it has less than a quarter of the reserve, or a compaction needs it.
+
+        The file of that compaction counts as free space, because it is given up when the log comes near the end.
+        """
+        free = self.free
+        if free is None:
+            return False
+        line = max(self.reserve_bytes // 4, self.wanted_bytes)
+        return free + self.rewritten_bytes < line or free < self.log_room // 2
 
     @property
-    def is_full(self) -> bool:
-        """Whether less than `min_free_bytes` is left."""
-        return self.free is not None and self.free < self.min_free_bytes
+    def log_room(self) -> int:
+        """Bytes that an app state file leaves for the log.
+
+        This is well below the line of `is_full`, so that a compaction still fits when commands have stopped.
+        """
+        return self.reserve_bytes // 16
+
+    def needed_for(self, size: int) -> int:
+        """Returns how many bytes must be free to write a state of `size` bytes. A small one leaves its own size."""
+        return size + min(size, self.log_room)
 
     def fits(self, size: int) -> bool:
-        """Returns whether `size` bytes fit on the disk, according to the last check. True if checks are disabled."""
-        return self.free is None or self.free >= size
+        """Returns whether a state of `size` bytes fits, according to the last check. True if checks are disabled."""
+        return self.free is None or self.free >= self.needed_for(size)
+
+    def _require_room(self, size: int, nbytes: int) -> None:
+        """Raises StorageError if an app state file of `size` bytes must not get `nbytes` more. Runs in a worker.
+
+        After the first write it measures only if the file is large for this disk, so it costs nothing on a roomy one.
+        """
+        needed = self.needed_for(size + nbytes)
+        if size and (self.free is None or self.free > 2 * needed):
+            return
+        free = self._measure()
+        if free is not None and free + size < needed:
+            raise StorageError(
+                f"{self._storage.path}: the state needs more than {size} bytes, and the last {free} bytes "
+                "of the disk are left for the log"
+            )
 
 
 class DiskMonitor:

@@ -111,7 +111,7 @@ class SnapshotIO:
         if member.installing:  # whoever needs the snapshot orders it again
             snapshots.on_build_failed("", began)
             return
-        if not self._compaction.may_write_state(began, None) or (self._space.is_full and not order.is_for_member):
+        if not self._compaction.may_write_state(began) or (self._space.is_full and not order.is_for_member):
             reason = self._space.shortage or "it can't store its state now"
             snapshots.on_build_failed(f"it can't write a snapshot: {reason}", began)
             return

@@ -17,7 +17,15 @@ if TYPE_CHECKING:
     from .process import SimulatedNode
     from .simulation import Simulation
 
-__all__ = ["check_shortages", "check_small_disks", "check_with_short_disks", "give_sizes", "leave", "remove_sizes"]
+__all__ = [
+    "check_shortages",
+    "check_small_disks",
+    "check_with_short_disks",
+    "check_with_voters_down",
+    "give_sizes",
+    "leave",
+    "remove_sizes",
+]
 
 _SPARE_BYTES = (5000, 20_000, 100_000)
 """Bytes of a disk beyond its reserve and four copies of the first state. The states of a run grow by about as much."""
@@ -33,6 +41,9 @@ _PATIENCE = 60
 
 _REST = 5
 """Node timeouts after which a member that has handed over is ready to do so again."""
+
+_MIN_LINE_BYTES = 80
+"""Bytes that the log line of a command has at least."""
 
 
 def give_sizes(simulation: Simulation) -> None:
@@ -59,7 +70,7 @@ def leave(node: SimulatedNode, room: int) -> None:
 
 
 def check_shortages(simulation: Simulation) -> None:
-    """Checks that commands are accepted if a majority has space for the data and the reserve.
+    """Checks that commands are accepted if a majority has space for the data and the reserve, and else stop in time.
 
     The cluster must be healthy. Raises SimulationFailure.
     """
@@ -73,6 +84,10 @@ def check_shortages(simulation: Simulation) -> None:
             voters.sort(key=lambda node: node is not leader)
         simulation.run_for(_REST * simulation.config.node_timeout)
         check_with_short_disks(simulation, voters[: (len(voters) - 1) // 2])
+        simulation.rng.shuffle(voters)
+        down = (len(voters) - 1) // 2
+        short = simulation.rng.randint(1, 2)
+        check_with_voters_down(simulation, voters[:down], voters[down : down + short])
     check_small_disks(simulation)
 
 
@@ -91,6 +106,43 @@ def check_with_short_disks(simulation: Simulation, short: list[SimulatedNode]) -
             simulation.fail(f"a command was refused although a majority has plenty of disk space: {refusal}")
         simulation.run_for(simulation.config.heartbeat_interval)
     simulation.heal()
+
+
+def check_with_voters_down(simulation: Simulation, down: list[SimulatedNode], short: list[SimulatedNode]) -> None:
+    """Stops some voters, so that the majority needs the `short` ones. The cluster's own writes must not end these.
+
+    The other program takes its space once. Then more commands are proposed than would fit.
+    """
+    rng = simulation.rng
+    config = simulation.config
+    reserve = config.disk_reserve_bytes
+    padding = simulation.padding
+    if rng.random() < 0.7:
+        simulation.padding += reserve  # no compaction fits
+    _let_commands_use_reserve(simulation, rng.random() < 0.7)
+    room = rng.randrange(reserve // 2, reserve)
+    for node in short:
+        leave(node, room)
+    for node in down:
+        node.crash(power=rng.random() < 0.3)
+    simulation.run_for(config.node_timeout + 2 * config.heartbeat_interval)
+    for _ in range(room // _MIN_LINE_BYTES):
+        leader = simulation.leader()
+        if leader and leader.member and any(node.node_id not in leader.member.raft.voters for node in down):
+            break  # a learner has replaced a voter, so the majority can do without a short one
+        _propose(simulation, rng.choice(simulation.members()))
+        simulation.run_for(config.heartbeat_interval / 10)
+        if ended := [node.number for node in short if not node.is_up]:
+            simulation.fail(f"the cluster's own writes have filled the disk of node {ended[0]}, which it needs")
+    _let_commands_use_reserve(simulation, False)
+    simulation.padding = padding
+    simulation.heal()
+
+
+def _let_commands_use_reserve(simulation: Simulation, allowed: bool) -> None:
+    for node in simulation.members():
+        if node.machine is not None:
+            node.machine.uses_reserve = allowed
 
 
 def check_small_disks(simulation: Simulation) -> None:

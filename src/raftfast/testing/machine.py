@@ -102,6 +102,8 @@ class WatchedMachine(LeveledMachine):
         self._state_of = state_of
         self.is_large = False
         """Whether snapshots are read from the live state, as those of a large `State` are."""
+        self.uses_reserve = False
+        """Whether every command may use the disk's reserve, as those of locks may, although it frees nothing."""
 
     def apply(self, index: int, command: bytes) -> bytes:
         """Applies one command. Its index must be higher than those applied before."""
@@ -133,8 +135,8 @@ class WatchedMachine(LeveledMachine):
         return result
 
     def makes_room(self, command: bytes) -> bool:
-        """Returns whether the machine under test lets the command use the disk's reserve."""
-        return self.inner.makes_room(split_command(command)[1])
+        """Returns whether the run or the machine under test lets the command use the disk's reserve."""
+        return self.uses_reserve or self.inner.makes_room(split_command(command)[1])
 
     def compare_state(self) -> bytes:
         """Compares the machine's state with that of other nodes, and returns it."""

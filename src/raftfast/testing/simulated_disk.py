@@ -72,6 +72,7 @@ class SimulatedDisk:
         self.fails = False
         """Whether the next write fails."""
         self.failed = None
+        self.before_app_write: Callable[[int, int], None] = lambda size, nbytes: None
         self.path = "the simulated disk"
         self.power_cuts = 0
         """How many writes to a filled file were interrupted."""
@@ -172,7 +173,16 @@ class SimulatedDisk:
         self, index: int, pieces: Iterable[bytes], cancelled: object = None, *, syncs_parts: bool = False
     ) -> AppFile:
         data = b"".join(pieces)
-        self.require_space(len(data))
+        self.grow_app(0, len(data))
+        return self.keep_app(index, data)
+
+    def grow_app(self, size: int, nbytes: int) -> None:
+        """Raises StorageError if an app state file of `size` bytes must not or cannot get `nbytes` more."""
+        self.before_app_write(size, nbytes)
+        self.require_space(nbytes)
+
+    def keep_app(self, index: int, data: bytes) -> AppFile:
+        """Adds an app state file whose bytes are written."""
         self._app_count += 1
         app = AppFile(f"app-{index}-{self._app_count:016x}", len(data), nodesconf.crc64(data))
         self.apps[app.name] = data
@@ -199,7 +209,7 @@ class SimulatedDisk:
         if pieces is None:
             return _Outgoing(self, head, 0)
         app = b"".join(pieces)
-        self.require_space(len(app))
+        self.grow_app(0, len(app))
         return _Outgoing(self, head + app_line(len(app), nodesconf.crc64(app)) + app, len(app))
 
     @property
@@ -439,8 +449,8 @@ class _Incoming:
         if offset != len(self._data):
             raise InvariantViolation(f"a snapshot piece has offset {offset}, but the next one is {len(self._data)}")
         try:
-            self._disk.require_space(len(data))
-        except DiskFault:
+            self._disk.grow_app(offset, len(data))
+        except StorageError:
             self.abandon()
             raise
         self._disk.snapshot_bytes += len(data)
@@ -454,7 +464,7 @@ class _Incoming:
         app = head.feed(bytes(self._data))
         head.check(nodesconf.crc64(app))
         if head.app_length is not None:
-            self._app = self._disk.write_app(self._index, [app])
+            self._app = self._disk.keep_app(self._index, app)
         return bytes(head.nodes), self._app
 
     def _end(self) -> None:

@@ -30,7 +30,7 @@ def steady_path(member: Member) -> Path | None:
         return None
     if isinstance(member, FeedClient):
         return None if member.request_link is None else ClientPath(member, member.request_link)
-    if not raft.is_steady or proposals.low_disk_reason:
+    if not raft.is_steady or proposals.low_disk_reason or member.shortage.holds_commands:
         return None
     if member.snapshot_receiver.is_busy or member.store_waiters or member.meetings.kept:
         return None

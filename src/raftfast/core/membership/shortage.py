@@ -2,6 +2,7 @@
 
 A voter that is short of space tells the other voters. Only the leader acts on that. It hands over if a majority is
 better off than itself, and otherwise refuses commands that its own disk or the majority has no space for.
+Only voters that answer can be part of that majority.
 """
 
 from __future__ import annotations
@@ -10,7 +11,6 @@ import math
 from collections.abc import Callable
 from enum import IntEnum
 
-from raftfast.core.consensus.voters import is_majority
 from raftfast.core.context import Context
 from raftfast.core.metadata.session_table import CLOSING
 from raftfast.core.replication.links import Links
@@ -50,7 +50,7 @@ class Shortage:
         self._links = links
         self._proposals = proposals
         self.holds_commands = False
-        """Whether commands wait, because this leader is about to hand over."""
+        """Whether commands wait, because this leader is about to hand over, or is new and awaits a voter with space."""
         self.on_news: Callable[[], None] = lambda: None
         """Called if another voter has less space than before. It may share its disk with this member."""
         self._limit = Space.ENOUGH
@@ -90,25 +90,26 @@ class Shortage:
         machine = self._context.state_machine
         if not self._proposals.refusal or machine is None:
             return True
+        if self._limit is Space.FULL:
+            return False
         _, client_id, sequence, commands = hot_batch.unpack(b"0 " + entry) or (b"", None, 0, [])
         if client_id is not None and sequence in (0, CLOSING):
             return True  # without the opening, the later commands of a session would have an unknown outcome
-        return self._limit is Space.SHORT and all(map(machine.makes_room, commands))
+        return all(map(machine.makes_room, commands))
 
     def advance(self, now: float) -> None:
         """Sends notices, and makes the decisions of a leader. Call it in each turn, before proposals are appended."""
         own = self._own
-        if not (own or self._announced or self._notices or self._limit) or self._context.state_machine is None:
+        is_concerned = own or self._announced or self._notices or self._limit or self.holds_commands
+        if not is_concerned or self._context.state_machine is None:
             return
         self._notices = {node_id: notice for node_id, notice in self._notices.items() if now < notice[1]}
         self._announce(own, now)
         raft = self._context.raft
-        spaces = sorted(map(self._space_of, raft.voters))
-        of_majority = spaces[len(spaces) // 2] if spaces else own
+        answering, awaited = self._live_voters(now)
+        of_majority = self._space_of_majority(answering + awaited)
         self._limit = max(own, of_majority) if raft.is_leader else Space.ENOUGH
-        if not self._limit and self._depends_on_full_disk(now):
-            self._limit = Space.SHORT
-        self.holds_commands = self._hand_over(of_majority, now)
+        self.holds_commands = self._hand_over(of_majority, now) or self._limit_may_rise(answering, awaited)
         if raft.accepts_proposals and not self.holds_commands and self._limit:
             self._refuse(self._proposals.low_disk_reason or "too few voters have enough space on their disks")
         else:
@@ -119,19 +120,36 @@ class Shortage:
             return self._own
         return self._notices[node_id][0] if node_id in self._notices else Space.ENOUGH
 
-    def _depends_on_full_disk(self, now: float) -> bool:
-        """Returns whether this leader needs a voter with a full disk for its majority, because others are silent.
+    @property
+    def _majority(self) -> int:
+        return len(self._context.raft.voters) // 2 + 1
 
-        That voter would end at its last byte, and the majority with it. The rest of its disk is kept for commands that
-        make room. While it is only short, all commands go on, so that the restart of another voter stops nothing.
+    def _space_of_majority(self, voters: list[str]) -> Space:
+        """Returns the space of the worst disk in the best majority that these voters can form."""
+        return max(sorted(map(self._space_of, voters))[: self._majority], default=Space.ENOUGH)
+
+    def _limit_may_rise(self, answering: list[str], awaited: list[str]) -> bool:
+        """Returns whether the limit rests on an awaited voter, which may be down.
+
+        Commands wait then. Otherwise each election would let them fill a disk for another node timeout.
         """
+        missing = max(0, self._majority - len(answering))
+        worst = sorted(awaited, key=self._space_of, reverse=True)[:missing]
+        return bool(awaited) and self._space_of_majority(answering + worst) > self._limit
+
+    def _live_voters(self, now: float) -> tuple[list[str], list[str]]:
+        """Returns the voters that answer this leader, and those that still have time for their first answer."""
         raft = self._context.raft
-        full = {voter for voter in raft.voters if self._space_of(voter) is Space.FULL}
-        if raft.leadership is None or not full:
-            return False
-        limit = now - self._context.config.node_timeout
-        silent = {peer for peer, progress in raft.leadership.peers.items() if progress.silent_since < limit}
-        return not is_majority(raft.voters, raft.voters - full - silent)
+        peers = {} if raft.leadership is None else raft.leadership.peers
+        answering: list[str] = []
+        awaited: list[str] = []
+        for voter in raft.voters:
+            progress = peers.get(voter)
+            if progress is None:
+                answering.append(voter)
+            elif not progress.lost_log and now - progress.silent_since <= self._context.config.node_timeout:
+                (awaited if progress.heard_at is None else answering).append(voter)
+        return answering, awaited
 
     def _announce(self, own: Space, now: float) -> None:
         """Tells the other voters of each change, and repeats that at each heartbeat while space is short."""

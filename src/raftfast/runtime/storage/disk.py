@@ -122,8 +122,13 @@ class Disk:
             descriptors.close(fd)
 
     def free_bytes(self, path: str) -> int:
-        """Returns how many bytes this process may still write to the file system of a folder."""
+        """Returns how many bytes this process may still write to the file system of a folder.
+
+        Raises OSError if the file system has no size, such as ramfs, or FUSE without `statfs`.
+        """
         found = os.statvfs(path)
+        if not found.f_blocks:
+            raise OSError(errno.ENOSYS, "the file system reports no size")
         return found.f_bavail * found.f_frsize
 
     def lock(self, fd: int, *, shared: bool = False) -> bool:

@@ -169,6 +169,8 @@ class Folder:
         self.failed: StorageError | None = None
         """The error after which the content of the node's file is uncertain. Nothing more is written then."""
         self.current: AppFile | None = None
+        self.before_app_write: Callable[[int, int], None] = lambda size, nbytes: None
+        """Called before an app state file of `size` bytes gets `nbytes` more. It may raise StorageError to refuse."""
         self._fd = -1
         """Descriptor of `nodes.conf`, which `Storage` opens."""
         self._closed = False
@@ -486,6 +488,7 @@ class AppWriter:
         """Writes the collected bytes, so that `crc` covers all of them."""
         if not self._buffer:
             return
+        self._folder.before_app_write(self._written, len(self._buffer))
         data = bytes(self._buffer)
         self._buffer.clear()
         try:
