@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from real_cluster import PATIENCE
 
-from raftfast.cli.node_process import poll
+from raftfast.cli.node_process import HOST, poll
 from raftfast.runtime.storage import app_of, inspect
 from served_node import ServedNode
 
@@ -80,6 +82,29 @@ def test_node_ends_if_another_one_has_taken_its_folder(tmp_path: Path) -> None:
             other.wait_ready(within=PATIENCE)
             assert other.call("GET", "key") == b"new"
             assert other.stop(within=PATIENCE) == 0
+
+
+def test_node_ends_if_a_backup_was_restored_in_the_place_of_its_folder(tmp_path: Path) -> None:
+    backup = str(tmp_path / "backup")
+    with ServedNode(tmp_path / "node", extra=NODE_TIMEOUT, answer_timeout=PATIENCE) as node:
+        node.start()
+        node.wait_ready(within=PATIENCE)
+        assert node.call("SET", "key", "saved") == "OK"
+        run_raftfast("backup", f"{HOST}:{node.port}", "--out", backup)
+        assert node.call("SET", "key", "later") == "OK"
+        node.pause()
+        shutil.rmtree(node.directory)
+        run_raftfast("restore", backup, "--dir", str(node.directory))
+        node.resume()
+        assert node.wait_exit(within=PATIENCE) == 3
+        assert "was replaced while the node was running" in node.last_line()
+        node.start()
+        node.wait_ready(within=PATIENCE)
+        assert node.call("GET", "key") == b"saved"
+
+
+def run_raftfast(*arguments: str) -> None:
+    subprocess.run([sys.executable, "-m", "raftfast", *arguments], check=True, timeout=PATIENCE)
 
 
 def test_folder_moved_away_from_a_running_node_is_refused_as_a_copy(tmp_path: Path) -> None:

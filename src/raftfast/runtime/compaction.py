@@ -123,6 +123,7 @@ class Compaction:
         self._margin: int | None = None
         """Half of the space that was to spare when the present compaction became due. Negative if it did not fit."""
         self._captured_app_bytes: int | None = None
+        """Size of the state machine's state when the last compaction began."""
         self._stored_app_bytes = self._app_bytes()
         """Size of the state machine's state when it was last stored or restored."""
 
