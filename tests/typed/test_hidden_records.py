@@ -107,13 +107,13 @@ def shop_with(count: int) -> tuple[Router, Any]:
     router = member(Shop, [agree(Shop)])
     router.cluster_level = lambda: since.LATEST_VALUES
     shop = router.own
-    shop.flats += (Flat(f"name {number}") for number in range(count))
+    shop.flats += (Flat(f"name {number}", pairs=((number, "a"),)) for number in range(count))
     return router, shop
 
 
 def test_records_are_hidden_by_a_command_a_snapshot_and_a_restore() -> None:
     router, shop = shop_with(3000)
-    own = Flat("own")
+    own = Flat("own", pairs=())
     other = Router(Shop())
     Shop.add(shop, own)
     shop.apply(1, Shop.add.encode(own))

@@ -23,7 +23,8 @@ from raftfast.typed.values.freeing import free
 
 def with_dict(count: int, text: str) -> Router:
     router = Router(None, longest=60)
-    router.apply(1, TABLES + Tables.write.encode("dict:a", {}, dict.fromkeys(map(str, range(count)), text), 0.0))
+    for number in range(count):
+        router.apply(number + 1, TABLES + Tables.write.encode("dict:a", {}, {str(number): text}, 0.0))
     return router
 
 

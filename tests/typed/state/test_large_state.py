@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -14,6 +15,7 @@ import raftfast
 from client_cluster import site
 from node_cluster import CONFIG
 from raftfast import Node
+from raftfast.runtime.state_comparison import Comparison
 from raftfast.statemachine import LiveSnapshot
 from raftfast.testing import Cluster
 
@@ -127,6 +129,15 @@ def test_large_states_are_compared_with_one_member_at_a_time(run, tmp_path: Path
     monkeypatch.setattr("raftfast.runtime.state_comparison._PAUSE_FACTOR", 0)
     monkeypatch.setattr("raftfast.runtime.state_comparison._PAUSE_AFTER_DIFFERENCE", 0)
     monkeypatch.setattr("raftfast.core.apply_pause._NOTICE_HEARTBEATS", 0)
+    digests = Counter[int]()
+    start_digest = Comparison._start_digest
+
+    def counted(comparison: Comparison, then: Callable[[bytes], None]) -> bool:
+        is_started = start_digest(comparison, then)
+        digests[comparison._member.raft.last_applied] += is_started and comparison._member.pause.readers > 0
+        return is_started
+
+    monkeypatch.setattr(Comparison, "_start_digest", counted)
 
     async def main() -> None:
         async with Cluster(3, state=Users, directory=tmp_path, config=CONFIG) as cluster:
@@ -137,7 +148,7 @@ def test_large_states_are_compared_with_one_member_at_a_time(run, tmp_path: Path
             counters = leader._engine.member.counters
             while not 2 <= counters.get("states_different", 0) < counters.get("states_compared", 0):
                 await leader.state.put("key", "name")
-                assert not all(node._engine.member.pause.readers for node in cluster.nodes)
                 await asyncio.sleep(0.01)
+            assert max(digests.values()) == 2  # the leader and one other member
 
     run(main())
