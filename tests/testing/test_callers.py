@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from raftfast.testing import SimulationFailure
+from raftfast.runtime.facts import NodeFacts
+from raftfast.testing import SimulationFailure, service
 from raftfast.testing.callers import Callers
 from raftfast.typed.containers import leases, locks
+from raftfast.typed.containers.queues.stopping import hand_back
 from raftfast.typed.containers.queues.workers import Workers
 from raftfast.typed.containers.tables.ages import Ages
 from raftfast.typed.containers.tables.fifo import Fifo
@@ -18,6 +20,7 @@ def test_lock_never_has_two_holders_under_faults(raft_seed: int) -> None:
     callers = Callers(raft_seed)
     callers.run()
     assert callers.entered > 5
+    assert callers.data.writes
 
 
 @pytest.mark.slow
@@ -33,6 +36,31 @@ def test_simulator_detects_a_broken_rule_of_leases(
 ) -> None:
     def run_some() -> None:
         for seed in range(first, 40):  # the runs before `first` have no such case
+            Callers(seed).run()
+
+    monkeypatch.setattr(where, name, value)
+    with pytest.raises(SimulationFailure, match=reason):
+        run_some()
+
+
+def _counts_only_outstanding(self: NodeFacts, count: int, disruptions: int) -> bool:
+    return self._member.proposals.intake.count > count or bool(self._member.proposals.waiting)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("where", "name", "value", "reason"),
+    [
+        (NodeFacts, "has_more_undecided", _counts_only_outstanding, "has read revision .* but the earlier holder"),
+        (service, "hand_back", lambda tables, facts, _: hand_back(tables, facts, 0.0), "`get` has lost these items"),
+    ],
+    ids=["lock", "stop"],
+)
+def test_simulator_detects_that_an_undecided_command_is_forgotten(
+    monkeypatch: pytest.MonkeyPatch, where: object, name: str, value: object, reason: str
+) -> None:
+    def run_some() -> None:
+        for seed in range(1, 100):
             Callers(seed).run()
 
     monkeypatch.setattr(where, name, value)

@@ -1,7 +1,8 @@
 """Services on simulated nodes, which use the real locks, queues and watches while faults happen.
 
 The run fails if two services hold the same lock at once, each by its own clock, or if a later holder gets a smaller
-token. It also fails if a key expires early, or late during a rolling update. `job_callers` has the jobs.
+token. It also fails if a key expires early, or late during a rolling update. `job_callers` has the jobs, and
+`guarded_data` has the data under locks.
 """
 
 from __future__ import annotations
@@ -14,12 +15,12 @@ from random import Random
 from raftfast.errors import RaftError
 from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.locks import Lease, Lock, singleton
-from raftfast.typed.containers.queues.stopping import hand_back
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES
 from raftfast.version import since
 
 from .faults import draw_config, draw_faults
+from .guarded_data import GuardedData
 from .invariants import BrokenInvariant
 from .job_callers import QUEUES, JobCallers
 from .queue_model import Model, ModelledRouters
@@ -34,6 +35,9 @@ _FIRST_NUMBER = 1 << 40
 _DRIFT = 0.05
 """Highest clock drift of these runs. The safety margin of a lease covers two clocks that drift apart by this much each.
 """
+
+_QUIET_SHARE = 0.2
+"""The share of services that use nothing but one lock while faults happen."""
 
 _LONG_TTL = 12.0
 _RESTART_PAUSE = 3.0
@@ -70,6 +74,8 @@ class Callers:
         self._tokens: dict[str, int] = {}
         self._watched: dict[Service, dict[str, int]] = {}
         self._jobs = JobCallers(self.simulation, model, self._next_number)
+        self.data = GuardedData(self.simulation)
+        model.on_applied = self.data.on_applied
         self._is_over = False
 
     def run(self) -> None:
@@ -93,7 +99,7 @@ class Callers:
             before = self.entered
             if not simulation.run_until(lambda: self.entered > before + 5, 100 * timeout):
                 simulation.fail("after healing, no service can acquire a lock")
-            self._is_over = self._jobs.is_over = True
+            self._is_over = self._jobs.is_over = self.data.is_over = True
             simulation.converge()
             self._check_watchers()
             self._check_expiry()
@@ -111,11 +117,26 @@ class Callers:
                 service = None
             if service is None and node.is_member and node.log_cluster_id == self.simulation.cluster_id:
                 service = self._services[node.number] = Service(node, self._next_number)
-                locks = [self._lock(service) for _ in range(self._rng.choice((1, 2, 4)))]
-                for task in (self._watch(service), self._write(service), *self._jobs.tasks(service), *locks):
-                    service.loop.spawn(task)
+                service.loop.spawn(self._watch(service))
+                service.loop.spawn(self._serve(service))
         timeline = self.simulation.timeline
         timeline.at(timeline.now + 0.1 * self._rng.random(), self._start_services)
+
+    async def _serve(self, service: Service) -> None:
+        """Starts the tasks of a service.
+
+        Some services use only one lock while faults happen, because a lock passes within a process only if that has
+        no other command outstanding.
+        """
+        rng = self._rng
+        is_quiet = rng.random() < _QUIET_SHARE
+        for task in self.data.tasks(service, outage_chance=0.2 if is_quiet else 0.005):
+            service.loop.spawn(task)
+        while is_quiet and not self._jobs.is_calm:
+            await asyncio.sleep(0.1)
+        locks = [self._lock(service) for _ in range(rng.choice((1, 2, 4)))]
+        for task in (self._write(service), *self._jobs.tasks(service), *locks):
+            service.loop.spawn(task)
 
     def _update(self) -> None:
         """Restarts the nodes one by one, with a release that knows level 3."""
@@ -237,15 +258,9 @@ class Callers:
             if simulation.timeline.now > began + 2 * _LONG_TTL:
                 simulation.fail(f"a key with a ttl of {_LONG_TTL} s is still there after {restarts} single restarts")
             services = sorted(self._alive(), key=lambda each: each.node.number)
-            self._restart(services[restarts % len(services)])
+            simulation.stop_gracefully(services[restarts % len(services)].node, 0.2)
             restarts += 1
             simulation.run_for(_RESTART_PAUSE)
 
     def _alive(self) -> list[Service]:
         return [service for service in self._services.values() if service.is_alive]
-
-    def _restart(self, service: Service) -> None:
-        """Closes a node as a service does, and starts it again."""
-        closing = service.loop.create_task(hand_back(service.access.tables, service, 10.0))
-        self.simulation.run_until(closing.done, 10.0)
-        self.simulation.stop_gracefully(service.node, 0.2)

@@ -1,6 +1,7 @@
 """The tasks of simulated services that put and do jobs. Some jobs raise, hang, kill their worker or can't be read.
 
 `queue_model` checks each command. This module checks what workers see, and that each job comes to an end.
+An item of `get` must reach one caller, unless its process dies or can't stop in time.
 """
 
 from __future__ import annotations
@@ -58,6 +59,8 @@ class JobCallers:
         """Jobs that were done, or were found among the failed ones."""
         self._confirmed = set[int]()
         self._got = set[int]()
+        self._consumers: dict[str, Service] = {}
+        """The services that have called `get`, by the beginning of their tickets."""
 
     def tasks(self, service: Service) -> list[Coroutine[Any, Any, None]]:
         """Returns the tasks of one service."""
@@ -117,13 +120,21 @@ class JobCallers:
 
     async def _get(self, service: Service) -> None:
         jobs = _queue(service, "plain")
+        self._consumers[service.access.tables.process[:-1]] = service
         while True:
+            if len(jobs) and self._rng.random() < 0.03:
+                self._simulation.timeline.soon(self._stop_in_an_outage, service)
             with suppress(RaftError, TimeoutError):
                 number, _ = await asyncio.wait_for(jobs.get(), self._rng.choice((0.01, 1.0, None)))
                 if number in self._got:
                     raise BrokenInvariant(f"job {number} was taken from the queue twice")
                 self._got.add(number)
             await asyncio.sleep(self._rng.expovariate(2.0))
+
+    def _stop_in_an_outage(self, service: Service) -> None:
+        if service.is_alive and not self.is_calm:
+            self._simulation.storm.deafen(service.node)
+            service.node.later(0.05, service.node.stop_gracefully, 0.2)
 
     async def _work(self, service: Service, name: str) -> None:
         """Does jobs until the simulation ends. Sometimes it gives up waiting or working."""
@@ -207,7 +218,18 @@ class JobCallers:
             simulation.fail(f"these jobs were lost because they can't be read: {self._unreadable - kept}")
         if not simulation.run_until(lambda: left() == len(kept), 100.0):
             simulation.fail(f"no worker takes these jobs: { {name: vars(each) for name, each in queues.items()} }")
+        if not simulation.run_until(lambda: not self._lost_items(), 20.0):
+            simulation.fail(f"`get` has lost these items, although their consumers did not die: {self._lost_items()}")
         self._check_wake_up(service)
+
+    def _lost_items(self) -> set[int]:
+        """Returns the items that a fetch with a ticket has removed last, and that nobody has got or cancelled."""
+        lost = set()
+        for text, ticket in self._model.handed_out.items():
+            consumers = [each for begin, each in self._consumers.items() if ticket.startswith(begin)]
+            if any(each.is_alive or not each.may_lose_items for each in consumers):
+                lost.add(int(json.loads(text)[0]))
+        return lost - self._got - set(map(self._number_of, self._model.cancelled))
 
     def _check_wake_up(self, service: Service) -> None:
         """Checks that a job wakes a worker that waits without a timeout."""

@@ -173,6 +173,8 @@ class SimulatedNode:
         self._held: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         self._held_timer: int | None = None
         self._procedures: list[Procedure[Any]] = []
+        self.before_stop: Procedure[None] | None = None
+        """What the service of this process does at a graceful stop, before its node ends."""
         self._thread = DiskThread(self.disk, self.run, self._report_offload_progress)
         self._workers: dict[Worker, SimulatedWorker] = {
             "disk": SimulatedWorker(self, may_take_long=False),
@@ -513,6 +515,7 @@ class SimulatedNode:
             self.now(self._run_procedure, self._stop_gracefully(down))
 
     def _stop_gracefully(self, down: float) -> Procedure[None]:
+        yield from self.before_stop or ()
         yield from procedures.end(self.driver)
         self.stop()
         self.simulation.restart_later(self, down)

@@ -124,6 +124,10 @@ class Model:
         self.texts: dict[int, str] = {}
         """The text of each job that a command of level 4 has added, by its id."""
         self.cancelled: set[int] = set()
+        self.handed_out: dict[str, str] = {}
+        """The ticket of the last fetch that has removed an item for `get`, by the item's text. Empty below level 4."""
+        self.on_applied: Callable[[int, Tables], None] = lambda index, tables: None
+        """Called after each command that the model follows."""
         self._tickets: dict[tuple[str, int], str] = {}
         """The ticket of each lease, by key and token."""
         self._lapsed: dict[str, list[str]] = {}
@@ -164,6 +168,7 @@ class Model:
             wanted = self._run(verb, index, name, tables, args[1:])
             got = json.loads(answer or "null")
             if verb in ("pop_jobs", "hand_out_jobs"):
+                self.handed_out.update({text: args[1] if verb == "hand_out_jobs" else "" for _, text, *_ in got})
                 got = [key for key, *_ in got]
             if got != wanted:
                 raise BrokenInvariant(f"{verb} {args} gives {got}, but the model gives {wanted}")
@@ -176,6 +181,7 @@ class Model:
             }
             if by_key != {(key, id) for key in queue.key_of.values() for id in queue.with_key(key)}:
                 raise BrokenInvariant(f"after {verb} {args} the keys in use are {by_key}, but the queue is {real}")
+        self.on_applied(index, tables)
         return answer
 
     def _commit(

@@ -11,7 +11,9 @@ from raftfast.core.member import Member
 from raftfast.errors import NodeClosed
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.facts import NodeFacts
+from raftfast.runtime.procedures import Procedure
 from raftfast.typed.containers.base import TableAccess
+from raftfast.typed.containers.queues.stopping import hand_back
 from raftfast.typed.router import TABLES, Router
 
 from .loop import NodeLoop
@@ -46,6 +48,10 @@ class Service(NodeFacts):
         tables.belong(self._propose)
         tables.begin(cast(Engine, self))
         self.access = TableAccess(tables, self._running, self._barrier)
+        self.may_lose_items = True
+        """Whether its end excuses a loss: it dies, or its stop has waited for all of `shutdown_timeout` and warned."""
+        self._has_warned = False
+        node.before_stop = self._hand_back()
 
     @property
     def is_alive(self) -> bool:
@@ -54,10 +60,20 @@ class Service(NodeFacts):
 
     def log(self, severity: int, text: str) -> None:
         """Logs a line. An error of background work ends the run, because it is a fault of the code."""
+        self._has_warned |= "items may be lost" in text
         if severity >= logging.ERROR:  # inside the task, the exception would not end the run
             self.node.simulation.timeline.soon(self.node.log, logging.CRITICAL, text)
         else:
             self.node.log(severity, text)
+
+    def _hand_back(self) -> Procedure[None]:
+        patience = self.config.shutdown_timeout
+        deadline = self.clock() + patience
+        closing = self.loop.create_task(hand_back(self.access.tables, self, patience))
+        while not closing.done():
+            yield
+        closing.result()
+        self.may_lose_items = not self.is_alive or (self._has_warned and self.clock() >= deadline)
 
     def _running(self) -> Engine:
         if not self.is_alive:

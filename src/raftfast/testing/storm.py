@@ -45,6 +45,18 @@ class Storm:
         self.is_active = False
         disk_sizes.remove_sizes(self.simulation)
 
+    def deafen(self, node: SimulatedNode) -> None:
+        """Keeps all answers from a node for a while, so that its commands take effect without its knowledge.
+
+        Services call it at the moments that a random fault rarely meets. It does nothing after `end`.
+        """
+        if self.is_active:
+            simulation = self.simulation
+            pairs = {(other.number, node.number) for other in simulation.nodes if other is not node}
+            simulation.trace.note(simulation.timeline.now, node.number, "deafened", "")
+            simulation.network.block(pairs)
+            simulation.timeline.at(simulation.timeline.now + self._time(2.0, 6.0), simulation.network.unblock, pairs)
+
     def _wait(self) -> None:
         if self.is_active:
             timeline = self.simulation.timeline
