@@ -40,7 +40,7 @@ from .typed.containers.background import periodic
 from .typed.containers.base import T
 from .typed.containers.dicts import D
 from .typed.containers.job_puts import TransactionQueue
-from .typed.containers.open_blocks import OpenBlocks
+from .typed.containers.open_blocks import OpenBlocks, end_block
 from .typed.containers.queues import queues
 from .typed.containers.queues.queues import FailedJob
 from .typed.containers.tables.retries import MAX_PAUSE, PAUSE
@@ -455,7 +455,7 @@ class Lock(_Wrapper[locks.Lock]):
 
     def __init__(self, thread: LoopThread, inner: locks.Lock) -> None:
         super().__init__(thread, inner)
-        self._blocks: OpenBlocks[Lease] = OpenBlocks()
+        self._blocks: OpenBlocks[Lease] = {}
 
     def acquire(self) -> Lease:
         """Waits for the lock and returns its lease. The caller must release it, best by `with`."""
@@ -469,13 +469,13 @@ class Lock(_Wrapper[locks.Lock]):
 
     def __enter__(self) -> Lease:
         lease = self.acquire()
-        self._blocks.begin(lease, sys._getframe().f_back, threading.current_thread())
+        self._blocks[lease] = (sys._getframe().f_back, threading.current_thread())
         return lease
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        lease = self._blocks.end(sys._getframe().f_back, threading.current_thread())
+        lease = end_block(self._blocks, sys._getframe().f_back, threading.current_thread())
         try:
             lease.__exit__(kind, error, trace)
         except BaseException:

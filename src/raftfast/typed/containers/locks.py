@@ -24,7 +24,7 @@ from raftfast.runtime.background import until_done
 from .base import TableAccess
 from .calls import call_in_task
 from .leases import Held
-from .open_blocks import OpenBlocks
+from .open_blocks import OpenBlocks, end_block
 from .tables.hand_over import HandOver
 from .tables.job_tables import JobTables
 
@@ -257,7 +257,7 @@ class Lock:
         self._access = access
         self._name = name
         self._ttl = checked_seconds("ttl", ttl)
-        self._blocks: OpenBlocks[Lease] = OpenBlocks()
+        self._blocks: OpenBlocks[Lease] = {}
 
     async def acquire(self) -> Lease:
         """Waits for the lock and returns its lease. Tasks get the lock in the order in which they asked.
@@ -277,13 +277,23 @@ class Lock:
         lease = Lease(self._access, self._name, self._ttl)
         await lease._take_lock(wait=True)
         lease._enter_body()
-        self._blocks.begin(lease, sys._getframe().f_back, lease._body)
+        self._blocks[lease] = (sys._getframe().f_back, lease._body)
         return lease
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._blocks.end(sys._getframe().f_back, asyncio.current_task()).__aexit__(kind, error, trace)
+        blocks = self._blocks
+        if len(blocks) == 1:
+            lease, _ = blocks.popitem()
+        else:
+            lease = end_block(blocks, sys._getframe().f_back, asyncio.current_task())
+        try:
+            lease._exit_body(kind)
+            if kind is None and lease._has_lapsed():
+                raise lease._lost()
+        finally:
+            await lease.release()
 
 
 async def acquire_patiently(lock: Lock) -> Lease:

@@ -493,7 +493,7 @@ class Job(Held, Generic[T]):
             await self._fail(lost)
             raise
         await self.finish(error)
-        if error is None:
+        if error is None and not self._is_ended_in_time:
             check_finished(self)
 
 
