@@ -122,7 +122,7 @@ async def test_body_that_goes_on_is_logged(tmp_path: Path, caplog: pytest.LogCap
         held._ttl = 0.01
         with suppress(asyncio.CancelledError):
             await asyncio.Event().wait()
-        await until(lambda: "a block goes on although it was cancelled: the lock x" in caplog.text)
+        await until(lambda: "a block goes on although it was cancelled: the lock 'x'" in caplog.text)
 
     async with Node(tmp_path, bus_port=0, config=CONFIG) as node:
         with pytest.raises(LeaseLost):
