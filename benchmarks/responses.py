@@ -30,6 +30,7 @@ from pathlib import Path
 from statistics import median
 
 from cluster import HOST
+from large_state_process import DictMember
 from services import PATIENCE, Group, markdown
 
 MEMBERS = range(3)
@@ -180,24 +181,24 @@ def wait_for(condition: Callable[[], object]) -> None:
 
 def measure_large(build: Path | None, records: int) -> dict[str, float]:
     """Overwrites keys until all members have compacted. Then kills a follower near the end of its next compaction."""
-    with Group("typed", build) as group:
+    with Group("replica", build, DictMember) as group:
 
         def states(number: int) -> set[Path]:
             return set(group.folder(number).glob("app-*"))
 
         leader = group.leader()
         follower = (leader + 1) % 3
-        group.ask(leader, "fill", "set", records)
+        group.ask(leader, "fill", 0, records)
         wait_for(lambda: all(len(states(number)) <= 1 for number in MEMBERS))
-        group.ask_all(MEMBERS, "observe", "set")
+        group.ask_all(MEMBERS, "keep_calling")
         group.ask(leader, "overwrite", 256, records)
-        group.ask_all(MEMBERS, "take_worst")
+        group.ask_all(MEMBERS, "take_longest_call")
         logs = {(log := group.folder(number) / "nodes.conf"): log.stat().st_ino for number in MEMBERS}
         wait_for(lambda: all(log.stat().st_ino != inode for log, inode in logs.items()))
         wait_for(lambda: len(states(follower)) == 1)
         stored = states(follower)
         nearly_all = 0.9 * max(path.stat().st_size for path in stored)
-        longest = max(worst.call for worst in group.ask_all(MEMBERS, "take_worst"))
+        longest = max(group.ask_all(MEMBERS, "take_longest_call"))
         wait_for(lambda: any(path.stat().st_size >= nearly_all for path in states(follower) - stored))
         group.kill(follower)
         others = [number for number in MEMBERS if number != follower]
@@ -205,9 +206,7 @@ def measure_large(build: Path | None, records: int) -> dict[str, float]:
         log_bytes = (group.folder(follower) / "nodes.conf").stat().st_size
         wait_for(lambda: all(len(states(number)) == 1 for number in others))
         group.start([follower])
-        if group.ask(follower, "count") != records:
-            raise RuntimeError("the member has restarted with another number of records")
-        seconds, processor_seconds = group.ask(follower, "age")
+        seconds, processor_seconds = group.ask(follower, "catch_up", records)
         return {
             "longest call during a compaction under full load, ms": 1e3 * longest,
             "the longest log, MB": log_bytes / 1e6,

@@ -7,23 +7,18 @@ import contextlib
 import itertools
 import json
 import logging
-import resource
 import socket
 import statistics
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
-from pathlib import Path
 from typing import Any
 
 import raftfast
 from cluster import HOST, LOOP, SECRET, Machine, loop_factory
 
 Call = Callable[[str, "User"], Awaitable[object]]
-
-BATCH = 10_000
-"""Records in one call that fills a state."""
 
 QUIET_SECONDS = 0.06
 """A pause after which the nodes have sent all that the last call has caused."""
@@ -38,10 +33,10 @@ class User:
     active: bool
 
 
-def user(number: int) -> tuple[str, User]:
+def user(number: int, kind: type = User) -> tuple[str, User]:
     """Returns a key and a record, which together have 115 bytes as JSON."""
     name = f"{number:07}"
-    return f"user:{name}", User(
+    return f"user:{name}", kind(
         f"Jane Smith {name}", f"jas{name}@example.com", 18 + number % 70, number % 400 / 4, True
     )
 
@@ -62,20 +57,6 @@ class Service(raftfast.State):
 
 
 @dataclass
-class Worst:
-    """The worst that a process has seen."""
-
-    block: float = 0.0
-    """The longest step of the event loop, in seconds of its thread's processor time."""
-    wait: float = 0.0
-    """The same by the clock. That includes waiting for the interpreter, and for a core."""
-    call: float = 0.0
-    failed: int = 0
-    term: int = 0
-    peak_mb: float = 0.0
-
-
-@dataclass
 class Process:
     """The requests that a process takes."""
 
@@ -83,10 +64,7 @@ class Process:
     address: str
     peers: list[str]
     calls: dict[str, Call] = field(default_factory=dict)
-    began: float = field(default_factory=time.perf_counter)
-    used_before: float = field(default_factory=time.process_time)
     node: Any = None
-    worst: Worst = field(default_factory=Worst)
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
 
     # ------------------------------------------------------------------ the systems
@@ -286,91 +264,12 @@ class Process:
         self.tasks.append(asyncio.create_task(server.serve([listener])))
         return listener.getsockname()[1]
 
-    # ------------------------------------------------------------------ large states
 
-    async def overwrite(self, callers: int, records: int) -> None:
-        """Starts callers that set the keys of the dict in a scattered order, until `end_tasks`."""
-        numbers = itertools.count(0, 7919)
-
-        async def caller() -> None:
-            while True:
-                with contextlib.suppress(raftfast.RaftError):
-                    await self.calls["set"](*user(next(numbers) % records))
-
-        self.tasks += [asyncio.create_task(caller()) for _ in range(callers)]
-
-    async def end_tasks(self) -> None:
-        while self.tasks:
-            self.tasks.pop().cancel()
-
-    async def age(self) -> tuple[float, float]:
-        """Returns the seconds since the imports were done, by the clock and in processor time."""
-        return time.perf_counter() - self.began, time.process_time() - self.used_before
-
-    async def count(self) -> int:
-        """Returns the number of records, once this member has caught up."""
-        await self.node.barrier()
-        return len(self.node.state.users) + len(self.node.dict("users", User))
-
-    async def observe(self, name: str) -> None:
-        """Starts to time the event loop, and to write a record every 10 ms."""
-        self.tasks += [asyncio.create_task(self._time_loop()), asyncio.create_task(self._keep_writing(name))]
-
-    async def _time_loop(self) -> None:
-        while True:
-            used = time.thread_time()
-            began = time.perf_counter()
-            await asyncio.sleep(0.001)
-            self.worst.block = max(self.worst.block, time.thread_time() - used)
-            self.worst.wait = max(self.worst.wait, time.perf_counter() - began)
-
-    async def _keep_writing(self, name: str) -> None:
-        while True:
-            await self._timed(self.calls[name](*user(0)))
-            await asyncio.sleep(0.01)
-
-    async def _timed(self, call: Awaitable[object]) -> None:
-        began = time.perf_counter()
-        try:
-            await call
-        except raftfast.RaftError:
-            self.worst.failed += 1
-        self.worst.call = max(self.worst.call, time.perf_counter() - began)
-
-    async def fill(self, name: str, count: int) -> None:
-        for first in range(0, count, BATCH):
-            records = map(user, range(first, min(first + BATCH, count)))
-            if name == "command":
-                await self._timed(self.node.call_many(Service.put.call(*each) for each in records))
-            else:
-                await self._timed(self.node.dict("users", User).set_many(records))
-
-    async def compact(self) -> None:
-        """Overwrites one key until each member has replaced its log by a snapshot."""
-        files = Path(self.folder).parent.glob("*/nodes.conf")
-        waiting = {(file, file.stat().st_ino) for file in files}
-        filler = self.node.dict("filler", str)
-        while waiting:
-            await self._timed(filler.set("filler", "." * 250_000))
-            await asyncio.sleep(0.01)
-            waiting = {(file, inode) for file, inode in waiting if file.stat().st_ino == inode}
-
-    async def take_worst(self) -> Worst:
-        """Returns the worst since the last request, once a write has ended any pause."""
-        await self._timed(self.node.state.add(1))
-        await asyncio.sleep(0.02)
-        worst = self.worst
-        self.worst = Worst()
-        worst.term = self.node.status().term
-        worst.peak_mb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
-        return worst
-
-
-def main(pipe: Connection, folder: str, address: str, peers: list[str]) -> None:
+def main(pipe: Connection, kind: type[Process], folder: str, address: str, peers: list[str]) -> None:
     """Answers requests until the process is killed, or the pipe is closed."""
 
     async def serve() -> None:
-        process = Process(folder, address, peers)
+        process = kind(folder, address, peers)
         while True:
             request, *arguments = await asyncio.to_thread(pipe.recv)
             pipe.send(await getattr(process, request)(*arguments))

@@ -1,0 +1,350 @@
+"""One process of `large_state.py`: a member or a client with many records, or the caller of one Valkey server."""
+
+# No postponed annotations: the `State` in this file is made for the class of records that the run has chosen.
+
+import asyncio
+import contextlib
+import ctypes
+import dataclasses
+import functools
+import gc
+import itertools
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+import raftfast
+from cluster import HOST
+from raftfast.node.internals import engine_of
+from service_process import Process, User, user
+
+POLL_SECONDS = 0.003
+BATCH = 10_000
+"""Records that are written together while a state is filled."""
+
+PR_SET_PDEATHSIG = 1
+
+RECORD_BYTES = 104
+PAGE_RECORDS = 100
+PAGE_BYTES = PAGE_RECORDS * RECORD_BYTES
+
+_to_json = json.JSONEncoder(separators=(",", ":")).encode
+
+
+@dataclasses.dataclass(frozen=True)
+class FrozenUser:
+    __annotations__ = User.__annotations__
+
+
+@dataclasses.dataclass
+class Setup:
+    """What all processes of a run share."""
+
+    record: type = User
+    certificate: str = ""
+    """A file with a private key, its certificate, and that of the authority."""
+    server: str = ""
+    """The path of valkey-server."""
+    has_tls: bool = False
+    """Whether that server was built with TLS."""
+
+
+def as_json(record: User) -> str:
+    return _to_json(vars(record))
+
+
+def batches(numbers: range, size: int) -> Iterator[range]:
+    return (numbers[at : at + size] for at in range(0, len(numbers), size))
+
+
+def memory_mb(pid: int, name: str) -> float:
+    """Returns a line of the status of a process: VmRSS for its present memory, or VmHWM for the peak."""
+    (kib,) = re.findall(rf"{name}:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
+    return int(kib) * 1024 / 1e6
+
+
+class Replica(Process):
+    """The requests for one copy of the records. A subclass has `open`, `put`, `put_many`, `count` and `compact`."""
+
+    errors: type[Exception] = raftfast.RaftError
+
+    async def start_replica(self, setup: Setup | None = None) -> None:
+        self.setup = setup or Setup()
+        self.pid = os.getpid()
+        self.longest_call = 0.0
+        self.failed_calls = 0
+        self.began = time.perf_counter()
+        self.used_before = time.process_time()
+        await self.open()
+
+    def records(self, numbers: Iterable[int]) -> Iterator[tuple[str, User]]:
+        return (user(number, self.setup.record) for number in numbers)
+
+    async def fill(self, first: int, end: int) -> None:
+        for numbers in batches(range(first, end), BATCH):
+            await self.put_many(numbers)
+
+    async def catch_up(self, records: int) -> tuple[float, float]:
+        """Waits until all records are here. Returns the seconds since the start, by the clock and in processor time."""
+        while await self.count() != records:
+            await asyncio.sleep(POLL_SECONDS)
+        return time.perf_counter() - self.began, time.process_time() - self.used_before
+
+    async def call(self, number: int) -> None:
+        """Writes a record again, and notes how that went."""
+        began = time.perf_counter()
+        try:
+            await self.put(number)
+        except self.errors:
+            self.failed_calls += 1
+        self.longest_call = max(self.longest_call, time.perf_counter() - began)
+
+    async def keep_calling(self) -> None:
+        """Starts a caller that pauses for 10 ms after each call, until `end_tasks`."""
+
+        async def caller() -> None:
+            while True:
+                await self.call(0)
+                await asyncio.sleep(0.01)
+
+        self.tasks.append(asyncio.create_task(caller()))
+
+    async def overwrite(self, callers: int, records: int) -> None:
+        """Starts callers that write the records in a scattered order, until `end_tasks`. They are not timed."""
+        numbers = itertools.count(0, 7919)
+
+        async def caller() -> None:
+            while True:
+                with contextlib.suppress(self.errors):
+                    await self.put(next(numbers) % records)
+
+        self.tasks += [asyncio.create_task(caller()) for _ in range(callers)]
+
+    async def write_singly(self, count: int) -> None:
+        """Writes the first records again, each with a call of its own."""
+        for numbers in batches(range(count), 1000):
+            await asyncio.gather(*map(self.call, numbers))
+
+    async def end_tasks(self) -> None:
+        while self.tasks:
+            self.tasks.pop().cancel()
+
+    async def take_longest_call(self) -> float:
+        """Returns the seconds of the longest call since the last request, including a call that still waits."""
+        await self.call(0)
+        await asyncio.sleep(0.02)
+        longest = self.longest_call
+        self.longest_call = 0.0
+        return longest
+
+    async def totals(self) -> tuple[int, float]:
+        """Returns the failed calls of this process, and the peak of its memory in MB."""
+        return self.failed_calls, memory_mb(self.pid, "VmHWM")
+
+
+class Member(Replica):
+    """A raftfast node. A subclass has `size`, which returns the number of its records."""
+
+    async def count(self) -> int | None:
+        with contextlib.suppress(raftfast.NotLinearizable):  # the caller asks again
+            await self.node.barrier()
+            return self.size()
+        return None
+
+    async def compact(self) -> tuple[float, int]:
+        """Compacts the log, for which there is no public call. Returns the seconds, and the bytes of the state."""
+        driver = engine_of(self.node).driver
+        while True:
+            if driver.compaction.in_progress is None and not driver.states_running:
+                driver.guard(driver.compaction.start)
+                if driver.compaction.in_progress is not None:
+                    break
+            await asyncio.sleep(POLL_SECONDS)
+        before = driver.activity.last_compaction
+        while (done := driver.activity.last_compaction) is before:
+            await asyncio.sleep(POLL_SECONDS)
+        return done.seconds, done.state_bytes
+
+    async def forget_others(self) -> None:
+        """Removes the members that joined after the first three."""
+        for member in self.node.members:
+            if member not in self.peers:
+                await self.node.forget(member)
+
+    async def term(self) -> int:
+        return self.node.status().term
+
+    async def collect_garbage(self) -> float:
+        """Returns the processor time of a full garbage collection, in seconds."""
+        began = time.thread_time()
+        gc.collect()
+        return time.thread_time() - began
+
+
+class DictMember(Member):
+    async def open(self) -> None:
+        await self._start_node()
+        self.users = self.node.dict("users", self.setup.record)
+
+    async def put(self, number: int) -> None:
+        await self.users.set(*user(number, self.setup.record))
+
+    async def put_many(self, numbers: range) -> None:
+        await self.users.set_many(self.records(numbers))
+
+    def size(self) -> int:
+        return len(self.users)
+
+
+class StateMember(Member):
+    async def open(self) -> None:
+        kind: Any = self.setup.record
+
+        class Directory(raftfast.State):
+            users: dict[str, kind]
+
+            @raftfast.command
+            def put(self, key: str, record: kind) -> None:
+                self.users[key] = record
+
+            @raftfast.command
+            def put_many(self, records: dict[str, kind]) -> None:
+                self.users |= records
+
+        await self._start_node(state=Directory())
+
+    async def put(self, number: int) -> None:
+        await self.node.state.put(*user(number, self.setup.record))
+
+    async def put_many(self, numbers: range) -> None:
+        await asyncio.gather(*[self.node.state.put_many(dict(self.records(part))) for part in batches(numbers, 1000)])
+
+    def size(self) -> int:
+        return len(self.node.state.users)
+
+
+class Pages(raftfast.StateMachine):
+    """Records of a fixed size in immutable pages. A command is the number of a record in 8 bytes, and the record."""
+
+    def __init__(self) -> None:
+        self.pages: list[bytes] = []
+
+    def apply(self, index: int, command: bytes) -> None:
+        number, offset = divmod(int.from_bytes(command[:8]) * RECORD_BYTES, PAGE_BYTES)
+        if number == len(self.pages):
+            self.pages.append(b"")
+        old = self.pages[number]
+        self.pages[number] = old[:offset] + command[8:] + old[offset + RECORD_BYTES :]
+
+    def snapshot(self) -> Iterable[bytes]:
+        return tuple(self.pages)
+
+    def restore(self, pieces: Iterable[bytes]) -> None:
+        pages = []
+        for piece in pieces:
+            if pages and len(pages[-1]) < PAGE_BYTES:
+                piece = pages.pop() + piece
+            pages += [piece[at : at + PAGE_BYTES] for at in range(0, len(piece), PAGE_BYTES)]
+        self.pages = pages
+
+
+class RawMember(Member):
+    async def open(self) -> None:
+        self.machine = Pages()
+        await self._start_node(state_machine=self.machine)
+
+    def _command(self, number: int) -> bytes:
+        _, record = user(number)
+        return number.to_bytes(8) + as_json(record).encode().ljust(RECORD_BYTES)
+
+    async def put(self, number: int) -> None:
+        await self.node.propose(self._command(number), wait=True)
+
+    async def put_many(self, numbers: range) -> None:
+        await self.node.propose_many(map(self._command, numbers))
+
+    def size(self) -> int:
+        return sum(map(len, self.machine.pages)) // RECORD_BYTES
+
+
+class ValkeyServer(Replica):
+    """Starts a server and calls it. The first peer is the primary. On a replica, `put` reads the record instead."""
+
+    async def open(self) -> None:
+        import redis.asyncio
+        from redis.asyncio.retry import Retry
+        from redis.backoff import NoBackoff
+
+        self.errors = redis.RedisError
+        self.client = redis.asyncio.Redis(unix_socket_path=f"{self.folder}/socket", retry=Retry(NoBackoff(), 0))
+        Path(self.folder).mkdir(exist_ok=True)
+        port = self.address.rpartition(":")[2]
+        with contextlib.suppress(ConnectionError):  # until a killed server has freed the port
+            while True:
+                socket.create_connection((HOST, int(port))).close()
+                await asyncio.sleep(POLL_SECONDS)
+        die_with_parent = functools.partial(ctypes.CDLL(None).prctl, PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+        command = [self.setup.server, *self._options(port)]
+        self.began = time.perf_counter()
+        self.server = subprocess.Popen(command, stdout=subprocess.DEVNULL, preexec_fn=die_with_parent)
+        self.pid = self.server.pid
+        while await self.count() is None:
+            await asyncio.sleep(POLL_SECONDS)
+
+    def _options(self, port: str) -> list[str]:
+        options = ["--dir", self.folder, "--unixsocket", f"{self.folder}/socket", "--bind", HOST, "--save", ""]
+        options += ["--repl-diskless-sync-delay", "0", "--repl-diskless-load", "on-empty-db"]
+        options += ["--repl-backlog-size", "64mb", "--rdbcompression", "no"]
+        if self.setup.has_tls:
+            options += ["--port", "0", "--tls-port", port, "--tls-replication", "yes"]
+            for name in ("key", "cert", "ca-cert"):
+                options += [f"--tls-{name}-file", self.setup.certificate]
+        else:
+            options += ["--port", port]
+        if self.address != self.peers[0]:
+            options += ["--replicaof", *self.peers[0].split(":")]
+        return options
+
+    async def is_leader(self) -> bool:
+        return self.address == self.peers[0]
+
+    async def put(self, number: int) -> None:
+        key, record = user(number)
+        await (self.client.set(key, as_json(record)) if await self.is_leader() else self.client.get(key))
+
+    async def put_many(self, numbers: range) -> None:
+        await self.client.mset({key: as_json(record) for key, record in self.records(numbers)})
+
+    async def write_singly(self, count: int) -> None:
+        for numbers in batches(range(count), 1000):
+            pipeline = self.client.pipeline(transaction=False)
+            for key, record in self.records(numbers):
+                pipeline.set(key, as_json(record))
+            await pipeline.execute()
+
+    async def count(self) -> int | None:
+        if self.server.poll() is not None:
+            raise RuntimeError(f"valkey-server has ended with the status {self.server.returncode}")
+        with contextlib.suppress(self.errors):  # the server does not listen yet, or it is loading
+            return await self.client.dbsize()
+        return None
+
+    async def compact(self) -> tuple[float, int]:
+        """Times BGSAVE until the file is replaced, because the server itself looks only ten times a second."""
+        file = Path(self.folder, "dump.rdb")
+        while (await self.client.info("persistence"))["rdb_bgsave_in_progress"]:
+            await asyncio.sleep(POLL_SECONDS)
+        file.touch()
+        old = file.stat()
+        began = time.perf_counter()
+        await self.client.bgsave()
+        while os.path.samestat(old, file.stat()):
+            await asyncio.sleep(POLL_SECONDS)
+        return time.perf_counter() - began, file.stat().st_size
