@@ -472,25 +472,23 @@ class AppWriter:
 
         A large piece is processed in parts, because copying and checksumming it blocks all other threads.
         """
-        if len(piece) <= PIECE_BYTES:
-            self._buffer_part(piece)
+        if len(piece) < PIECE_BYTES // 4:
+            self._buffer += piece
+            if len(self._buffer) >= PIECE_BYTES:
+                self.flush()
             return
-        view = memoryview(piece)
+        self.flush()
         for start in range(0, len(piece), PIECE_BYTES):
-            self._buffer_part(view[start : start + PIECE_BYTES])
-
-    def _buffer_part(self, part: bytes | memoryview) -> None:
-        self._buffer += part
-        if len(self._buffer) >= PIECE_BYTES:
-            self.flush()
+            self._write(bytes(piece[start : start + PIECE_BYTES]))  # copies nothing if that is all of a `bytes`
 
     def flush(self) -> None:
         """Writes the collected bytes, so that `crc` covers all of them."""
-        if not self._buffer:
-            return
-        self._folder.before_app_write(self._written, len(self._buffer))
-        data = bytes(self._buffer)
-        self._buffer.clear()
+        if self._buffer:
+            self._write(bytes(self._buffer))
+            self._buffer.clear()
+
+    def _write(self, data: bytes) -> None:
+        self._folder.before_app_write(self._written, len(data))
         try:
             write_all(self._folder.disk, self._fd, data, self._written)
         except OSError as error:
