@@ -104,6 +104,15 @@ def test_node_warns_once_before_its_state_reaches_the_limit(monkeypatch, caplog)
     ]
 
 
+@pytest.mark.parametrize(("name", "warns"), [("queue:a", True), ("set:a", True), ("dict:a", not raftfast.COMPILED)])
+def test_node_warns_of_many_items_unless_they_are_packed(monkeypatch, caplog, name: str, warns: bool) -> None:
+    monkeypatch.setattr(routers, "MAX_PLAIN_ITEMS", 4000)
+    router = Router(None)
+    router.tables._rows.write(name, dict.fromkeys(map(str, range(3000)), ""), 1, 0.0, 0.0)
+    Router(None).restore(router.snapshot())
+    assert ["million items" in record.getMessage() for record in caplog.records] == [True, True] * warns
+
+
 def shop(release: int) -> Any:
     """Returns a class whose records have a further field in release 2, which `fill` sets to 5."""
 

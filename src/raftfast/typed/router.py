@@ -8,7 +8,7 @@ from __future__ import annotations
 import copy
 import logging
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 
 from raftfast.errors import ConfigError, InvariantViolation, SnapshotError
@@ -18,7 +18,7 @@ from raftfast.version import VERSION
 from .containers.reserve import may_use_reserve
 from .containers.tables.job_tables import JobTables
 from .containers.tables.tables import Item, Lines
-from .sizes import MAX_STATE_BYTES, MAX_TABLES_BYTES, SizeWatch
+from .sizes import MAX_PLAIN_ITEMS, MAX_STATE_BYTES, MAX_TABLES_BYTES, SizeWatch
 from .state import dispatch, stale
 from .state.plan import ClusterSchema, Conversion
 from .state.program import Program, is_same
@@ -59,6 +59,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         """The conversion of the state that the last agreement has left unfinished."""
         self._own_size = SizeWatch("the State", MAX_STATE_BYTES)
         self._tables_size = SizeWatch("the shared dicts, sets and queues", MAX_TABLES_BYTES)
+        self._plain_items = SizeWatch("the sets, queues and unpacked dicts", MAX_PLAIN_ITEMS, "million items")
         self.skips_own = False
         """Whether this is a client without `state`, which uses only the ready-made types of its cluster."""
         try:
@@ -174,6 +175,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
     def snapshot(self) -> Iterable[bytes]:
         """Returns the size of the tables in bytes and LF, then the tables, then the user's own state."""
         own = self.own
+        self._plain_items.check(_plain_items(self.tables._tables))
         tables = self._tables_size.measured(_with_size(self.tables.snapshot()))
         if own is not None and self.needs_pause():
             return LiveSnapshot(tables, self._live(own), self._finished)
@@ -207,6 +209,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         """Reads the tables and the user's own state. They replace the present ones together."""
         of_tables, of_own = split_snapshot(iter(pieces))
         rows = self.tables.read(self._tables_size.measured(of_tables))
+        self._plain_items.check(_plain_items(rows.tables))
         own = self.own
         new_own = Replacement()
         if own is not None:
@@ -238,6 +241,10 @@ class _NewState(Replacement):
     def free(self) -> None:
         self._own.free()
         self._tables.free()
+
+
+def _plain_items(tables: Mapping[str, object]) -> int:
+    return sum(len(table) for table in tables.values() if isinstance(table, dict))
 
 
 def _agreed_in(table: dict[str, Item]) -> Program | None:
