@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import enum
 import gc
+import itertools
 import sys
 import threading
 import tracemalloc
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -142,6 +145,22 @@ def grow_and_shrink(tables: Tables, size: int) -> None:
     fill(tables, range(10, size), None)
 
 
+@contextmanager
+def collecting_at_once(callback: Callable[[str, object], None]) -> Iterator[None]:
+    thresholds = gc.get_threshold()
+    was_enabled = gc.isenabled()
+    gc.callbacks.append(callback)
+    try:
+        gc.set_threshold(1)
+        gc.enable()
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.callbacks.pop()
+        if not was_enabled:
+            gc.disable()
+
+
 @compiled_only
 def test_finalizer_finds_a_whole_table_in_the_middle_of_a_change() -> None:
     """A finalizer may give the GIL to a thread that reads."""
@@ -158,18 +177,8 @@ def test_finalizer_finds_a_whole_table_in_the_middle_of_a_change() -> None:
             sizes.append(size)
 
     unused: list[list[None]] = []
-    thresholds = gc.get_threshold()
-    was_enabled = gc.isenabled()
-    gc.callbacks.append(read)
-    try:
-        gc.set_threshold(1)
-        gc.enable()
+    with collecting_at_once(read):
         grow_and_shrink(tables, KEYS)
-    finally:
-        gc.set_threshold(*thresholds)
-        gc.callbacks.pop()
-        if not was_enabled:
-            gc.disable()
     assert sys.version_info >= (3, 12) or any(10 < size < KEYS for size in sizes)  # later ones collect between calls
 
 
@@ -183,3 +192,25 @@ def test_thread_finds_every_key_while_the_index_grows_without_the_gil() -> None:
     while writer.is_alive():
         assert all(f"user:{n:07}" in tables.table("dict:a") for n in range(10))
     check_copy(tables)
+
+
+@compiled_only
+@pytest.mark.parametrize("read", [iter, reversed])
+def test_reader_gets_a_whole_table_if_a_finalizer_lets_it_shrink(read: Callable[[Any], Iterator[str]]) -> None:
+    """A finalizer may give the GIL to the thread that applies commands, which then replaces the pages."""
+    unused: list[object] = []
+
+    def shrink(phase: str, _: object) -> None:
+        if phase == "start" and next(collections) == 0:
+            fill(tables, range(10, KEYS), None)
+        elif phase == "stop":
+            unused.extend([] for _ in range(100))
+
+    for first in range(-4, 1):
+        tables = Tables()
+        fill(tables, range(KEYS), "x")
+        table = tables.table("dict:a")
+        collections = itertools.count(first)
+        with collecting_at_once(shrink):
+            keys = read(table)
+        assert sorted(keys)[:10] == list(table)[:10]

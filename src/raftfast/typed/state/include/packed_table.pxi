@@ -260,6 +260,10 @@ cdef class PackedTable:
             PyMem_Free(moved)
         return 0
 
+    cdef list shared_pages(self):
+        cdef Pages pages = self.pages  # a reference, because `close_gaps` may run in another thread during `share`
+        return pages.share()
+
     def get(self, key, default=None, /):
         item = self.look_up(key)
         return default if item is None else item
@@ -280,13 +284,13 @@ cdef class PackedTable:
         return map(_key_of, self.values())
 
     def __reversed__(self):
-        return map(_key_of, filter(None, _chain.from_iterable(map(reversed, reversed(self.pages.share())))))
+        return map(_key_of, filter(None, _chain.from_iterable(map(reversed, reversed(self.shared_pages())))))
 
     def keys(self):
         return iter(self)
 
     def values(self):
-        return filter(None, _chain.from_iterable(self.pages.share()))
+        return filter(None, _chain.from_iterable(self.shared_pages()))
 
     def items(self):
         return ((item.key, item) for item in self.values())
