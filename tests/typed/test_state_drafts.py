@@ -45,6 +45,12 @@ class Holder:
     tags: tuple[str, ...]
 
 
+@dataclass(frozen=True)
+class Visited:
+    name: str
+    visits: int = field(default=0, init=False)
+
+
 class Color(enum.Enum):
     RED = "red"
     BLUE = "blue"
@@ -101,6 +107,12 @@ def with_dict(number: int) -> Frozen:
     return record
 
 
+def with_cached_hash(number: int) -> Visited:
+    record = Visited(f"name {number}")
+    object.__setattr__(record, "_hash", number)
+    return record
+
+
 def rename(record: Any) -> None:
     for _ in range(2):  # the second string may get the address of the first one
         object.__setattr__(record, "name", record.name.swapcase() + "!")
@@ -120,6 +132,11 @@ CHANGES: dict[str, tuple[Any, Callable[[int], Any], Callable[[Any], object]]] = 
     "frozen, filled backwards": (Frozen, backwards, rename),
     "frozen, with a further attribute": (Frozen, with_more, rename),
     "frozen, with a dict": (Frozen, with_dict, rename),
+    "frozen, with a default that the class keeps": (
+        Visited,
+        with_cached_hash,
+        lambda record: object.__setattr__(record, "visits", 1),
+    ),
     "frozen, with slots": (Slotted, lambda number: Slotted(f"name {number}", "Rome"), rename),
     "frozen in frozen": (Holder, lambda number: Holder(frozen(number), ()), lambda record: rename(record.inner)),
     "subclass of tuple": (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable
 from enum import IntEnum
 from inspect import getattr_static, isabstract, isdatadescriptor
@@ -88,10 +89,16 @@ class Adapter:
 
 
 def is_frozen_with_dict(kind: Any, names: list[str]) -> bool:
-    """Returns whether a class is a frozen dataclass that keeps these attributes as any object does, without code."""
-    is_frozen = getattr(getattr(kind, "__dataclass_params__", None), "frozen", False)
+    """Returns whether a class is a frozen dataclass that keeps these attributes as any object does, without code.
+
+    A field with `init=False` is not kept so: a new record leaves its default to the class.
+    """
+    if not getattr(getattr(kind, "__dataclass_params__", None), "frozen", False):
+        return False
+    if not all(field.init for field in dataclasses.fields(kind)):
+        return False
     has_code = kind.__getattribute__ is not object.__getattribute__ or hasattr(kind, "__del__") or isabstract(kind)
-    return is_frozen and not has_code and not any(isdatadescriptor(getattr_static(kind, name, None)) for name in names)
+    return not has_code and not any(isdatadescriptor(getattr_static(kind, name, None)) for name in names)
 
 
 class RecordField:
