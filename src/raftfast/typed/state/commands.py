@@ -7,7 +7,7 @@ import json
 from collections.abc import Callable
 from typing import Any, NamedTuple, get_type_hints
 
-from raftfast.errors import InvariantViolation
+from raftfast.errors import EntryError, InvariantViolation
 from raftfast.hot import batch
 from raftfast.typed.values import codec
 from raftfast.typed.values.encoding import (
@@ -98,6 +98,13 @@ class CommandSpec(dispatch.Spec):
         self._check(values)
         return command
 
+    def encode_any_size(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+        """Does what `encode` does, also for a command that is too large to be sent."""
+        try:
+            return self.encode(args, kwargs)
+        except EntryError:
+            return self._joined(self._texts(self.bound(args, kwargs), self.first_level, limit=0))
+
     def _check(self, values: tuple[Any, ...]) -> None:
         for (name, form), value in zip(self.forms.items(), values, strict=True):
             if form.may_lose:
@@ -113,9 +120,8 @@ class CommandSpec(dispatch.Spec):
     def _encode_each(self, values: tuple[Any, ...], level: int) -> bytes:
         return self._joined(self._texts(values, level))
 
-    def _texts(self, values: tuple[Any, ...], level: int) -> list[str]:
+    def _texts(self, values: tuple[Any, ...], level: int, limit: int = batch.MAX_COMMAND_BYTES) -> list[str]:
         named = zip(self.forms.items(), values, strict=True)
-        limit = batch.MAX_COMMAND_BYTES
         return [form.at(level).write(value, f"{self.verb}(): {name}", limit) for (name, form), value in named]
 
     def _joined(self, texts: list[str]) -> bytes:

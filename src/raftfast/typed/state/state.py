@@ -116,7 +116,7 @@ class Command(Generic[_S, _P, _R]):
 
     def encode(self, *args: _P.args, **kwargs: _P.kwargs) -> bytes:
         """Returns the command as it is written to the log, for tests of a state: `Counter.add.encode(5)`."""
-        return _plan_of(self.owner).commands[self.verb].encode(args, kwargs)
+        return _plan_of(self.owner).commands[self.verb].encode_any_size(args, kwargs)
 
     def __call__(self, state: _S, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         return self.function(state, *args, **kwargs)
