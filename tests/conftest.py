@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, settings
 
 pytest.register_assert_rewrite("node_fixtures")
 
-from node_fixtures import each_write_offloads_the_link, new_loop, run, run_on_both  # noqa: E402, F401
+from node_fixtures import each_write_offloads_the_link, eager_tasks, new_loop, run, run_on_both  # noqa: E402, F401
 from raftfast.extensions import COMPILED  # noqa: E402
 from twins import IMPLEMENTATIONS  # noqa: E402
 

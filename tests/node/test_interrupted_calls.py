@@ -324,7 +324,7 @@ def test_task_that_is_interrupted_at_any_step_loses_nothing(run_site: Any, way: 
             async with limit:
                 await stepped(call(), at_moment)
 
-        task = asyncio.create_task(limited())
+        task = asyncio.Task(limited())  # never eager, because its first step needs `task`
         await asyncio.wait([task])
         task.result()
         return countdown.has_come

@@ -105,7 +105,7 @@ def test_pending_read_fails_if_its_node_is_reset_before_the_answer(run, tmp_path
             await node.propose(b"one")
 
             loop, member = asyncio.get_running_loop(), node._engine.member
-            read = asyncio.ensure_future(node.barrier())
+            read = asyncio.Task(node.barrier())  # never eager, or the turn would come first
             await asyncio.sleep(0)  # the read has begun, and the turn that would answer it is due
             stored = loop.create_future()
             loop.call_soon(member.reset, stored, loop.time())
