@@ -185,7 +185,7 @@ class SharedQueue(Typed[T]):
                 await workers.failures.pause_after(error)
                 continue
             job = Job(workers, offer, item, policy)
-            if job._is_valid() and not self._tables.is_closing:
+            if not (job._has_lapsed() or self._tables.is_closing):
                 return job
             give_back(job)  # the answer came too late: another worker may have the job
 
