@@ -114,16 +114,20 @@ async def test_client_with_a_class_that_the_members_lack_does_not_end_them(tmp_p
         assert await s.members[0].counter("alive").add(1) == 1
 
 
+@pytest.mark.parametrize(("buffer", "window"), [(64 << 20, 3 * WINDOW_BYTES), (2 << 20, WINDOW_BYTES)])
 @on_a_loop
-async def test_fast_client_gets_larger_pieces_and_a_larger_window_only_for_its_snapshot(tmp_path: Path) -> None:
-    async with site(tmp_path, 1, settings={"node_timeout": 40.0, "trim_keep": 1, "trim_keep_time": 0.0}) as s:
+async def test_fast_client_gets_a_larger_window_only_for_its_snapshot_and_within_the_link_buffer(
+    tmp_path: Path, buffer: int, window: int
+) -> None:
+    settings = {"node_timeout": 40.0, "trim_keep": 1, "trim_keep_time": 0.0, "max_link_buffer": buffer}
+    async with site(tmp_path, 1, settings=settings) as s:
         (member,) = s.members
         await member.dict("blobs", str).set_many((str(number), "x" * (1 << 19)) for number in range(16))
         driver = member._known().driver
         with mock.patch.object(driver.transfers, "read", wraps=driver.transfers.read) as read:
             client = await s.client()
         sizes = [size for _, _, _, size, _ in (call.args for call in read.call_args_list)]
-        assert (sizes[0], max(sizes)) == (WINDOW_BYTES // 4, 3 * WINDOW_BYTES // 4)
+        assert (sizes[0], max(sizes)) == (WINDOW_BYTES // 4, window // 4)
         assert client.dict("blobs", str).items() == member.dict("blobs", str).items()
         (feed,) = driver.feeds.by_link.values()
         await until(lambda: feed.stream._window == WINDOW_BYTES)

@@ -74,8 +74,10 @@ class Stream:
         self._window = WINDOW_BYTES
         if self.snapshot is not None:
             self._speed.on_acknowledged(received - self.acknowledged, now)
-            recent_bytes = self._speed.recent_bytes(now, self._member.config.node_timeout)
-            self._window = min(max(WINDOW_BYTES, recent_bytes), _MAX_WINDOW_BYTES)
+            config = self._member.config
+            recent_bytes = self._speed.recent_bytes(now, config.node_timeout)
+            room = config.max_link_buffer // 4  # a last piece and published messages wait there too
+            self._window = max(WINDOW_BYTES, min(recent_bytes, room, _MAX_WINDOW_BYTES))
         self.acknowledged = received
 
     @property
