@@ -255,6 +255,20 @@ def test_compaction_that_shrinks_the_folder_goes_on_when_all_commands_have_stopp
     assert not leader.disk.lines
 
 
+def test_commands_that_may_use_the_reserve_go_on_while_a_compaction_frees_their_space() -> None:
+    """The disk counts as full long before the state stops fitting, and no compaction would end the shortage."""
+    simulation, _, (follower,) = formed(2)
+    let_all_use_the_reserve(simulation)
+    disk_sizes.leave(follower, RESERVE // 4 + 1000)
+    simulation.run_for(1.5)
+    writes = []
+    for _ in range(200):
+        writes.append(simulation.propose(follower, b"r0 " + b"x" * 20))
+        simulation.run_for(0.05)
+    assert outcomes(writes[:2]) == {"done"}
+    assert "done" in outcomes(writes[-40:])
+
+
 def test_commands_stop_before_they_take_the_space_of_a_slow_compaction() -> None:
     """The state is larger than the last quarter of the reserve. No later compaction would fit, so none would go on."""
     simulation, leader, follower = with_state_and_long_log(RESERVE // 2)

@@ -229,6 +229,8 @@ class Compaction:
         room = space.free - space.needed_for(self._expected_bytes())
         if freed > max(0, room) and (room > 0 or is_worth_it):
             return True
+        if is_worth_it and freed > max(0, space.free - space.min_free_bytes):
+            return True  # otherwise the log would stop all commands for good, although the state fits
         # If the state does not tell its size, only an attempt shows how much it has shrunk.
         least = (self._app_bytes() or 0) + kept
         may_end_it = space.free + storage.rewrite_bytes - least >= space.reserve_bytes + least

@@ -100,6 +100,11 @@ class DiskSpace:
         return (self.free - self.reserve_bytes - self._storage.rewrite_bytes) / 2
 
     @property
+    def min_free_bytes(self) -> int:
+        """The last quarter of the reserve, which no command may use."""
+        return self.reserve_bytes // 4
+
+    @property
     def is_full(self) -> bool:
         """Whether no command may use the disk: it has less than a quarter of the reserve, or a compaction needs it.
 
@@ -108,7 +113,7 @@ class DiskSpace:
         free = self.free
         if free is None:
             return False
-        line = max(self.reserve_bytes // 4, self.wanted_bytes)
+        line = max(self.min_free_bytes, self.wanted_bytes)
         return free + self.rewritten_bytes < line or free < self.log_room // 2
 
     @property
