@@ -2,11 +2,11 @@
 # Tests raftfast with several versions of CPython. Each one gets a copy of the tree and a virtual environment of its own.
 #
 #   tools/pythons.sh [pytest arguments]   all tests, with the compiled modules and with the pure ones, on each version
-#   tools/pythons.sh --newest             on the newest version, some tests of what differs most between versions
+#   tools/pythons.sh --newest             on the newest version, compiled and with eager tasks: the short tests of
+#                                         tests/node and tests/typed, and of what differs most between versions
 #
 # Uses the interpreters on the path and those of pyenv. If the newest version is missing, micromamba installs it for this
-# run, if there is one. Needs PyPI. The exit code is 0 only if an interpreter was found and all tests passed. If the
-# newest version can't be had, --newest says so and succeeds.
+# run, if there is one. Needs PyPI. The exit code is 0 if all tests passed, and 3 if no interpreter was found.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -17,18 +17,15 @@ trap 'rm -rf "$work" >/dev/null 2>&1 &' EXIT  # can take 20 seconds
 
 versions=(3.14 3.13 3.12 3.11)
 tests=(-n auto --dist loadgroup tests -m '' "$@")
-extras=test
-packages=(cython setuptools)  # for the build
 newest=
 if [ "${1:-}" = --newest ]; then
   newest=yes
   RAFTFAST_CFLAGS='-O0 -g0'
-  versions=(3.14)
-  tests=(tests/hot/test_{disk,log,wire}.py tests/runtime/net/test_link.py tests/node/test_threads.py
-    tests/valkey/server/test_pubsub.py tests/node/test_blocking.py
+  versions=("${versions[0]}")
+  export EAGER_TASKS=1
+  tests=(-n auto tests/node tests/typed tests/hot/test_{disk,log,wire}.py tests/runtime/{test_tasks,net/test_link}.py
+    tests/valkey/server/test_pubsub.py
     tests/valkey/server/test_client_bounds.py::test_output_for_a_client_that_does_not_read_stays_out_of_the_transport)
-  extras=cli,metrics,uvloop
-  packages+=(hypothesis pytest pytest-timeout redis trustme)
 fi
 
 interpreter() {
@@ -37,7 +34,7 @@ interpreter() {
     "$name" -c 'import sys; sys.exit(sys.implementation.name != "cpython")' 2>/dev/null && echo "$name" && return
   done
   [ "$1" = "${versions[0]}" ] && command -v micromamba >/dev/null &&
-    timeout 60 micromamba create --quiet --yes --prefix "$work/python" --channel conda-forge "python=$1" >&2 &&
+    timeout 300 micromamba create --quiet --yes --prefix "$work/python" --channel conda-forge "python=$1" >&2 &&
     echo "$work/python/bin/python"
 }
 
@@ -50,8 +47,8 @@ run() {
       --exclude=__pycache__ . | tar -x --no-same-owner -C "$tree" &&
     cd "$tree" &&
     "$2" -m venv .venv &&
-    .venv/bin/python -m pip install --quiet "${packages[@]}" &&
-    .venv/bin/python -m pip install --quiet --no-build-isolation --editable ".[$extras]" &&
+    .venv/bin/python -m pip install --quiet cython setuptools &&
+    .venv/bin/python -m pip install --quiet --no-build-isolation --editable '.[test]' &&
     .venv/bin/python -c 'import raftfast, sys; sys.exit(not raftfast.COMPILED)' &&
     .venv/bin/python -m pytest -q "${tests[@]}" </dev/null &&
     { [ "$newest" ] || RAFTFAST_NO_EXTENSIONS=1 RAFTFAST_PURE_TESTS=1 \
@@ -64,9 +61,9 @@ for version in "${versions[@]}"; do
   printf '==> Python %s, %s\n' "$version" "$python"
   if (run "$version" "$python"); then passed+=("$version"); else failed+=("$version"); fi
 done
-if [ "$newest" ] && [ ${#passed[@]} -eq 0 ] && [ ${#failed[@]} -eq 0 ]; then
-  echo "skipped: Python ${versions[0]} is not installed, and micromamba is missing or could not install it"
-  exit
+if [ ${#passed[@]} -eq 0 ] && [ ${#failed[@]} -eq 0 ]; then
+  echo "Python ${versions[0]} is not installed, and micromamba is missing or could not install it"
+  exit 3
 fi
 printf '\npassed: %s\nfailed: %s\n' "${passed[*]:-none}" "${failed[*]:-none}"
-[ ${#failed[@]} -eq 0 ] && [ ${#passed[@]} -gt 0 ]
+[ ${#failed[@]} -eq 0 ]
