@@ -8,6 +8,7 @@ import socket
 from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Any
+from unittest import mock
 
 import pytest
 from hypothesis import given
@@ -340,6 +341,29 @@ def test_dialer_reaches_a_peer_that_needs_longer_than_the_first_limit(
 
     monkeypatch.setattr("raftfast.runtime.net.dialer.look_up", slow_look_up)
     run(main())
+
+
+def test_later_dials_wait_no_longer_for_tcp_alone(run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The packets to a peer are dropped. The next dial sends a new SYN at once."""
+    limits: list[float] = []
+    timeout = asyncio.timeout
+
+    async def never(*_: object) -> None:
+        waits.append(min(limits[-2:]))
+        await asyncio.Future()
+
+    async def main() -> None:
+        ours = Recorder()
+        with mock.patch.object(type(asyncio.get_running_loop()), "create_connection", never):
+            dialer = new_dialer(ours, connect_timeout=0.02)
+            dialer.want({"cut": (HOST, 1)})
+            await ours.until(lambda: len(waits) >= 3)
+            await dialer.close()
+
+    waits: list[float] = []
+    monkeypatch.setattr(asyncio, "timeout", lambda seconds: limits.append(seconds) or timeout(seconds))
+    run(main())
+    assert waits[:3] == [0.02] * 3
 
 
 def test_dial_that_is_given_up_is_not_reported_to_the_owner(run: Any) -> None:

@@ -30,7 +30,7 @@ __all__ = ["DialOwner", "Dialer", "backoff_delay"]
 _FIRST_DELAY = 0.050
 _MAX_DELAY = 1.0
 _MAX_DOUBLINGS = 2
-"""How often the time for a dial doubles. TCP repeats its SYN ever more rarely, so a long dial finds a peer late."""
+"""How often the time for a dial doubles."""
 _DESCRIPTORS_PER_DIAL = 4
 """Descriptors needed for a dial: one for the link, the others temporarily for name resolution."""
 
@@ -64,13 +64,16 @@ def backoff_delay(failures: int, rng: random.Random, first: float, longest: floa
 
 
 async def _connect(
-    new_protocol: Callable[[], asyncio.Protocol], host: str, port: int, own: list[tuple[str, int]]
+    new_protocol: Callable[[], asyncio.Protocol], host: str, port: int, own: list[tuple[str, int]], tcp_seconds: float
 ) -> None:
     """Connects to the first address of a host that accepts. Raises the error of the last one.
 
     Raises ConnectionError if the host name stands for this machine and for others, such as that of a scaled service.
     The link could end at any of them, and each process that reached itself would take the name for its own. The same
     holds if the name has addresses both in `own` and outside it.
+
+    Raises TimeoutError if TCP alone takes `tcp_seconds`. It needs only one round trip, and repeats a lost SYN ever more
+    rarely. So a longer wait would only find a peer later when a partition ends.
     """
     ips = await look_up(host)
     if is_shared(ips):
@@ -80,11 +83,12 @@ async def _connect(
         raise ConnectionError(f"{reason}: give each process its own name")
     *others, last = ips
     loop = asyncio.get_running_loop()
-    for ip in others:
-        with contextlib.suppress(OSError):
-            await loop.create_connection(new_protocol, ip, port)
-            return
-    await loop.create_connection(new_protocol, last, port)
+    async with asyncio.timeout(tcp_seconds):
+        for ip in others:
+            with contextlib.suppress(OSError):
+                await loop.create_connection(new_protocol, ip, port)
+                return
+        await loop.create_connection(new_protocol, last, port)
 
 
 class _Target:
@@ -245,10 +249,9 @@ class Dialer:
         self._links.add(link)
         self.stats.dials += 1
         clock = asyncio.get_running_loop().time
-        limit = self._connect_timeout or self._config.node_timeout
-        quick_until = clock() + limit
+        quick_until = clock() + self._first_limit
         try:
-            await self._connect(link, target.address, limit * 2**target.doublings)
+            await self._connect(link, target.address, self._first_limit * 2**target.doublings)
         except BaseException as exc:
             # any error is a failed dial that is tried again: refused, unknown name, invalid port, …
             link.abort(DIAL_TIMED_OUT if isinstance(exc, TimeoutError) else reason_of(exc))
@@ -277,19 +280,23 @@ class Dialer:
             _logger.warning("%s:%d %s", *target.address, hint)
         target.hint = hint
 
+    @property
+    def _first_limit(self) -> float:
+        return self._connect_timeout or self._config.node_timeout
+
     async def _connect(self, link: Link, address: tuple[str, int], seconds: float) -> None:
         """Connects a link, and authenticates its peer if required. Raises TimeoutError after `seconds`."""
         descriptors.ensure_free(_DESCRIPTORS_PER_DIAL)
         async with asyncio.timeout(seconds):
             if self._auth is None:
                 link.unanswered = True
-                await _connect(lambda: link, *address, self.own_addresses)
+                await _connect(lambda: link, *address, self.own_addresses, self._first_limit)
                 return
             over: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
             handshake = Handshake(self._auth, "dialer", lambda: link, over.set_result)
             self._handshakes.add(handshake)
             try:
-                await _connect(lambda: handshake, *address, self.own_addresses)
+                await _connect(lambda: handshake, *address, self.own_addresses, self._first_limit)
                 reason = await asyncio.shield(over)
             finally:
                 handshake.end(CLOSED)
