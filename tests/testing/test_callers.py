@@ -27,7 +27,7 @@ def test_lock_never_has_two_holders_under_faults(raft_seed: int) -> None:
 @pytest.mark.parametrize(
     ("where", "name", "value", "first", "reason"),
     [
-        (leases, "_SAFE_PART", 1.5, 15, "holds lock:. with token .*, and node"),
+        (leases, "_SAFE_PART", 1.5, 6, "holds lock:. with token .*, and node"),
         (locks.Lease, "_is_valid", lambda _: True, 9, "but the lease has expired"),
     ],
 )
