@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -54,6 +55,34 @@ async def test_task_factory_of_the_program_starts_no_task_of_the_node(tmp_path: 
         async with jobs.take():
             pass
     assert made == []
+
+
+@on_a_loop
+async def test_task_factory_of_the_program_makes_the_tasks_of_its_functions(tmp_path: Path) -> None:
+    """Tracers and error trackers prepare each task in a factory."""
+    made = []
+    seen = {}
+
+    def factory(loop: asyncio.AbstractEventLoop, work: Any) -> asyncio.Task[Any]:
+        made.append(getattr(asyncio, "eager_task_factory", _plain_task)(loop, work))
+        return made[-1]
+
+    async def note(kind: str, _: object = None) -> None:
+        seen[kind] = asyncio.current_task()
+
+    asyncio.get_running_loop().set_task_factory(factory)
+    async with Node(tmp_path) as node:
+        jobs = node.queue("jobs", int)
+        jobs.worker()(partial(note, "worker"))
+        node.every(3600)(partial(note, "periodic"))
+        await jobs.put(1)
+        await node.singleton("once", partial(note, "singleton"))
+        await until(lambda: len(seen) == 3)
+    assert [kind for kind, task in seen.items() if task not in made] == []
+
+
+def _plain_task(loop: asyncio.AbstractEventLoop, work: Any) -> asyncio.Task[Any]:
+    return asyncio.Task(work, loop=loop)
 
 
 @on_a_loop

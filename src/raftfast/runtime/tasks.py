@@ -9,7 +9,7 @@ from contextvars import Context
 from traceback import format_exception
 from typing import Any, TypeAlias, TypeVar
 
-__all__ = ["KeptTask", "Log", "start_task"]
+__all__ = ["KeptTask", "Log", "start_for_program", "start_task"]
 
 _T = TypeVar("_T")
 
@@ -34,6 +34,18 @@ def start_task(
     if loop.get_task_factory() is None:
         return loop.create_task(work, name=name, context=context)
     return asyncio.Task(work, loop=loop, name=name, context=context)
+
+
+def start_for_program(work: Callable[[], Coroutine[Any, Any, _T]], loop: asyncio.AbstractEventLoop) -> asyncio.Task[_T]:
+    """Does `start_task` for a task that calls a function of the program, which may rely on its own task factory."""
+    if loop.get_task_factory() is None:
+        return loop.create_task(work())
+
+    async def begin_later() -> _T:
+        await asyncio.sleep(0)  # the factory may be eager
+        return await work()
+
+    return loop.create_task(begin_later())
 
 
 class KeptTask:

@@ -17,7 +17,7 @@ from types import FrameType
 from typing import TypeVar
 
 from raftfast.errors import LeaseLost
-from raftfast.runtime.tasks import start_task
+from raftfast.runtime.tasks import start_for_program
 
 from .leases import Held
 
@@ -44,7 +44,7 @@ async def call_in_task(title: str, function: Callable[[_H], Awaitable[object]], 
             return error
         return None
 
-    task = start_task(call())
+    task = start_for_program(call, asyncio.get_running_loop())
     caller = asyncio.current_task() or task
     cancellations = caller.cancelling()
     try:

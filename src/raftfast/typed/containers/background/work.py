@@ -22,7 +22,7 @@ from typing import Any, Protocol
 from raftfast.errors import LeaseLost
 from raftfast.runtime.background import RETRY_PAUSE, Failures
 from raftfast.runtime.facts import NodeFacts
-from raftfast.runtime.tasks import KeptTask
+from raftfast.runtime.tasks import KeptTask, start_for_program
 from raftfast.runtime.wait_uncancelled import wait_uncancelled
 from raftfast.typed.containers.calls import as_exception, log_error_after_cancel, stop_in
 
@@ -131,10 +131,11 @@ class Runner:
 
     def _start_step(self, on_end: Callable[[asyncio.Task[None]], None]) -> None:
         context = self._context
-        # Like `start_task`, this is never eager. It is quicker, also because the task needs no generated name.
-        self._step = asyncio.Task(
-            self._do_step(on_end), loop=self._facts.loop, name=self.work.title, context=context.copy()
-        )
+        loop = self._facts.loop
+        if loop.get_task_factory() is None:  # this is quicker, also because the task needs no generated name
+            self._step = asyncio.Task(self._do_step(on_end), loop=loop, name=self.work.title, context=context.copy())
+        else:
+            self._step = context.copy().run(start_for_program, partial(self._do_step, on_end), loop)
         self._step.add_done_callback(on_end, context=context)
 
     async def _do_step(self, on_end: Callable[[asyncio.Task[None]], None]) -> None:
