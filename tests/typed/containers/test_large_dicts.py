@@ -214,3 +214,10 @@ def test_reader_gets_a_whole_table_if_a_finalizer_lets_it_shrink(read: Callable[
         with collecting_at_once(shrink):
             keys = read(table)
         assert sorted(keys)[:10] == list(table)[:10]
+
+
+def test_estimated_size_of_small_items_is_near_that_of_their_snapshot() -> None:
+    """A member decides by it whether a compaction still fits on its disk."""
+    tables = Tables()
+    fill(tables, range(KEYS), "1", rev=123_456)
+    assert tables.snapshot_bytes() == pytest.approx(tables.snapshot().size(), rel=0.1)

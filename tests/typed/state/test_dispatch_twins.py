@@ -118,7 +118,7 @@ def test_tables_agree_with_a_model_after_random_writes(impl: str) -> None:
         assert rows.write(name, changes, rev, ttl, ttl) == (rev if changed else 0)
         assert notified == (changed if name == "dict:a" else [])
         assert rows.tables.keys() == {name for name, _ in model}
-        assert rows.nbytes == sum(len(name + key + item[1]) for (name, key), item in model.items())
+        assert rows.nbytes == sum(20 + len(name + key + item[1]) for (name, key), item in model.items())
         assert (rows.queues, bool(rows.lifetimes)) == ("queue:b" in rows.tables, any(t for *_, t in model.values()))
         table = rows.tables.get(name, {})
         expected = [(*at, *item) for at, item in model.items() if at[0] == name]

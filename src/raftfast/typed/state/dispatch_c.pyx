@@ -333,7 +333,8 @@ cdef class TableSet:
             self.queues += is_queue(table)
         item.key = key
         before = (<PackedTable>table).store(item) if type(table) is PackedTable else self._store(name, table, item)
-        self.nbytes += len(item.text) + (len(name) + len(key) if before is None else -text_chars(before).length)
+        self.nbytes += len(item.text)
+        self.nbytes += LINE_BYTES + len(name) + len(key) if before is None else -text_chars(before).length
         cdef bint had_ttl = type(before) is Item and (<Item>before).ttl
         cdef bint has_ttl = item.ttl is not NO_TTL and item.ttl
         if not (had_ttl and has_ttl and (<Item>before).end == item.end):
@@ -394,7 +395,7 @@ cdef class TableSet:
             if pages.slots > MAX_SLOTS_PER_ITEM * len(table):
                 del self._pages[name]
                 self._make_pages(name, table)
-        self.nbytes -= len(name) + len(key) + len(item.text)
+        self.nbytes -= LINE_BYTES + len(name) + len(key) + len(item.text)
         if item.ttl:
             self._end_lifetime(name, key, item.end)
         if not table:

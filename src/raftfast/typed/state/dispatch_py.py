@@ -40,7 +40,7 @@ TIMERS = "timers:"
 STEP = 0.1
 """Seconds per step: keys that expire within one step are kept together."""
 
-_ROW_BYTES = 32
+_LINE_BYTES = 20
 """Estimated bytes of a line of a snapshot, without its strings."""
 
 
@@ -240,7 +240,7 @@ class TableSet:
         self.tables: dict[str, dict[str, Item]] = {}
         self.lifetimes = lifetimes
         self.nbytes = 0
-        """The length of all names, keys and texts."""
+        """About the size of a snapshot: the length of all names, keys and texts, and the rest of each line."""
         self.queues = 0
         """Number of tables that are queues."""
         self.newest_waiting = 0
@@ -261,7 +261,7 @@ class TableSet:
         before = table.get(key)
         item = Item(rev, text, ttl, end, key if before is None else before.key)  # the dict keeps its first string too
         table[key] = item
-        self.nbytes += len(item.text) + (len(name) + len(key) if before is None else -len(before.text))
+        self.nbytes += len(item.text) + (_LINE_BYTES + len(name) + len(key) if before is None else -len(before.text))
         if before is None or not (before.ttl and item.ttl and before.end == item.end):
             if before is not None and before.ttl:
                 self._end_lifetime(name, key, before.end)
@@ -279,7 +279,7 @@ class TableSet:
         """Deletes a key, and notifies the watchers. Raises KeyError if it is missing."""
         table: Any = self.tables[name]
         item = table.pop(key) if type(table) is dict else table.remove(key)
-        self.nbytes -= len(name) + len(key) + len(item.text)
+        self.nbytes -= _LINE_BYTES + len(name) + len(key) + len(item.text)
         if item.ttl:
             self._end_lifetime(name, key, item.end)
         if not table:
@@ -350,7 +350,7 @@ def item_lines(name: str, items: Iterable[Item], seconds: Any, size: int) -> byt
     for item in items:
         ttl = seconds.write(item.ttl, 1)
         lines.append(f"[{head},{_quoted(item.key)},{item.rev},{_quoted(item.text)},{ttl}]\n")
-        size -= len(name) + len(item.key) + len(item.text) + _ROW_BYTES
+        size -= len(name) + len(item.key) + len(item.text) + _LINE_BYTES
         if size <= 0:
             break
     return "".join(lines).encode("utf-8", "surrogatepass")

@@ -323,7 +323,7 @@ class Tables(State):
     # ------------------------------------------------------------------ snapshots
 
     def snapshot_bytes(self) -> int:
-        """Returns the approximate size of a snapshot: the length of all names, keys and texts."""
+        """Returns the approximate size of a snapshot. It leaves out escapes."""
         return self._rows.nbytes
 
     def snapshot(self) -> Lines:

@@ -10,7 +10,8 @@ cdef extern from "Python.h":
     uint32_t PyUnicode_READ(int kind, const void* data, Py_ssize_t at) nogil
 
 cdef enum:
-    ROW_BYTES = 32  # what a line is assumed to take besides its strings. Its revision and marks take less than twice that
+    LINE_BYTES = 20  # what a line is assumed to take besides its strings
+    MAX_LINE_BYTES = 64  # more than its revision and marks take, with the slack of `put_chars`
     MARK_BYTES = 13  # the brackets, quotes, commas and LF of a line
     MAX_CHAR_BYTES = 6
     MIN_BYTES_WITHOUT_GIL = 65536  # getting the GIL back may take 5 ms, which is too long for each small table
@@ -192,7 +193,7 @@ cdef class Rows:
             self.count += 1
             self.ttl_bytes += row.ttl_size
             self.length += len(name) + row.key.length + row.text.length
-            if self.length + self.count * ROW_BYTES >= size:
+            if self.length + self.count * LINE_BYTES >= size:
                 break
 
     def __dealloc__(self):
@@ -202,7 +203,8 @@ cdef class Rows:
 def item_lines(str name not None, items, seconds, Py_ssize_t size):
     """Returns lines of a table in a snapshot: about `size` characters. The `Codec` `seconds` writes times to live."""
     cdef Rows taken = Rows(name, items, seconds, size)
-    cdef char* begin = <char*>PyMem_Malloc(2 * ROW_BYTES * taken.count + MAX_CHAR_BYTES * taken.length + taken.ttl_bytes)
+    cdef size_t most = MAX_LINE_BYTES * taken.count + MAX_CHAR_BYTES * taken.length + taken.ttl_bytes
+    cdef char* begin = <char*>PyMem_Malloc(most)
     if begin == NULL:
         raise MemoryError
     cdef char* end
