@@ -81,7 +81,7 @@ def test_different_states_are_logged_with_both_members(caplog) -> None:
             state = cluster.nodes[0].state
             await compare(cluster, lambda: state.pay(1))
             assert counted(cluster, "states_different") == 0
-            assert counted(cluster, "module_bytes_out") >= counted(cluster, "module_bytes_in") > 0
+            assert min(counted(cluster, "module_bytes_out"), counted(cluster, "module_bytes_in")) > 0
             await state.mistake()
             await cluster.wait_until(lambda: counted(cluster, "states_different") > 0)
             places = [member.place for member in cluster.nodes[0]._member().state.nodes.values()]

@@ -101,7 +101,8 @@ def client_takes_over(writes: int, *, by_snapshot: bool = False) -> Story:
     pending = story.propose(story.client, story.workload.new_command())
     home.start()
     assert home.member.ahead.index > home.member.raft.last_applied
-    story.read(home)
+    for _ in range(10):  # each read draws a key, and the two histories agree on some
+        story.read(home)
     story.run_for(10 * T)
     assert pending.number not in story.workload.truth.commands
     return story
