@@ -40,7 +40,7 @@ from .typed.containers.background import periodic
 from .typed.containers.base import T
 from .typed.containers.dicts import D
 from .typed.containers.job_puts import TransactionQueue
-from .typed.containers.open_blocks import OpenBlocks, end_block
+from .typed.containers.open_blocks import OpenBlocks, ending_block
 from .typed.containers.queues import queues
 from .typed.containers.queues.queues import FailedJob
 from .typed.containers.tables.retries import MAX_PAUSE, PAUSE
@@ -468,19 +468,31 @@ class Lock(_Wrapper[locks.Lock]):
         return lease
 
     def __enter__(self) -> Lease:
+        place = (sys._getframe().f_back, threading.current_thread())  # first, because a signal may end any call
         lease = self.acquire()
-        self._blocks[lease] = (sys._getframe().f_back, threading.current_thread())
+        self._blocks[lease] = place
         return lease
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        lease = end_block(self._blocks, sys._getframe().f_back, threading.current_thread())
+        lease = None
         try:
+            lease = self._end_block()
             lease.__exit__(kind, error, trace)
         except BaseException:
-            lease._abandon()
+            (lease or self._end_block())._abandon()  # a signal may have ended the search
             raise
+
+    def _end_block(self) -> Lease:
+        """Removes and returns the lease of the block whose `__exit__` calls this. No call follows the removal."""
+        while True:
+            lease = ending_block(self._blocks, sys._getframe(1).f_back, threading.current_thread())
+            try:
+                del self._blocks[lease]
+            except KeyError:  # another thread has ended it meanwhile
+                continue
+            return lease
 
 
 class Session(_Wrapper[session.Session]):

@@ -24,7 +24,7 @@ from raftfast.runtime.background import until_done
 from .base import TableAccess
 from .calls import call_in_task
 from .leases import Held
-from .open_blocks import OpenBlocks, end_block
+from .open_blocks import OpenBlocks, ending_block
 from .tables.hand_over import HandOver
 from .tables.job_tables import JobTables
 
@@ -287,7 +287,8 @@ class Lock:
         if len(blocks) == 1:
             lease, _ = blocks.popitem()
         else:
-            lease = end_block(blocks, sys._getframe().f_back, asyncio.current_task())
+            lease = ending_block(blocks, sys._getframe().f_back, asyncio.current_task())
+            del blocks[lease]
         try:
             lease._exit_body(kind)
             if kind is None and lease._has_lapsed():

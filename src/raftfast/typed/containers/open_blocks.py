@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import FrameType
 from typing import TypeAlias, TypeVar
 
-__all__ = ["OpenBlocks", "end_block"]
+__all__ = ["OpenBlocks", "ending_block"]
 
 _L = TypeVar("_L")
 
@@ -16,17 +16,15 @@ Several blocks are open only if all but the last have lost the lock.
 """
 
 
-def end_block(blocks: OpenBlocks[_L], frame: FrameType | None, runner: object) -> _L:
-    """Removes and returns the lease of the block that the task or thread `runner` ends. May be called from any thread.
+def ending_block(blocks: OpenBlocks[_L], frame: FrameType | None, runner: object) -> _L:
+    """Returns the lease of the block that the task or thread `runner` ends. May be called from any thread.
 
     A block may end in another task or thread than it began in, for example in a generator. So the frame of its `with`
     statement identifies it. If that differs too, as with an `ExitStack`, the runner decides. Otherwise the oldest block
     ends, so that the holder keeps its lock. Raises RuntimeError if no block is open.
     """
-    while likeness := {lease: (its[0] is frame, its[1] is runner) for lease, its in blocks.copy().items()}:
-        lease = max(reversed(likeness), key=likeness.__getitem__)  # of nested blocks the inner one ends
-        if not any(likeness[lease]):
-            lease = next(iter(likeness))
-        if blocks.pop(lease, None) is not None:  # else another thread has ended it meanwhile
-            return lease
-    raise RuntimeError("the block of a lock ends, but none has begun")
+    likeness = {lease: (its[0] is frame, its[1] is runner) for lease, its in blocks.copy().items()}
+    if not likeness:
+        raise RuntimeError("the block of a lock ends, but none has begun")
+    lease = max(reversed(likeness), key=likeness.__getitem__)  # of nested blocks the inner one ends
+    return lease if any(likeness[lease]) else next(iter(likeness))
