@@ -104,6 +104,12 @@ def test_no_write_fails_and_no_client_returns_a_wrong_value(
 
     poll(hands_over, within=PATIENCE, what="the leader hands over")
     all_write(started, 20)
+    (full / "other").unlink()  # the majority will need this voter
+
+    def has_space() -> bool:
+        return "the disk has enough space again" in leader.log.read_text().rpartition("are needed")[2]
+
+    poll(has_space, within=PATIENCE, what="the shortage ends")
 
     away = next(member for member in members if member is not leader and not member.status()["leads"])
     away.kill()
@@ -125,7 +131,6 @@ def test_no_write_fails_and_no_client_returns_a_wrong_value(
     assert len(set(old_places)) == len(old_places)
     for disk in disks:
         shutil.rmtree(disk / "data")
-    (full / "other").unlink()
     raftfast("restore", backup, "--dir", disks[0] / "data")
     for member in members:
         member.start()
