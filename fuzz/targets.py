@@ -379,7 +379,7 @@ def _change_large_table(data: bytes) -> None:
     for copy in copies[-3:]:
         lines = []
         for twin, (pages, table) in zip(twins, copy, strict=True):
-            items = [item for page in pages for item in page if item is not None]
+            items = list(twin.page_items(pages))
             equal([item.key for item in items], list(reversed(table))[::-1])
             equal([item.rev for item in items], [table[key].rev for key in table])
             equal(twin.rev_sum(table), sum(item.rev for item in items))

@@ -211,3 +211,14 @@ def test_line_is_read_as_the_codec_reads_it_with_any_byte_at_any_place_of_a_word
         else:
             rows.load(line, decode, 0.0)
             assert rows.tables["t"]["k"].text == text
+
+
+def test_line_has_the_bytes_of_the_codec_with_quotes_or_any_character_at_any_place_of_a_word(impl: str) -> None:
+    dispatch = load_twin(impl, "dispatch")
+    codec = Form(tuple[str, str, int, str, float], twin=load_twin("py", "codec")).codec
+    texts = ["".join(marks) + "end" for mark in '"\\' for marks in itertools.product(("a", mark), repeat=8)]
+    texts += ["0123456789"[:before] + chr(code) + "abcdefgh" for code in range(256) for before in range(10)]
+    items = [dispatch.Item(1, text, key="k") for text in texts]
+    lines = dispatch.item_lines("t", items, Form(float).codec, 1 << 30)
+    assert lines == b"".join(codec.encode(("t", "k", 1, text, 0.0), 1) + b"\n" for text in texts)
+    assert dispatch.lines_size("t", items, Form(float).codec, 1 << 30) == len(lines)

@@ -34,6 +34,7 @@ __all__ = [
     "TableSet",
     "item_lines",
     "lines_size",
+    "page_items",
     "rev_sum",
     "set_command",
 ]
@@ -489,6 +490,7 @@ cdef class TableSet:
         return 0
 
 
+include "include/json_escapes.pxi"
 include "include/json_lines.pxi"
 include "include/usual_commands.pxi"
 

@@ -6,7 +6,7 @@ handle what is rare, and make all errors.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
 from json.encoder import encode_basestring as _quoted
 from threading import get_ident
 from time import perf_counter
@@ -26,6 +26,7 @@ __all__ = [
     "TableSet",
     "item_lines",
     "lines_size",
+    "page_items",
     "rev_sum",
     "set_command",
 ]
@@ -341,6 +342,11 @@ class TableSet:
     def _notify(self, name: str, key: str) -> None:
         if name in self._watchers:
             self._watchers[name].changed(key)
+
+
+def page_items(pages: list[list[Item | None]]) -> Iterator[Item]:
+    """Returns an iterator over the items in the result of `TableSet.pages`."""
+    return (item for page in pages for item in page if item is not None)
 
 
 def item_lines(name: str, items: Iterable[Item], seconds: Any, size: int) -> bytes:

@@ -69,6 +69,6 @@ class TableCopy:
         self._front = {key: item for key in front if (item := table.get(key)) is not None}
 
     def __iter__(self) -> Iterator[dispatch.Item]:
-        items = filter(None, chain.from_iterable(self._pages))
+        items = dispatch.page_items(self._pages)
         front = self._front
         return chain(front.values(), (item for item in items if item.key not in front)) if front else items

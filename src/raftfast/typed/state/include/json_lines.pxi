@@ -98,16 +98,15 @@ fill_spellings()
 cdef char* put_chars(char* out, Chars chars) noexcept nogil:
     """Writes the inside of a JSON string. Needs `MAX_CHAR_BYTES` for each character, and two bytes more."""
     cdef Py_ssize_t at
-    cdef const Spelling* spelling
+    cdef const uint8_t* data = <const uint8_t*>chars.data
     if chars.kind != 1:
         for at in range(chars.length):
             out = put_char(out, PyUnicode_READ(chars.kind, chars.data, at))
         return out
-    # A stored value has a quote every few characters, and a branch for each would often be mispredicted.
-    for at in range(chars.length):
-        spelling = &SPELLINGS[(<const unsigned char*>chars.data)[at]]
-        memcpy(out, spelling, sizeof(Spelling))
-        out += spelling.size
+    cdef Py_ssize_t done = put_ascii(&out, data, chars.length)
+    for at in range(done, chars.length):  # a branch for each quote would often be mispredicted
+        memcpy(out, &SPELLINGS[data[at]], sizeof(Spelling))
+        out += SPELLINGS[data[at]].size
     return out
 
 

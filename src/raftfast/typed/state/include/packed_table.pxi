@@ -290,7 +290,7 @@ cdef class PackedTable:
         return iter(self)
 
     def values(self):
-        return filter(None, _chain.from_iterable(self.shared_pages()))
+        return PageItems(self.shared_pages())
 
     def items(self):
         return ((item.key, item) for item in self.values())

@@ -9,6 +9,8 @@ cdef extern from "Python.h":
 cdef enum:
     PAGE_ITEMS = 256
     MIN_PAGED_ITEMS = 2048  # a smaller table is copied quickly, and there may be one for each user
+    PREFETCHED_ITEMS = 16
+    CACHE_LINE_BYTES = 64
     MAX_SLOTS_PER_ITEM = 3  # with more empty slots, the pages are made again, which is quicker than a resize of the dict
 
 
@@ -68,3 +70,44 @@ cdef class Pages:
         other.is_shared += self.is_shared
         other.slots = self.slots
         return 0
+
+
+@cython.final
+@cython.internal
+cdef class PageItems:
+    """An iterator that has the processor load the next items. They lie all over the memory, and each would stall it."""
+
+    cdef list pages
+    cdef list page
+    cdef Py_ssize_t number
+    cdef Py_ssize_t at
+
+    def __cinit__(self, list pages not None):
+        self.pages = pages
+        self.page = []
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        cdef const char* later
+        while True:
+            while self.at < len(self.page):
+                if self.at + PREFETCHED_ITEMS < len(self.page):
+                    later = <const char*>PyList_GET_ITEM(self.page, self.at + PREFETCHED_ITEMS)
+                    prefetch(later)
+                    prefetch(later + CACHE_LINE_BYTES)
+                    prefetch(later + 2 * CACHE_LINE_BYTES)
+                self.at += 1
+                if (item := self.page[self.at - 1]) is not None:
+                    return item
+            if self.number >= len(self.pages):
+                raise StopIteration
+            self.page = <list?>self.pages[self.number]
+            self.number += 1
+            self.at = 0
+
+
+def page_items(list pages not None):
+    """Returns an iterator over the items in the result of `TableSet.pages`."""
+    return PageItems(pages)
