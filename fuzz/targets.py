@@ -387,6 +387,7 @@ def _change_large_table(data: bytes) -> None:
             equal(twin.lines_size(name, items, SECONDS, 1 << 30), len(lines[-1]))
         equal(*lines)
     if copies:
+        equal(twins[dispatch_c].known_size(name) or len(lines[0]), len(lines[0]))
         _load_lines(lines[0][:-1])
 
 

@@ -266,9 +266,14 @@ def _described(command: bytes) -> str:
 
 
 def _with_size(tables: Lines) -> Iterator[bytes]:
-    """Yields the size of the tables, and their pieces."""
-    yield b"%d\n" % tables.size()
-    yield from tables
+    """Yields the size of the tables, and their pieces. Raises SnapshotError if these differ: nobody could read that."""
+    missing = tables.size()
+    yield b"%d\n" % missing
+    for piece in tables:
+        missing -= len(piece)
+        yield piece
+    if missing:
+        raise SnapshotError(f"the tables differ from their counted size by {missing} bytes")
 
 
 def split_snapshot(pieces: Iterator[bytes]) -> tuple[Iterator[bytes], Iterator[bytes]]:

@@ -221,3 +221,15 @@ def test_estimated_size_of_small_items_is_near_that_of_their_snapshot() -> None:
     tables = Tables()
     fill(tables, range(KEYS), "1", rev=123_456)
     assert tables.snapshot_bytes() == pytest.approx(tables.snapshot().size(), rel=0.1)
+
+
+@compiled_only
+def test_packed_table_knows_the_size_of_its_lines_unless_it_has_other_items() -> None:
+    tables = Tables()
+    name = 'dict:"é'
+    rng = Random(1)
+    for rev, ttl in ((1, 0.0), (10**12, 0.0), (7, 2.5), (123, 0.0)):
+        changes = {f"{WORDS[n % 6]}{n}": rng.choice([*WORDS[:6], None]) for n in range(KEYS)}
+        tables._rows.write(name, changes, rev, ttl, ttl)
+        size = sum(map(len, tables.snapshot()))
+        assert (tables._rows.known_size(name), tables.snapshot().size()) == (None if ttl else size, size)

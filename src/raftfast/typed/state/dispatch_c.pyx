@@ -458,6 +458,13 @@ cdef class TableSet:
         cdef Pages pages = (<PackedTable>table).pages if type(table) is PackedTable else self._pages.get(name)
         return [untracked(list(table.values()))] if pages is None else pages.share()
 
+    def known_size(self, str name not None):
+        """Returns the length of a table's lines in a snapshot, or None if its items must be read for that."""
+        table = self.tables.get(name)
+        if type(table) is not PackedTable or (<PackedTable>table).packed_count < len(table):
+            return None
+        return (<PackedTable>table).packed_bytes + len(table) * (chars_size(chars_of(name)) + MARK_BYTES + len(b"0.0"))
+
     cdef int _make_pages(self, str name, table) except -1:
         if len(table) < MIN_PAGED_ITEMS:
             return 0

@@ -333,6 +333,10 @@ class TableSet:
         """
         return [list(self.tables.get(name, {}).values())]
 
+    def known_size(self, name: str) -> int | None:
+        """Returns the length of a table's lines in a snapshot, or None if its items must be read for that."""
+        return None
+
     def _end_lifetime(self, name: str, key: str, end: float) -> None:
         keys = self._steps[end // STEP]
         del keys[name, key]

@@ -60,11 +60,12 @@ class TableCopy:
     Making it does not raise if another thread changes the table meanwhile, but it may then be wrong.
     """
 
-    __slots__ = ("_front", "_pages")
+    __slots__ = ("_front", "_pages", "known_size")
 
     def __init__(self, rows: dispatch.TableSet, name: str) -> None:
         table = rows.tables.get(name, {})
         self._pages = rows.pages(name)
+        self.known_size = rows.known_size(name)
         front = list(table.front) if isinstance(table, Fifo) else ()
         self._front = {key: item for key in front if (item := table.get(key)) is not None}
 

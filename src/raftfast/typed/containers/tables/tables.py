@@ -390,14 +390,15 @@ class Lines:
         self._tables = tables
 
     def __iter__(self) -> Iterator[bytes]:
-        return PieceWriter(codec, PIECE_BYTES).joined(self._parts(dispatch.item_lines))
+        lines = (part for name in sorted(self._tables) for part in self._parts(name, dispatch.item_lines))
+        return PieceWriter(codec, PIECE_BYTES).joined(lines)
 
     def size(self) -> int:
-        """Returns the number of bytes. It reads all items, so call it in the thread that writes them."""
-        return sum(self._parts(dispatch.lines_size))
+        """Returns the number of bytes. It may read all items, so call it in the thread that writes them."""
+        tables = self._tables.items()
+        return sum(table.known_size or sum(self._parts(name, dispatch.lines_size)) for name, table in tables)
 
-    def _parts(self, convert: Callable[[str, Iterator[Item], Any, int], _T]) -> Iterator[_T]:
-        for name in sorted(self._tables):
-            items = iter(self._tables[name])
-            while part := convert(name, items, _NUMBER.codec, _WRITTEN_BYTES):
-                yield part
+    def _parts(self, name: str, convert: Callable[[str, Iterator[Item], Any, int], _T]) -> Iterator[_T]:
+        items = iter(self._tables[name])
+        while part := convert(name, items, _NUMBER.codec, _WRITTEN_BYTES):
+            yield part

@@ -143,13 +143,16 @@ cdef Py_ssize_t chars_size(Chars chars) noexcept nogil:
     return size
 
 
+cdef inline Py_ssize_t fields_size(Chars key, int64_t rev, Chars text) noexcept nogil:
+    cdef char digits[20]
+    return chars_size(key) + (put_number(digits, rev) - digits) + chars_size(text)
+
+
 cdef Py_ssize_t rows_size(Chars name, const Row* rows, Py_ssize_t count) noexcept nogil:
     """Returns how many bytes `put_rows` writes."""
-    cdef char digits[20]
     cdef Py_ssize_t at, size = count * (chars_size(name) + MARK_BYTES)
     for at in range(count):
-        size += chars_size(rows[at].key) + chars_size(rows[at].text) + rows[at].ttl_size
-        size += put_number(digits, rows[at].rev) - digits
+        size += fields_size(rows[at].key, rows[at].rev, rows[at].text) + rows[at].ttl_size
     return size
 
 

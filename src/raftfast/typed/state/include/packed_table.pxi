@@ -150,6 +150,9 @@ cdef class PackedTable:
     cdef size_t mask
     cdef Py_ssize_t count
     cdef uint64_t rev_sum
+    cdef Py_ssize_t packed_count
+    cdef Py_ssize_t packed_bytes
+    """What the keys, revisions and texts of the packed items take in a snapshot."""
 
     def __cinit__(self):
         self.pages = Pages({})
@@ -210,12 +213,18 @@ cdef class PackedTable:
         if entry.slot:
             before = <object>self.pages.get(entry.slot - 1)
             self.pages.set(entry.slot - 1, new)
-            self.rev_sum -= <uint64_t>rev_of(before)
+            self.add_to_sums(before, -1)
         else:
             entry[0] = Entry(hashed, self.pages.add(new) + 1)
-            self.count += 1
-        self.rev_sum += <uint64_t>item.rev
+        self.add_to_sums(new, 1)
         return before
+
+    cdef inline void add_to_sums(self, item, int sign) noexcept:
+        self.count += sign
+        self.rev_sum += <uint64_t>sign * <uint64_t>rev_of(item)
+        if type(item) is PackedItem:
+            self.packed_count += sign
+            self.packed_bytes += sign * fields_size(key_chars(item), rev_of(item), text_chars(item))
 
     cdef object remove(self, str key):
         """Deletes a key, and returns its item. Raises KeyError if it is missing."""
@@ -231,8 +240,7 @@ cdef class PackedTable:
                 free = at
             at = (at + 1) & self.mask
         self.entries[free].slot = 0
-        self.count -= 1
-        self.rev_sum -= <uint64_t>rev_of(item)
+        self.add_to_sums(item, -1)
         if self.count and self.pages.slots > MAX_SLOTS_PER_ITEM * self.count:
             self.close_gaps()
         return item
@@ -306,6 +314,8 @@ cdef class PackedTable:
         other.mask = self.mask
         other.count = self.count
         other.rev_sum = self.rev_sum
+        other.packed_count = self.packed_count
+        other.packed_bytes = self.packed_bytes
         self.pages.share_with(other.pages)
         return other
 
