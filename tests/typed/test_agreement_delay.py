@@ -118,6 +118,7 @@ def test_an_operator_sees_and_confirms_the_update(run, tmp_path: Path, capsys, c
             for _ in range(2):
                 assert await service.command("agree") == 0
                 assert capsys.readouterr().out == f"the cluster has agreed on the program {new}\n"
+            await service.nodes[1].barrier()  # the command has asked the other member
             assert await service.nodes[1].state.put("a", NEW.Flag(owner="ann")) == 2
             await service.try_to_agree()
             for line in (
