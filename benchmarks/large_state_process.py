@@ -45,7 +45,7 @@ class FrozenUser:
 
 @dataclasses.dataclass
 class Setup:
-    """What all processes of a run share."""
+    """The settings that all processes of a run share."""
 
     record: type = User
     certificate: str = ""

@@ -477,7 +477,7 @@ class Run:
             self.running()
 
     def leave_work_to_children(self) -> None:
-        """Does no background work in this process. What has begun may end as at a graceful stop."""
+        """Stops background work in this process. Running calls get `shutdown_timeout` to end."""
         self._may_begin_work = False
         if self.is_working:
             self._add_task(self._machine.background.stop(self._setup.config.shutdown_timeout))

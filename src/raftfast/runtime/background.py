@@ -122,7 +122,7 @@ class Errands:
         self.log: Log = NODE_LOG
         self._tasks: dict[Hashable, asyncio.Task[None]] = {}
         self.owed: dict[Hashable, str] = {}
-        """What each running task does, unless it is optional."""
+        """The description of each running task that is not optional."""
 
     def start(
         self, what: str, call: Callable[[], Awaitable[object]], key: Hashable = None, *, is_optional: bool = False

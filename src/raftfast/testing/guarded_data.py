@@ -29,7 +29,7 @@ _TIMEOUTS_TO_LIVE = (2, 6, 20, 20)
 
 
 class GuardedData:
-    """What the holders of one run have read and written."""
+    """Records the reads and writes of the holders of locks in one run."""
 
     def __init__(self, simulation: Simulation) -> None:
         self.is_over = False

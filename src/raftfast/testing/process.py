@@ -174,7 +174,7 @@ class SimulatedNode:
         self._held_timer: int | None = None
         self._procedures: list[Procedure[Any]] = []
         self.before_stop: Procedure[None] | None = None
-        """What the service of this process does at a graceful stop, before its node ends."""
+        """The procedure that this process's service runs at a graceful stop, before its node ends."""
         self._thread = DiskThread(self.disk, self.run, self._report_offload_progress)
         self._workers: dict[Worker, SimulatedWorker] = {
             "disk": SimulatedWorker(self, may_take_long=False),

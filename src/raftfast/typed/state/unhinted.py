@@ -28,7 +28,7 @@ _log = logging.getLogger("raftfast.node")
 
 @dataclass
 class Mistake:
-    """What is wrong with a command, for its callers."""
+    """A fault of a command, which is reported to its callers."""
 
     text: str
     is_refused: bool = False

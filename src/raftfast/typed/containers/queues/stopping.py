@@ -1,4 +1,4 @@
-"""What a graceful stop gives back to the cluster: jobs, items that no caller got, and places in the queues of locks."""
+"""Gives back jobs, items that no caller got, and places in the queues of locks when a node stops gracefully."""
 
 from __future__ import annotations
 

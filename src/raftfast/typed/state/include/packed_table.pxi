@@ -152,7 +152,7 @@ cdef class PackedTable:
     cdef uint64_t rev_sum
     cdef Py_ssize_t packed_count
     cdef Py_ssize_t packed_bytes
-    """What the keys, revisions and texts of the packed items take in a snapshot."""
+    """Bytes of the keys, revisions and texts of the packed items in a snapshot."""
 
     def __cinit__(self):
         self.pages = Pages({})
