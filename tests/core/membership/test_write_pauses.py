@@ -214,7 +214,7 @@ def test_marker_of_an_earlier_pause_does_not_end_a_new_one() -> None:
     world.run(2.8)
     while primary.member.raft.last_applied < marker:
         deliver_one(world, primary)
-    world.run(0.6)
+    world.run(server.paused_until - world.now + 0.1)  # only a pause that is renewed lasts so long
     assert owner(world) is asker
     assert server.leads, "it has not heard of the failover"
     assert not server.accepts_writes
