@@ -15,9 +15,9 @@ from raftfast.core.replication.cluster_changes import PendingChanges
 from raftfast.errors import Expired, RaftError, Rejected
 from raftfast.node import cluster_calls
 from raftfast.testing import SimulationFailure
-from raftfast.testing.administrators import Administrators
-from raftfast.testing.change_history import ChangeCall, Goal, Loss, check_history
 from raftfast.testing.oracles import BrokenInvariant
+from raftfast.testing.scenarios.administrators import Administrators
+from raftfast.testing.scenarios.change_history import ChangeCall, Goal, Loss, check_history
 
 SLOTS, SHARDS, MEMBERS, ALL = range(4)
 

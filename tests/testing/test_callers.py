@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from raftfast.runtime.facts import NodeFacts
-from raftfast.testing import SimulationFailure, service
-from raftfast.testing.callers import Callers
+from raftfast.testing import SimulationFailure
+from raftfast.testing.scenarios import service
+from raftfast.testing.scenarios.callers import Callers
 from raftfast.typed.containers import leases, locks
 from raftfast.typed.containers.queues.stopping import hand_back
 from raftfast.typed.containers.queues.workers import Workers

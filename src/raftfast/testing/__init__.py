@@ -2,7 +2,7 @@
 
 The simulator (`Simulation`) runs real members over modelled links, disks and clocks. It uses no sockets, files, threads
 or real clock. Exceptions are the command line in `__main__`, and `second_process`, which checks a run after its end.
-`Cluster` and `BlockingCluster` start real nodes.
+`Cluster` and `BlockingCluster` start real nodes. The folder `scenarios` has the runs that test only raftfast itself.
 """
 
 from .blocking_cluster import BlockingCluster

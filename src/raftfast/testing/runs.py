@@ -8,9 +8,9 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
-from .administrators import Administrators
-from .callers import Callers
-from .client_runs import ClientSimulation
+from .scenarios.administrators import Administrators
+from .scenarios.callers import Callers
+from .scenarios.client_runs import ClientSimulation
 from .simulation import Simulation, SimulationFailure, drawn_machine
 
 __all__ = ["Outcome", "run_seed"]

@@ -16,7 +16,7 @@ import pytest
 
 from raftfast import Config, RaftError
 from raftfast.testing import Simulation
-from raftfast.testing.service import Service
+from raftfast.testing.scenarios.service import Service
 from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.locks import Lease, Lock
 from raftfast.typed.containers.queues.queues import SharedQueue

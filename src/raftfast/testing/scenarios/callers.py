@@ -13,19 +13,19 @@ from dataclasses import replace
 from random import Random
 
 from raftfast.errors import RaftError
+from raftfast.testing.faults import draw_config, draw_faults
+from raftfast.testing.invariants import BrokenInvariant
+from raftfast.testing.simulation import Simulation
 from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.locks import Lease, Lock, singleton
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES
 from raftfast.version import since
 
-from .faults import draw_config, draw_faults
 from .guarded_data import GuardedData
-from .invariants import BrokenInvariant
 from .job_callers import QUEUES, JobCallers
 from .queue_model import Model, ModelledRouters
 from .service import Service
-from .simulation import Simulation
 
 __all__ = ["Callers"]
 

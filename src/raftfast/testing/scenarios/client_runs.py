@@ -9,14 +9,14 @@ from raftfast.errors import ClusterRestored
 from raftfast.messages import Message
 from raftfast.runtime.client_driver import ClientDriver
 from raftfast.runtime.ready import is_ready
+from raftfast.testing.invariants import BrokenInvariant, MachineWatch
+from raftfast.testing.machine import WatchedMachine
+from raftfast.testing.network import End
+from raftfast.testing.process import SimulatedNode
+from raftfast.testing.simulation import Simulation
 
 from .client_readiness import ClientReadinessCheck
-from .invariants import BrokenInvariant, MachineWatch
-from .machine import WatchedMachine
-from .network import End
-from .process import SimulatedNode
 from .restores import Restores
-from .simulation import Simulation
 
 __all__ = ["ClientSimulation", "SimulatedClient"]
 

@@ -11,13 +11,13 @@ from contextlib import suppress
 from typing import Any
 
 from raftfast.errors import RaftError
+from raftfast.testing.invariants import BrokenInvariant
+from raftfast.testing.simulation import Simulation
 from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.locks import Lease, Lock
 from raftfast.typed.containers.tables.tables import Tables
 
-from .invariants import BrokenInvariant
 from .service import Service
-from .simulation import Simulation
 
 __all__ = ["GuardedData"]
 

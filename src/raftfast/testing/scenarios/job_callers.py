@@ -13,14 +13,14 @@ from contextlib import suppress
 from typing import Any
 
 from raftfast.errors import RaftError
+from raftfast.testing.invariants import BrokenInvariant
+from raftfast.testing.simulation import Simulation
 from raftfast.typed.containers.queues.queues import Job, SharedQueue
 from raftfast.typed.containers.transactions import transaction
 from raftfast.version import since
 
-from .invariants import BrokenInvariant
 from .queue_model import Model
 from .service import Service
-from .simulation import Simulation
 
 __all__ = ["QUEUES", "JobCallers"]
 

@@ -19,7 +19,7 @@ from raftfast.typed.router import TABLES, Router
 from .loop import NodeLoop
 
 if TYPE_CHECKING:
-    from .process import SimulatedNode
+    from raftfast.testing.process import SimulatedNode
 
 __all__ = ["Service"]
 

@@ -13,10 +13,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from raftfast.testing.invariants import BrokenInvariant
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES, Router
-
-from .invariants import BrokenInvariant
 
 __all__ = ["Model", "ModelledRouters"]
 

@@ -23,16 +23,16 @@ from raftfast.core.metadata.members import ClusterMember
 from raftfast.errors import RaftError
 from raftfast.node.cluster_calls import MembershipCalls
 from raftfast.runtime.engine import Engine
+from raftfast.testing.faults import draw_config, draw_faults
+from raftfast.testing.machine import Registers
+from raftfast.testing.oracles import BrokenInvariant
+from raftfast.testing.simulation import Simulation
 
 from .change_history import ChangeCall, Goal, Loss, check_history
-from .faults import draw_config, draw_faults
 from .loop import NodeLoop
-from .machine import Registers
-from .oracles import BrokenInvariant
-from .simulation import Simulation
 
 if TYPE_CHECKING:
-    from .process import SimulatedNode
+    from raftfast.testing.process import SimulatedNode
 
 __all__ = ["Administrators"]
 

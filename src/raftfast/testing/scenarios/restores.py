@@ -19,14 +19,14 @@ from raftfast.core.metadata.state import ClusterState
 from raftfast.node.restore import renumbered, restored_state
 from raftfast.records import Address
 from raftfast.runtime.storage import BackupHead
-
-from .invariants import BrokenInvariant, ClusterTruth, FormerCopy
-from .oracles import ShardOracle
-from .simulated_disk import SimulatedDisk
+from raftfast.testing.invariants import BrokenInvariant, ClusterTruth, FormerCopy
+from raftfast.testing.oracles import ShardOracle
+from raftfast.testing.simulated_disk import SimulatedDisk
 
 if TYPE_CHECKING:
+    from raftfast.testing.process import SimulatedNode
+
     from .client_runs import ClientSimulation
-    from .process import SimulatedNode
 
 __all__ = ["Backup", "Copies", "Restores"]
 

@@ -1,0 +1,10 @@
+"""The scenarios and checkers with which raftfast tests itself. A test of a service needs none of them.
+
+| flag of `python -m raftfast.testing` | scenario | its parts |
+|---|---|---|
+| `--locks` | `callers` | `service`, `guarded_data`, `job_callers`, `queue_model` |
+| `--changes` | `administrators` | `change_history` |
+| `--clients` | `client_runs` | `client_readiness`, `restores` |
+
+The first two run their tasks on `loop`, an event loop in virtual time.
+"""
