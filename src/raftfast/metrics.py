@@ -82,6 +82,39 @@ _OF_COUNTERS = {
     "applied_commands": "commands applied since the cluster was founded",
     "bytes_in": "the same as raftfast_received_bytes_total, under its name of raftfast 0.1",
     "bytes_out": "the same as raftfast_sent_bytes_total, under its name of raftfast 0.1",
+    "buffer_limit_exceeded": "links closed because more than max_link_buffer bytes waited to be sent",
+    "clients_refused": "connections of clients that this member refused, for example at max_client_nodes",
+    "clients_silent": "clients that this member dropped because they were silent for too long",
+    "commands_without_room": "calls and entries refused because disks were short of space",
+    "dial_failures": "failed attempts to connect to another node",
+    "dials": "attempts to connect to another node",
+    "links_closed": "links with other nodes that have ended, for any reason",
+    "links_opened": "links opened to or from other nodes",
+    "links_refused": "links of unknown peers closed because there were more than max_unknown_links",
+    "links_silent": "links closed because the peer did not answer within half a node timeout",
+    "messages_ignored_module": "MODULE messages ignored because they were malformed, unexpected or for no handler",
+    "messages_in": "messages of all kinds received from other nodes",
+    "messages_out": "messages of all kinds sent to other nodes",
+    "messages_unknown": "received messages of a kind that this release does not know",
+    "messages_unserved": "Raft messages ignored because their sender is not known as a member",
+    "module_bytes_in": "bytes of data received in MODULE messages",
+    "module_bytes_out": "bytes of data sent in MODULE messages",
+    "proposals_not_leading": "forwarded proposals that arrived while this node was not the leader",
+    "proposals_of_strangers": "forwarded proposals ignored because their sender is not a member",
+    "proposals_over_limit": "forwarded proposals that this leader dropped because too many entries were uncommitted",
+    "protocol_errors": "links closed because the peer sent a malformed frame",
+    "publish_bytes_in": "bytes of Pub/Sub messages and their channels received from other nodes",
+    "publish_bytes_out": "bytes of Pub/Sub messages and their channels sent to other nodes",
+    "publish_lost": "Pub/Sub messages not sent to another node because its link was closed or too slow",
+    "publish_undelivered": "Pub/Sub messages dropped because too many waited for delivery in this process",
+    "received_bytes": "bytes of all messages received from other nodes",
+    "sent_bytes": "bytes of all messages sent to other nodes",
+    "snapshots_for_clients": "snapshots that this member wrote for clients",
+    "snapshots_refused": "received snapshots that this node could not install",
+    "states_compared": "comparisons of this node's state with that of another member",
+    "states_different": "comparisons in which another member had a different state",
+    "strangers_refused": "connections refused because the peer did not authenticate itself",
+    "unsent": "messages dropped because their link was closed or its send buffer was full",
 }
 _OF_QUEUES = {
     "waiting_jobs": "jobs that are due and have no worker",
@@ -90,7 +123,6 @@ _OF_QUEUES = {
     "failed_jobs": "jobs that have used up their attempts",
     "oldest_job_seconds": "seconds for which the oldest waiting job has been due",
 }
-_SINCE_START = "total since the node started"
 
 
 def look_at(node: Node[Any], look: Callable[[], _T]) -> _T:
@@ -170,10 +202,18 @@ class NodeCollector(Collector):
             **status.counters,
         }
         for name, value in sorted(counters.items()):
-            figures.append(CounterMetricFamily(f"raftfast_{name}", _OF_COUNTERS.get(name, _SINCE_START), value))
+            figures.append(CounterMetricFamily(f"raftfast_{name}", _help_of_counter(name), value))
             if name.startswith(("messages_in_", "messages_out_")):  # names of raftfast 0.1
                 messages.add_metric(name.split("_")[1:], value)
         return figures
+
+
+def _help_of_counter(name: str) -> str:
+    if name.startswith("messages_in_"):
+        return f"{name.removeprefix('messages_in_')} messages received from other nodes"
+    if name.startswith("messages_out_"):
+        return f"{name.removeprefix('messages_out_')} messages sent to other nodes"
+    return _OF_COUNTERS.get(name, "")  # a missing text must not fail the scrape
 
 
 def _of_queues(tables: JobTables) -> list[Metric]:

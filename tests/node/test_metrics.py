@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import subprocess
 import sys
 import time
@@ -12,10 +13,12 @@ from pathlib import Path
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
+import raftfast
 from node_cluster import PATIENCE
 from raftfast import Config, Node, blocking
 from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.metrics import NodeCollector
+from raftfast.node.internals import engine_of
 from raftfast.testing import Cluster
 
 
@@ -57,6 +60,24 @@ def test_metrics_of_messages_and_silence_follow_the_naming_rules_of_prometheus(t
             assert sent == samples["raftfast_messages_out_AppendEntries_total",] > 0
             silent = {name: value for (name, *_), value in samples.items() if "silent" in name}
             assert silent["raftfast_peer_silent_seconds"] == silent["raftfast_peer_silent_for"]
+
+    asyncio.run(main())
+
+
+def test_each_metric_has_its_own_help_text(tmp_path: Path) -> None:
+    """A counter of a rare event appears only after that event, so the test takes such names from the source."""
+    package = Path(raftfast.__file__).parent
+    sources = [path for layer in ("core", "runtime", "node") for path in (package / layer).rglob("*.py")]
+    counters = {name for path in sources for name in re.findall(r'\.count\("(\w+)"', path.read_text(encoding="utf-8"))}
+    assert "snapshots_refused" in counters
+
+    async def main() -> None:
+        async with Cluster(3, directory=tmp_path) as cluster:
+            node = await cluster.leader()
+            for name in counters:
+                engine_of(node).member.count(name)
+            texts = {metric.name: metric.documentation for metric in NodeCollector(node).collect()}
+            assert [name for name, text in texts.items() if not text or list(texts.values()).count(text) > 1] == []
 
     asyncio.run(main())
 
