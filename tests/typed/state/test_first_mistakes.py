@@ -337,6 +337,19 @@ def test_oversized_value_is_refused_before_it_is_encoded(tmp_path: Path, kind: t
                 tracemalloc.stop()
 
 
+async def test_oversized_call_fails_at_its_await_and_spares_the_other_calls(tmp_path: Path) -> None:
+    class Notes(raftfast.State):
+        @raftfast.command
+        def measure(self, text: str) -> int:
+            return len(text)
+
+    async with raftfast.Node(tmp_path, state=Notes()) as node:
+        for call in (node.state.measure, partial(node.dict("a", str).set, "a"), node.set("a", str).add):
+            results = await asyncio.gather(*map(call, ["a", "b" * 9_000_000, "c"]), return_exceptions=True)
+            assert [isinstance(each, int) for each in results] == [True, False, True]
+            assert isinstance(results[1], raftfast.EntryError)
+
+
 OVERSIZED = {
     "key": lambda node, huge: partial(node.dict("a", int).set, huge, 1),
     "key with ttl": lambda node, huge: partial(node.dict("a", int).set, huge, 1, ttl=1),

@@ -29,7 +29,7 @@ from typing import (
     overload,
 )
 
-from raftfast.errors import CommandFailed, ConfigError, Dropped, InvariantViolation, NodeClosed, RaftError
+from raftfast.errors import CommandFailed, ConfigError, Dropped, EntryError, InvariantViolation, NodeClosed, RaftError
 from raftfast.hot import batch
 from raftfast.statemachine import StateMachine
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH
@@ -221,11 +221,14 @@ class StateInternals(dispatch.Executor):
             raise TypeError(f"a command can't await another command: call {plain}")
         if self.mistakes:
             self._tell_mistake(spec)
-        if self.adapt is None:
-            answer = self._answer(spec, spec.encode(args, kwargs, self.level() if spec.first_level else 0))
-        else:
-            spec.encode(args, kwargs)  # a wrong argument raises at the call
-            answer = self._adapted_answer(spec, args, kwargs)
+        try:
+            if self.adapt is None:
+                answer = self._answer(spec, spec.encode(args, kwargs, self.level() if spec.first_level else 0))
+            else:
+                spec.encode(args, kwargs)  # a wrong argument raises at the call
+                answer = self._adapted_answer(spec, args, kwargs)
+        except EntryError as error:
+            answer = _refuse_entry(str(error))
         answer.__qualname__ = spec.called  # type: ignore[attr-defined]  # used in Python's "was never awaited" warning
         return answer
 
@@ -320,6 +323,11 @@ class StateInternals(dispatch.Executor):
             parts[-1][0].append(spec)
             parts[-1][1].append(command)
         return parts
+
+
+async def _refuse_entry(reason: str) -> None:
+    """Raises at the `await`, like every RaftError, so that the other calls of a `gather` go on."""
+    raise EntryError(reason)
 
 
 class State(StateMachine):
