@@ -35,8 +35,8 @@ else:
     Seconds = Annotated[_T, "seconds"]
 
 
-def _default(seconds: float | None) -> Any:
-    """Returns the default of a time, so that type checkers take it for `Seconds`."""
+def _as_seconds(seconds: float | None) -> Any:
+    """Returns `seconds` unchanged, but typed as `Any`. Type checkers refuse a number as the default of `Seconds`."""
     return seconds
 
 
@@ -51,7 +51,7 @@ class Config:
     known_level = LEVEL  # without an annotation, so that it is no setting
     """The highest level that this program knows. Tests of a next level derive a class with a higher one."""
 
-    node_timeout: Seconds[float] = _default(1.5)
+    node_timeout: Seconds[float] = _as_seconds(1.5)
     """T, the node timeout in seconds: the duration of the leader's lease and the shortest election timeout. At least
     0.1. Heartbeats and the timeouts of calls derive from it."""
 
@@ -70,7 +70,7 @@ class Config:
     Trimming begins at more than twice this number.
     """
 
-    trim_keep_time: Seconds[float] = _default(1.0)
+    trim_keep_time: Seconds[float] = _as_seconds(1.0)
     """Seconds that an applied entry stays in memory."""
 
     max_log_bytes: int = 256 << 20
@@ -115,13 +115,13 @@ class Config:
     max_client_nodes: int = 1000
     """Maximum number of clients that are connected to this member."""
 
-    client_grace: Seconds[float] = _default(60.0)
+    client_grace: Seconds[float] = _as_seconds(60.0)
     """Seconds that an update waits for clients with the old program, from when the last member was updated.
 
     A client counts for a second and two node timeouts after it has left. `raftfast agree` does not wait for clients.
     """
 
-    agreement_delay: Seconds[float] = _default(0.0)
+    agreement_delay: Seconds[float] = _as_seconds(0.0)
     """Seconds for which all members must run a new program before the cluster agrees on it.
 
     Until then the update can be taken back. `raftfast agree` ends the wait. With `math.inf`, only that command does.
@@ -133,7 +133,7 @@ class Config:
     background_work: bool = True
     """Whether this process runs the functions that were given to `every` and `worker`."""
 
-    shutdown_timeout: Seconds[float] = _default(8.0)
+    shutdown_timeout: Seconds[float] = _as_seconds(8.0)
     """Seconds that a graceful stop, as after SIGTERM, gives running periodic tasks and jobs of workers to end.
 
     The stop uses the rest of them, but at least `node_timeout`, if it must wait for the cluster to take something back.
@@ -184,7 +184,7 @@ class Config:
     **At level 1**, only the member that was asked knows a script of `SCRIPT LOAD`.
     """
 
-    replace_after: Seconds[float | None] = _default(None)
+    replace_after: Seconds[float | None] = _as_seconds(None)
     """Seconds of silence after which a failed voter is replaced. None means 10 T."""
 
     snapshot_piece_bytes: int = 1 << 20

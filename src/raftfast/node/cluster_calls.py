@@ -352,7 +352,7 @@ class _Call:
 
     async def propose(self, entry: Entry, send_by: float = math.inf, basis: Basis | None = None) -> None:
         """Proposes an entry as `PendingChanges.add` says, and waits until this node has applied it."""
-        self.check_node()
+        self.raise_if_node_is_gone()
         future = self.loop.create_future()
         self.member.propose_entry(entry, future, self.loop.time(), send_by, basis)
         self.schedule()
@@ -368,9 +368,9 @@ class _Call:
             if self.loop.time() >= deadline:
                 raise UnknownOutcome("this node's disk has not stored the change in time, so a crash may undo it")
             await self._turn()
-            self.check_node()
+            self.raise_if_node_is_gone()
 
-    def check_node(self) -> None:
+    def raise_if_node_is_gone(self) -> None:
         """Raises an error if the node was closed, forgotten or reset since the call began."""
         self.member.refuse_if_unable()
         if self.member.node_id != self._node_id:
@@ -385,13 +385,13 @@ class _Call:
             await future
         except NotLinearizable:
             raise Dropped("no leader was found in time; the change was never sent") from None
-        self.check_node()
+        self.raise_if_node_is_gone()
 
     async def _wait_for_entry_after(self, index: int) -> None:
         deadline = self.loop.time() + self.member.config.proposal_timeout
         while self.member.raft.last_applied == index and self.loop.time() < deadline:
             await self._turn()
-            self.check_node()
+            self.raise_if_node_is_gone()
 
 
 async def _move(call: _Call, bits: int, to: str | None) -> None:
@@ -432,7 +432,7 @@ async def _wait_for_writes(call: _Call, entry: Failover, deadline: float) -> Bas
             if condition():
                 return
             await asyncio.sleep(_POLL_INTERVAL)
-            call.check_node()
+            call.raise_if_node_is_gone()
         raise Conflict("the shard has changed during the failover")
 
     await wait_until(lambda: not roles.awaits_pause)

@@ -240,7 +240,10 @@ class Workload:
         return self._command(self.simulation.rng)
 
     def mark(self, node: SimulatedNode) -> Operation | ChangeRequest | None:
-        """Starts an operation that must succeed in a working cluster. Returns None if the node's state lacks it."""
+        """Starts an operation that must succeed in a working cluster.
+
+        Returns None if the run has no commands, and the node is not yet a member according to its own state.
+        """
         if self._command is not None:
             return self.propose(node, self.new_command())
         entry = _toggled_nofailover(node)

@@ -87,8 +87,8 @@ class Lifecycle:
     def begin(self, slots: Ranges, now: float) -> None:
         """Starts a node without a log (PROTOCOL 8).
 
-        With `peers` it is free. With a state machine it founds a single-node cluster. Otherwise it leads itself and has
-        no log until another node joins it.
+        A node with `peers` waits until it can found a cluster with them, or join theirs. A node without `peers` founds
+        a single-node cluster. If that node has no state machine, its log begins only when another node joins.
         """
         context = self._context
         context.claimed_slots = slots

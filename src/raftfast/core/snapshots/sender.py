@@ -179,7 +179,7 @@ class SnapshotSender:
         source.began_at.setdefault(peer, now)
         source.kept_until = math.inf  # so that the transfer can resume after any interruption
         leadership.on_snapshot_began(peer, source.index)
-        if source.index < context.raft.last_applied:  # the entries after it may fill the log already
+        if source.index < context.raft.last_applied:  # the entries after this snapshot may already fill the log
             self._scale_tail(max(2, self._tail_factor))
         if context.state_machine is None and source.total <= context.config.max_frame - _FRAME_MARGIN:
             transfer.answered(source.total, now)  # in Valkey's form, because it fits in one frame

@@ -191,7 +191,7 @@ class Storage(Folder):
         # The rewrite may need the space of leftovers. The former process may have died before it synced its rename.
         self.disk.fsync_folder(self.directory)
         self.sweep()
-        # With the same salt, a start that fails later leaves the same bytes.
+        # Reuse the salt. A new one would change the bytes of the file, even if this start fails in a later step.
         self._replace(stored, self._hard, range(0), log_texts(conf), _new_head(stored, self._hard, salt_of(conf)))
         return Loaded(conf, stored, self._hard, stored.app, conf.warnings)
 

@@ -32,7 +32,7 @@ _RENEWALS = 3
 """Renewals per time to live."""
 
 _CHECKS = 30
-"""Checks per time to live whether a renewal is committed, while it is not answered."""
+"""How many times within one time to live the holder checks whether an unanswered renewal is committed."""
 
 
 class Held:

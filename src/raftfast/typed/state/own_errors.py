@@ -27,7 +27,7 @@ _FATAL = (MemoryError, RecursionError, OSError, ImportError, InvariantViolation)
 """These stop the node, because they may happen on one member only."""
 
 _PLAIN = ""
-"""The name of the form for values without a hint."""
+"""The name of the `Form` that stores those arguments and attributes of an exception that have no type hint."""
 
 _Stored: TypeAlias = tuple[str, str]
 """The name of a form, and a value in that form."""

@@ -90,7 +90,7 @@ async def read_or_propose(client: Client, line: list[bytes]) -> Reply:
 
 
 async def read_now(client: Client, line: list[bytes]) -> Reply:
-    """Returns the reply of a read-only command after a barrier."""
+    """Returns the reply of a read-only command. The caller must already have waited for a barrier."""
     try:
         return read(client, line)
     except Over:
