@@ -15,6 +15,7 @@ from typing import Any, ClassVar
 import pytest
 
 import raftfast
+from client_cluster import on_a_loop
 from raftfast import State, blocking
 from raftfast.testing import Simulation, SimulationFailure
 from raftfast.typed.router import OWN, Router
@@ -337,6 +338,7 @@ def test_oversized_value_is_refused_before_it_is_encoded(tmp_path: Path, kind: t
                 tracemalloc.stop()
 
 
+@on_a_loop
 async def test_oversized_call_fails_at_its_await_and_spares_the_other_calls(tmp_path: Path) -> None:
     class Notes(raftfast.State):
         @raftfast.command
