@@ -41,8 +41,14 @@ def can_compile():
 
 
 def sources():
-    """Returns the files to compile: the twins in Cython, and each Python file that has a `.pxd` beside it."""
-    return sorted(PACKAGE.rglob("*.pyx")) + sorted(types.with_suffix(".py") for types in PACKAGE.rglob("*.pxd"))
+    return sorted(PACKAGE.rglob("*.pyx"))
+
+
+def remove_stale_binaries():
+    """Removes each binary that would hide a Python file. A build of an earlier release leaves some in a checkout."""
+    for binary in [*PACKAGE.rglob("*.so"), *Path("build").glob("lib*/raftfast/**/*.so")]:
+        if binary.with_name(binary.name.partition(".")[0] + ".py").exists():
+            binary.unlink()
 
 
 def c_file_of(source):
@@ -54,15 +60,14 @@ def is_translated():
 
     Cython would translate them again, because pip installs a new copy of Cython's own files for each build.
     """
-    inputs = [*sources(), *PACKAGE.rglob("*.pxi"), *PACKAGE.rglob("*.pxd")]
+    inputs = [*sources(), *PACKAGE.rglob("*.pxi")]
     changed = max(file.stat().st_mtime for file in inputs)
     return all(file.exists() and file.stat().st_mtime > changed for file in map(c_file_of, sources()))
 
 
 def extension_of(source, has_c):
     name = ".".join(source.relative_to(PACKAGE.parent).with_suffix("").parts)
-    # A Python file becomes mostly calls of the interpreter, so more optimization would only prolong the build.
-    flags = os.environ.get("RAFTFAST_CFLAGS", "-O3 -g0" if source.suffix == ".pyx" else "-O1 -g0").split()
+    flags = os.environ.get("RAFTFAST_CFLAGS", "-O3 -g0").split()
     return Extension(name, [str(c_file_of(source) if has_c else source)], extra_compile_args=flags)
 
 
@@ -102,6 +107,7 @@ def project_urls():
 
 
 def main():
+    remove_stale_binaries()
     ext_modules = extensions()
     try:
         setup(ext_modules=ext_modules, project_urls=project_urls(), options={"build_ext": {"parallel": os.cpu_count()}})

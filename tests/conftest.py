@@ -9,8 +9,6 @@ from __future__ import annotations
 import gc
 import os
 import random
-from importlib.machinery import EXTENSION_SUFFIXES
-from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -18,7 +16,6 @@ from hypothesis import HealthCheck, settings
 pytest.register_assert_rewrite("node_fixtures")
 
 from node_fixtures import each_write_offloads_the_link, eager_tasks, new_loop, run, run_on_both  # noqa: E402, F401
-from raftfast.extensions import COMPILED  # noqa: E402
 from twins import IMPLEMENTATIONS  # noqa: E402
 
 has_new_seeds = bool(os.environ.get("RAFTFAST_NEW_SEEDS"))
@@ -39,24 +36,11 @@ gc.disable()
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Refuses to test a compiled module that hides a newer source. STRICT_WARNINGS=1 fails on any warning."""
-    if COMPILED and (stale := _stale_sources()):
-        raise pytest.UsageError(f"{', '.join(stale)} changed: run `python setup.py build_ext --inplace`")
+    """STRICT_WARNINGS=1 fails on any warning."""
     if os.environ.get("STRICT_WARNINGS"):
         for category in ("DeprecationWarning", "PendingDeprecationWarning", "FutureWarning"):
             config.addinivalue_line("filterwarnings", f"error::{category}")
         config.addinivalue_line("filterwarnings", "error:(?s).*deprecat")
-
-
-def _stale_sources() -> list[str]:
-    """Returns the Python files of this checkout that are newer than the compiled module beside them."""
-    stale = []
-    for types in (Path(__file__).parents[1] / "src").rglob("*.pxd"):
-        source = types.with_suffix(".py")
-        binary = types.with_suffix(EXTENSION_SUFFIXES[0])
-        if binary.exists() and binary.stat().st_mtime < max(source.stat().st_mtime, types.stat().st_mtime):
-            stale.append(source.name)
-    return stale
 
 
 def pytest_collection_finish() -> None:

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the compiled modules with AddressSanitizer and UndefinedBehaviorSanitizer in a copy of the tree, and runs
-# the tests of the twins and of the compiled Python files on them. A read or write out of bounds, a use after free, or
+# the tests of the twins and of their main callers on them. A read or write out of bounds, a use after free, or
 # undefined arithmetic ends the run.
 #
 #   tools/sanitize.sh [pytest arguments]     PYTHON: the interpreter (python3), with the packages of `.[test]`; CC: gcc

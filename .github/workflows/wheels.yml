@@ -6,7 +6,7 @@ on:
   push:
     tags: ["v*"]
   pull_request:
-    paths: [setup.py, pyproject.toml, MANIFEST.in, "**.pyx", "**.pxi", "**.pxd", .github/workflows/wheels.yml]
+    paths: [setup.py, pyproject.toml, MANIFEST.in, "**.pyx", "**.pxi", .github/workflows/wheels.yml]
   workflow_dispatch:
 
 permissions:

@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from client_cluster import on_a_loop, site, until
-from patchable import patchable
-from raftfast.runtime.net import cipher, handshake
+from raftfast.runtime.net import cipher
 
 LIMIT = 100_000
 
@@ -26,7 +25,7 @@ async def test_no_key_of_a_member_or_client_encrypts_much_more_than_the_limit(
         return encrypt(self, data)
 
     monkeypatch.setattr(cipher, "_MAX_BYTES", LIMIT)
-    monkeypatch.setattr(patchable(monkeypatch, handshake, "Cipher"), "encrypt", counted)
+    monkeypatch.setattr(cipher.Cipher, "encrypt", counted)
     # A link ends only after a whole write. A follower that was slow to reconnect must not get all it lacks in one.
     settings = {"max_append_bytes": 3000, "max_inflight": 8}
     async with site(tmp_path, secret="the secret of this test", settings=settings) as s:

@@ -12,10 +12,8 @@ import pytest
 
 from loop_turns import cancelled_after, turns
 from node_cluster import CONFIG, ELECTIONS, HOST, PATIENCE, Journal, cluster_of, error_of, meet, propose_apart
-from patchable import patchable
 from raftfast import Node, NodeClosed, StateMachine, StorageError, nodesconf
 from raftfast.messages import Role
-from raftfast.runtime import engine
 from raftfast.runtime.driver import Driver
 from real_nodes import settled
 
@@ -535,7 +533,7 @@ def test_a_start_waits_until_the_id_of_a_new_node_is_stored(run, tmp_path: Path,
         assert gate.wait(PATIENCE)
         store(driver, *args)
 
-    monkeypatch.setattr(patchable(monkeypatch, engine, "Driver"), "_store", held)
+    monkeypatch.setattr(Driver, "_store", held)
 
     async def main() -> None:
         node = Node(tmp_path / "n", bus_port=0, state_machine=Journal(), config=CONFIG)

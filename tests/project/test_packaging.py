@@ -47,9 +47,6 @@ node = b"a1" * 20 + b" 127.0.0.1:7000@17000, myself,master - 0 0 1 connected 0-1
 assert nodesconf.format_node_line(nodesconf.parse_node_line(node)) == node
 raftfast.hot.Writer().close()
 kinds = sorted({module.__name__[-2:] for module in (raftfast.hot.log, wire, nodesconf, raftfast.hot.disk)})
-for name in raftfast.extensions.MODULES:
-    if not name.endswith("_c"):
-        assert sys.modules["raftfast." + name].__file__.endswith(".so" if raftfast.COMPILED else ".py"), name
 print(json.dumps([raftfast.COMPILED, kinds, raftfast.__file__]))
 """
 """Uses each module once (a compiled module or its twin), and prints which ones these are and where the package is."""
@@ -185,15 +182,15 @@ def test_no_build_product_is_tracked(tracked):
 
 
 def sources_of(module: str) -> set[str]:
-    """Returns the files of a compiled module: two twins, or a Python file and its C types."""
+    """Returns the files of a compiled module: its source and its twin."""
     path = "src/raftfast/" + module.replace(".", "/")
-    return {f"{path}.pyx", f"{path[:-2]}_py.py"} if path.endswith("_c") else {f"{path}.py", f"{path}.pxd"}
+    return {f"{path}.pyx", f"{path[:-2]}_py.py"}
 
 
 def test_the_package_lists_every_module_that_is_compiled():
     listed = {ROOT / name for module in MODULES for name in sources_of(module)}
     assert all(path.exists() for path in listed)
-    assert {*(ROOT / "src").rglob("*.pyx"), *(ROOT / "src").rglob("*.pxd")} <= listed
+    assert set((ROOT / "src").rglob("*.pyx")) <= listed
 
 
 @pytest.mark.slow
@@ -215,9 +212,7 @@ def test_compiled_wheel_has_binaries_but_no_cython_sources(wheel, source):
         "raftfast/runtime/net/not-a-secret.pem",
         "raftfast/valkey/server/kv/sandbox.lua",
     } <= set(names)
-    assert [
-        name for name in names if name.endswith((".pyx", ".pxi", ".pxd", *BUILT)) and not name.endswith(BINARY)
-    ] == []
+    assert [name for name in names if name.endswith((".pyx", ".pxi", *BUILT)) and not name.endswith(BINARY)] == []
     assert len([name for name in names if name.endswith(BINARY)]) == len(MODULES)
     assert [path for path in (source / "src").rglob("*") if path.name.endswith(BUILT)] == []
     assert {name for name in names if name.endswith(".py")} == {
@@ -231,7 +226,7 @@ def test_pure_wheel_is_for_any_platform_and_has_no_binaries(pure_wheel):
     assert pure_wheel.name.endswith("-py3-none-any.whl")
     names = names_in(pure_wheel)
     assert {"raftfast/hot/log_py.py", "_raftfast_pytest.py"} <= set(names)
-    assert [name for name in names if name.endswith((".pyx", ".pxi", ".pxd", *BUILT))] == []
+    assert [name for name in names if name.endswith((".pyx", ".pxi", *BUILT))] == []
 
 
 @pytest.mark.slow
@@ -239,8 +234,11 @@ def test_wheel_has_no_leftovers_of_old_builds(tmp_path):
     """It is built in a checkout that has such leftovers, as `pip install .` does."""
     tree = copy_tree(tmp_path / "tree")
     assert all((tree / HOT / name).exists() for name in STALE)
+    hides_its_source = binary_of(tree / "src", "runtime.driver")
+    hides_its_source.write_bytes(b"stale")
     made = build("wheel", tree, tmp_path / "dist", RAFTFAST_NO_EXTENSIONS="1")
-    assert [name for name in names_in(made) if name.endswith((".pyx", ".pxi", ".pxd", *BUILT))] == []
+    assert not hides_its_source.exists()
+    assert [name for name in names_in(made) if name.endswith((".pyx", ".pxi", *BUILT))] == []
 
 
 @pytest.mark.slow

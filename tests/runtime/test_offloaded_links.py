@@ -19,10 +19,8 @@ import pytest
 
 from client_cluster import until
 from node_cluster import CONFIG, Cluster, cluster_of
-from patchable import patchable
 from raftfast import COMPILED, Node, nodesconf
 from raftfast.runtime.engine import Engine
-from raftfast.runtime.net import handshake
 from raftfast.runtime.net.cipher import Cipher
 from real_nodes import settled
 
@@ -45,9 +43,8 @@ def links(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
 
     if request.param == "encrypted":
         monkeypatch.setattr(Cluster, "make", partialmethod(Cluster.make, secret="the secret of this test"))
-        subclass = patchable(monkeypatch, handshake, "Cipher")
         for name in ("encrypt", "decrypt", "take_output"):
-            monkeypatch.setattr(subclass, name, watched(getattr(Cipher, name)))
+            monkeypatch.setattr(Cipher, name, watched(getattr(Cipher, name)))
     yield
     assert not wrong
 

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from patchable import patchable
 from raftfast.core.member import steady
 
 __all__ = ["count_steady_events"]
@@ -27,7 +26,7 @@ def count_steady_events(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
         monkeypatch.setattr(path, name, counted)
 
-    for path in (patchable(monkeypatch, steady, "LeaderPath"), patchable(monkeypatch, steady, "FollowerPath")):
+    for path in (steady.LeaderPath, steady.FollowerPath):
         for name in ("on_commands", "on_message", "on_stored"):
             count(path, name)
     return done

@@ -23,9 +23,7 @@ from worlds import (
     SMALL_STEPS,
 )
 
-from patchable import patchable
 from raftfast.config import Config
-from raftfast.core.consensus import elections
 from raftfast.core.consensus.leading import Leadership
 from raftfast.core.consensus.voters import VoterHistory
 from raftfast.core.metadata.session_table import EntryStatus
@@ -72,8 +70,6 @@ def test_simulator_detects_a_missing_rule(
     owner: type, method: str, broken: Callable[..., Any], world: str, first: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`first` is a seed that detects it, which saves time until the simulator changes."""
-    if owner is Leadership:
-        owner = patchable(monkeypatch, elections, "Leadership")
     monkeypatch.setattr(owner, method, broken)
     with pytest.raises(SimulationFailure, match="BrokenInvariant"):
         run(world, first, *range(40))

@@ -3,5 +3,3 @@
 `consensus` is Raft, and `metadata` says what entries mean. `replication` has proposals, reads and InstallSnapshot.
 `membership` decides who belongs to the cluster. `member` combines them, and `context` is the data that they share.
 """
-
-import raftfast.extensions  # noqa: F401  # must choose before any compiled module of this package is imported

@@ -1,14 +1,13 @@
-# cython: annotation_typing=False, auto_pickle=False, binding=False
 """Counts times in buckets, for the metrics."""
 
 from __future__ import annotations
+
+from bisect import bisect_left
 
 __all__ = ["BOUNDS", "Histogram"]
 
 BOUNDS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """Upper ends of the buckets of a `Histogram` in seconds. One more bucket counts longer times."""
-
-_BOUNDS = BOUNDS  # compiled code reads this name without a lookup
 
 
 class Histogram:
@@ -20,10 +19,5 @@ class Histogram:
 
     def add(self, seconds: float) -> None:
         """Counts one time."""
-        bucket = 0
-        for bound in _BOUNDS:
-            if seconds <= bound:
-                break
-            bucket += 1
-        self.counts[bucket] += 1
+        self.counts[bisect_left(BOUNDS, seconds)] += 1
         self.seconds += seconds

@@ -1,4 +1,3 @@
-# cython: annotation_typing=False, auto_pickle=False, binding=False
 """Tracks what is durable, and holds back messages that promise more than that.
 
 A ticket stands for one storage job. Votes, refusals and acknowledgements are promises. Each waits for the job that

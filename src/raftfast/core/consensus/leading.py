@@ -1,4 +1,3 @@
-# cython: annotation_typing=False, auto_pickle=False, binding=False
 """The state that only a leader has: the progress of each member, heartbeat rounds, reads and a transfer.
 
 A `Leadership` lives from an election to the step-down, so nothing from an earlier term can be counted. Changes of role,

@@ -1,4 +1,3 @@
-# cython: annotation_typing=False, auto_pickle=False, binding=False
 """Linearizable reads at the leader, confirmed in rounds (dissertation 6.4, PROTOCOL 5.6).
 
 One round runs at a time. Reads that arrive meanwhile share the next one, so that no read uses a round that began before

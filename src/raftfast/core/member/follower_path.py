@@ -1,4 +1,3 @@
-# cython: annotation_typing=False, auto_pickle=False, binding=False
 """The steady paths of a follower and of a client: they take entries, and pass on their own commands and reads.
 
 `steady.py` decides when a path can be used, and says what its methods return.

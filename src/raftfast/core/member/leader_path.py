@@ -1,4 +1,3 @@
-# cython: annotation_typing=False, auto_pickle=False, binding=False
 """The steady path of a leader: it sends commands, counts their copies, commits them, and confirms reads.
 
 `steady.py` decides when the path can be used. Each method handles one event, and returns what the driver must do. If

@@ -1,4 +1,3 @@
-# cython: annotation_typing=False, auto_pickle=False, binding=False
 """The session table, which makes commands take effect exactly once.
 
 It records which entries of each client were applied and what their commands returned. Only applied entries change it,

@@ -1,7 +1,4 @@
-"""The session table as snapshots store it: its copies, and its bytes. `session_table.py` has its rules.
-
-This file is not compiled, because another thread encodes large tables, and compiled code would keep the GIL meanwhile.
-"""
+"""The session table as snapshots store it: its copies, and its bytes. `session_table.py` has its rules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,3 @@
-# cython: annotation_typing=False, auto_pickle=False, binding=False
 """The entries of this node whose outcome is open, and the sessions that number them (PROTOCOL 6.3).
 
 A proposal is an entry with its identity. `proposals.py` decides when it is sent.

@@ -1,4 +1,3 @@
-# cython: annotation_typing=False, auto_pickle=False, binding=False
 """Linearizable reads on any member: send READ_INDEX to the leader, then wait until the returned index is applied.
 
 The leader's rounds are in `consensus.reads`. A process never uses a number twice, so a leader's answer never confirms

@@ -1,4 +1,3 @@
-# cython: annotation_typing=False, auto_pickle=False, binding=False
 """An authenticated TLS connection between nodes (PROTOCOL 1.1), which a `Link` uses as its transport."""
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ _PIECE = 1 << 18
 """Bytes to encrypt at a time. The buffer for them grows by copying, and is kept as long as the channel."""
 
 
-class Channel:
+class Channel(asyncio.Protocol):
     """The protocol of the socket. `key` is the key that the peer has proved to have, or None with certificates."""
 
     def __init__(

@@ -1,4 +1,3 @@
-# cython: annotation_typing=False, auto_pickle=False, binding=False
 """The TLS state of an authenticated connection: encrypts and decrypts its bytes, and does no I/O."""
 
 from __future__ import annotations

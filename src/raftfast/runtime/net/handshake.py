@@ -158,7 +158,7 @@ class Handshake(asyncio.Protocol):
         channel = Channel(transport, Cipher(self._tls, self._incoming, self._outgoing), link, key, self._auth)
         self._auth.channels.add(channel)
         self._auth.remember(ip_of(transport.get_extra_info("peername")))
-        transport.set_protocol(cast(asyncio.Protocol, channel))  # a compiled class can't inherit from it
+        transport.set_protocol(channel)
         self._finish(None)
         link.connection_made(cast(asyncio.Transport, channel))
         channel.data_received(b"")  # processes data that arrived with the last step
