@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import json
 import os
 import re
@@ -103,6 +104,24 @@ def test_counter_example_goes_on_after_a_process_was_killed(program: Callable[[s
     counter.until(first, lambda lines: int(lines[-1]) > highest, "the number that all have reached")
     numbers = [int(line) for port in counter.ports for line in counter.told(port)]
     assert len(set(numbers)) == len(numbers)
+
+
+def test_sqlite_example_applies_each_command_once_through_kills(program: Callable[[str], Program]) -> None:
+    config = "config=raftfast.Config(rewrite_min_bytes=2000, rewrite_factor=0.1), peers="
+    table = program(EXAMPLES["sqlite_table"].replace("sleep(1)", "sleep(0.02)").replace("peers=", config))
+    for _ in range(2):
+        before = {port: len(table.told(port)) for port in table.processes}
+        for port in table.ports:
+            table.start(port)
+        for port in table.ports:
+            enough = before.get(port, 0) + 30
+            table.until(port, lambda lines, enough=enough: len(lines) >= enough, "its rows")  # type: ignore[misc]
+        for port in table.ports:
+            table.kill(port)
+    for port in table.ports:
+        versions = [dict(ast.literal_eval(line))[port] for line in table.told(port)]
+        assert versions == sorted(set(versions))
+        assert versions[-1] <= len(versions) + 1  # the kill may have come between a command and its line
 
 
 def test_throughput_example_prints_the_rows_of_its_guide_and_leaves_nothing(program: Callable[[str], Program]) -> None:
