@@ -3,16 +3,21 @@
 python -m sphinx -W --keep-going -c docs . build/site
 """
 
+import os
+import sys
 from pathlib import Path
+
+os.environ["RAFTFAST_NO_EXTENSIONS"] = "1"  # only the pure modules have all type hints
+sys.path.insert(0, str(Path(__file__).parent))
 
 from raftfast import __version__
 
 project = "raftfast"
 release = __version__
-extensions = ["myst_parser", "sphinx.ext.autodoc"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "reference_pages"]
 
 root_doc = "README"
-include_patterns = ["*.md", "docs/*.md", "docs/*/*.md", "docs/*.rst", "benchmarks/README.md", "tests/README.md"]
+include_patterns = ["*.md", "docs/*.md", "docs/*/*.md", "benchmarks/README.md", "tests/README.md"]
 myst_heading_anchors = 4  # `page.md#a-heading`, as GitHub has them
 
 html_theme = "furo"
@@ -21,6 +26,8 @@ html_title = "raftfast"
 default_role = "code"
 autodoc_member_order = "bysource"
 autodoc_typehints_format = "short"
+python_use_unqualified_type_names = True
+python_maximum_signature_line_length = 70  # a longer signature has one argument on each line
 
 NAVIGATION = {
     "Writing a service": [
@@ -32,7 +39,6 @@ NAVIGATION = {
         "docs/updating",
         "docs/testing",
         "docs/limits",
-        "docs/reference",
         "docs/glossary",
     ],
     "Deciding": ["docs/guarantees", "docs/comparison"],
@@ -48,6 +54,21 @@ NAVIGATION = {
         "docs/valkey/serve",
         "docs/valkey/cluster",
         "docs/valkey/failover",
+    ],
+    "Reference": [
+        "docs/reference/README",
+        "docs/reference/node",
+        "docs/reference/state",
+        "docs/reference/statemachine",
+        "docs/reference/containers",
+        "docs/reference/jobs",
+        "docs/reference/blocking",
+        "docs/reference/cluster",
+        "docs/reference/config",
+        "docs/reference/errors",
+        "docs/reference/testing",
+        "docs/reference/compiled",
+        "docs/reference/valkey",
     ],
     "Inside": [
         "docs/internals/snapshots",

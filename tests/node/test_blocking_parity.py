@@ -34,9 +34,9 @@ PROTOCOLS = {
 
 
 def documented_gaps() -> set[str]:
-    reference = (Path(__file__).parents[2] / "docs" / "reference.rst").read_text(encoding="utf-8")
-    (sentence,) = re.findall(r"``blocking\.Node``\s+lacks(.*?)\.\s", reference, re.DOTALL)
-    return set(re.findall(r"``(\w+)``", sentence))
+    reference = (Path(__file__).parents[2] / "docs" / "reference" / "blocking.md").read_text(encoding="utf-8")
+    (sentence,) = re.findall(r"`blocking\.Node`\s+lacks(.*?)\.\s", reference, re.DOTALL)
+    return set(re.findall(r"`(\w+)`", sentence))
 
 
 def public_names(kind: type) -> set[str]:

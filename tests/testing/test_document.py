@@ -34,9 +34,9 @@ def test_the_reference_describes_each_fault():
 
 @pytest.mark.parametrize("kind", [Simulation, SimulatedNode])
 def test_the_reference_describes_the_steps(kind: type):
-    reference = (ROOT / "docs" / "reference.rst").read_text(encoding="utf-8")
-    (line,) = re.findall(rf"testing\.{kind.__name__}\n +:members: (.*)", reference)
-    assert [name for name in line.split(", ") if not getattr(kind, name).__doc__] == []
+    reference = (ROOT / "docs" / "reference" / "testing.md").read_text(encoding="utf-8")
+    (line,) = re.findall(rf"testing\.{kind.__name__}`\]\S+: ([^-]+)", reference)
+    assert [name for name in re.findall(r"\w+", line) if not getattr(kind, name).__doc__] == []
     assert {"answer", "index", "error", "state"} <= set(dir(Operation)) | set(Operation.__init__.__code__.co_names)
 
 
