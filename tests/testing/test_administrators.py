@@ -121,6 +121,14 @@ def test_replicate_may_move_a_replica_again_that_has_come_back() -> None:
     assert calls[1].effects == {Goal("primary", A, C), Goal("primary", B, C)}
 
 
+@pytest.mark.parametrize(("replacements", "index"), [([(1, 5)], 7), ([(1, 7)], 5), ([(1, 5), (2, 7)], 7)])
+def test_replacement_excuses_no_other_removal_of_that_voter(replacements: list[tuple[int, int]], index: int) -> None:
+    log = log_of(*SHARD[:3], f"ADD_VOTER {C}", f"DEL_VOTER {C}", f"ADD_VOTER {C}", f"DEL_VOTER {C}")
+    check_history([], log, {}, replacements=[(1, 5), (1, 7)])
+    with pytest.raises(BrokenInvariant, match=f"entry {index} sets voter"):
+        check_history([], log, {}, [f"DEL_VOTER {C}".encode()], replacements)
+
+
 async def do_not_wait(*args: Any) -> None:
     """Stands for a wait that is left out."""
 

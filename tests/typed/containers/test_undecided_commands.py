@@ -188,6 +188,26 @@ def test_member_that_is_forgotten_during_get_says_what_is_lost(world: World) -> 
     assert getting.exception().may_take_effect
 
 
+def test_simulator_excuses_only_the_open_tickets_of_a_member_that_the_log_has_forgotten(world: World) -> None:
+    async def undo(ticket: str) -> None:
+        with suppress(RaftError):
+            await world.tables.undo_fetch("x", ticket, None, 0.0)
+
+    def excused() -> list[bool]:
+        world.service.log(logging.WARNING, "a forgotten node can't give back what `get` has asked for")
+        return [world.service.may_lose(ticket) for ticket in tickets]
+
+    tickets = [world.tables.new_ticket() for _ in range(3)]
+    world.run(undo(tickets[0]))
+    world.simulation.partition([world.node], [world.leader, world.third])
+    world.start(undo(tickets[1]))
+    assert excused() == [False, False, False]
+    for _ in range(2):
+        world.simulation.operators.forget(world.leader, world.node.node_id)
+        world.simulation.run_for(0.5)
+    assert excused() == [False, True, False]
+
+
 def test_idle_worker_does_not_make_the_last_member_wait_for_long(world: World) -> None:
     world.simulation.partition([world.node], [world.leader, world.third])
     world.start(take(world), 0.5)

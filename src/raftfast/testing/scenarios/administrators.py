@@ -95,12 +95,16 @@ class _SimulatedServer(MembershipCalls, DataPlane):
 
     def _note_replacements(self, entries: Sequence[bytes], now: float) -> int:
         """Notes the removal of a voter that was silent for `replace_after`, which may be shorter than this T."""
-        leadership = self.member.raft.leadership
-        for peer, progress in () if leadership is None else leadership.peers.items():
-            removal = DelVoter(peer).encode()
-            if removal in entries and now - progress.silent_since > self.member.config.replace_timeout:
-                self._run.wanted_by_leaders.add(removal)
-        return self._propose(entries, now)
+        raft = self.member.raft
+        leadership = raft.leadership
+        is_replacement = leadership is not None and any(
+            DelVoter(peer).encode() in entries and now - progress.silent_since > self.member.config.replace_timeout
+            for peer, progress in leadership.peers.items()
+        )
+        index = self._propose(entries, now)
+        if is_replacement:
+            self._run.replacements.add((raft.current_term, index))
+        return index
 
     def _running(self) -> Engine:
         return cast(Engine, self)
@@ -213,6 +217,8 @@ class Administrators:
         self.offsets = count(1)
         self.wanted_by_leaders: set[bytes] = set()
         """The entries that leaders have made by themselves."""
+        self.replacements: set[tuple[int, int]] = set()
+        """The term and index of each entry by which a leader has removed a silent voter."""
         self._promotions: dict[int, _Promotion] = {}
         self._next_index = 1
         self._rng = self.simulation.rng
@@ -249,7 +255,7 @@ class Administrators:
             simulation.run_until(self._note_promotions, 5 * _LONGEST_FACTOR * timeout)
             losses = {index: promotion.loss() for index, promotion in self._promotions.items()}
             log = simulation.workload.truth.committed
-            self.failovers = check_history(self.calls, log, losses, self.wanted_by_leaders)
+            self.failovers = check_history(self.calls, log, losses, self.wanted_by_leaders, self.replacements)
         except BrokenInvariant as error:
             simulation.fail(str(error), error)
         finally:

@@ -106,12 +106,17 @@ class ChangeCall:
 
 
 def check_history(
-    calls: Sequence[ChangeCall], log: Sequence[bytes], losses: Mapping[int, Loss], by_leaders: Container[bytes] = ()
+    calls: Sequence[ChangeCall],
+    log: Sequence[bytes],
+    losses: Mapping[int, Loss],
+    by_leaders: Container[bytes] = (),
+    replacements: Container[tuple[int, int]] = (),
 ) -> Counter[str]:
     """Raises BrokenInvariant if the calls break a rule.
 
     `log` has the committed lines by index. `losses` has the index of each FAILOVER whose two servers were running.
-    `by_leaders` has the entries that leaders have made by themselves.
+    `by_leaders` has the entries that leaders have made by themselves. `replacements` has the term and index of each
+    entry by which a leader has removed a silent voter.
     Returns how many failovers were "judged", and how many were not for each reason.
     """
     indexes = [0]
@@ -137,7 +142,7 @@ def check_history(
             failovers[_check_failover(entry, index, calls, states_between, losses.get(index))] += 1
         indexes.append(index)
         states.append(after)
-        if own_changes.includes(int(term), entry, before, after) or (isinstance(entry, DelVoter) and raw in by_leaders):
+        if own_changes.includes(int(term), entry, before, after) or (int(term), index) in replacements:
             continue
         lasting = [call for call in calls if _may_take_effect_at(call, index)]
         for effect in _effects(entry, before, after):

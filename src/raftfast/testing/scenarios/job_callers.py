@@ -227,7 +227,7 @@ class JobCallers:
         lost = set()
         for text, ticket in self._model.handed_out.items():
             consumers = [each for begin, each in self._consumers.items() if ticket.startswith(begin)]
-            if any((each.is_alive or not each.may_lose_items) and not each.was_forgotten for each in consumers):
+            if not all(each.may_lose(ticket) for each in consumers):
                 lost.add(int(json.loads(text)[0]))
         return lost - self._got - set(map(self._number_of, self._model.cancelled))
 

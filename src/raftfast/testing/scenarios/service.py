@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from raftfast.core.member import Member
@@ -48,10 +49,13 @@ class Service(NodeFacts):
         tables.belong(self._propose)
         tables.begin(cast(Engine, self))
         self.access = TableAccess(tables, self._running, self._barrier)
-        self.may_lose_items = True
+        self._end_excuses = True
         """Whether its end excuses a loss: it dies, or its stop has waited for all of `shutdown_timeout` and warned."""
-        self.was_forgotten = False
-        """Whether it has warned that it can't give back an item, because the cluster has forgotten its node."""
+        self._node_id = node.node_id
+        self._open_undos: set[bytes] = set()
+        """The commands that give back what a fetch has taken, and that have not succeeded."""
+        self._refused_undos: set[bytes] = set()
+        """Those that were open when it warned, rightly, that the cluster has forgotten its node."""
         self._has_warned = False
         node.before_stop = self._hand_back()
 
@@ -60,10 +64,17 @@ class Service(NodeFacts):
         """Whether the node is up and still in the cluster. After a reset it is not: it would form another cluster."""
         return self.loop.is_alive and self.node.log_cluster_id == self.node.simulation.cluster_id
 
+    def may_lose(self, ticket: str) -> bool:
+        """Returns whether this service has an excuse if the items of one of its fetches are lost."""
+        is_refused = any(b'"%s"' % ticket.encode() in command for command in self._refused_undos)
+        return is_refused or (self._end_excuses and not self.is_alive)
+
     def log(self, severity: int, text: str) -> None:
         """Logs a line. An error of background work ends the run, because it is a fault of the code."""
         self._has_warned |= "items may be lost" in text
-        self.was_forgotten |= text.startswith("a forgotten node can't give back")
+        forgotten = self.node.simulation.workload.truth.forgotten
+        if text.startswith("a forgotten node can't give back") and self._node_id in forgotten:
+            self._refused_undos |= self._open_undos
         if severity >= logging.ERROR:  # inside the task, the exception would not end the run
             self.node.simulation.timeline.soon(self.node.log, logging.CRITICAL, text)
         else:
@@ -76,7 +87,7 @@ class Service(NodeFacts):
         while not closing.done():
             yield
         closing.result()
-        self.may_lose_items = not self.is_alive or (self._has_warned and self.clock() >= deadline)
+        self._end_excuses = not self.is_alive or (self._has_warned and self.clock() >= deadline)
 
     def _running(self) -> Engine:
         if not self.is_alive:
@@ -86,9 +97,16 @@ class Service(NodeFacts):
     def _propose(self, command: bytes) -> asyncio.Future[bytes | None]:
         proposals = self._running().member.proposals
         future = _Answer(loop=self.loop.loop)
+        if command.startswith(b"undo_fetch"):
+            self._open_undos.add(command)
+            future.add_done_callback(partial(self._on_undone, command))
         for part, size in proposals.intake.cut([b"%d %s%s" % (self._next_number(), TABLES, command)]):
             proposals.enqueue(future, part, size, self.node.clock(), as_list=False)
         return future
+
+    def _on_undone(self, command: bytes, future: asyncio.Future[bytes | None]) -> None:
+        if not future.cancelled() and future.exception() is None:
+            self._open_undos.discard(command)
 
     async def _barrier(self) -> None:
         future = self.loop.create_future()
