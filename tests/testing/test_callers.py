@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from raftfast import COMPILED
 from raftfast.runtime.facts import NodeFacts
 from raftfast.testing import SimulationFailure
 from raftfast.testing.scenarios import service
@@ -14,6 +15,8 @@ from raftfast.typed.containers.queues.workers import Workers
 from raftfast.typed.containers.tables.ages import Ages
 from raftfast.typed.containers.tables.fifo import Fifo
 from raftfast.typed.containers.tables.retries import LAST, RetryPolicy
+from raftfast.typed.containers.tables.tables import Tables
+from raftfast.typed.router import TABLES
 
 
 @pytest.mark.raft_seeds(1)
@@ -22,6 +25,24 @@ def test_lock_never_has_two_holders_under_faults(raft_seed: int) -> None:
     callers.run()
     assert callers.entered > 5
     assert callers.data.writes
+
+
+@pytest.mark.skipif(not COMPILED, reason="the pure twin keeps a plain dict")
+def test_run_compares_packed_dicts_with_plain_ones_also_after_a_snapshot() -> None:
+    simulation = Callers(1).simulation
+    simulation.form()
+    simulation.heal()
+
+    def kinds() -> set[str]:
+        simulation.run_for(5.0)
+        assert len({node.machine.compare_state() for node in simulation.nodes}) == 1
+        return {type(node.state_machine.tables.table("dict:x")).__name__ for node in simulation.nodes}
+
+    simulation.propose(simulation.leader(), TABLES + Tables.write.encode("dict:x", {}, {"a": "1", "b": "2"}, 0.0))
+    assert kinds() == {"PackedTable", "dict"}
+    for node in simulation.nodes:
+        node.machine.restore(list(node.machine.snapshot()))
+    assert kinds() == {"PackedTable", "dict"}
 
 
 @pytest.mark.slow

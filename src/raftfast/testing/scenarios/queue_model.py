@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
+from itertools import cycle
 from typing import Any
 
 from raftfast.testing.invariants import BrokenInvariant
@@ -18,6 +19,9 @@ from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES, Router
 
 __all__ = ["Model", "ModelledRouters"]
+
+_MIN_PAGED_ITEMS = (1, 3, 2, 2048)
+"""The sizes from which the processes of a run pack a dict, in turn. So packed and plain tables must agree."""
 
 
 class _Queue:
@@ -385,9 +389,10 @@ class ModelledRouters:
 
     def __init__(self, model: Model) -> None:
         self._model = model
+        self._thresholds = cycle(_MIN_PAGED_ITEMS)
 
     def __call__(self) -> Router:
-        return _ModelledRouter(self._model)
+        return _ModelledRouter(self._model, next(self._thresholds))
 
     def __reduce__(self) -> tuple[Any, ...]:
         return partial, (Router, None)
@@ -396,9 +401,17 @@ class ModelledRouters:
 class _ModelledRouter(Router):
     """A state machine with the ready-made types, whose commands a model follows."""
 
-    def __init__(self, model: Model) -> None:
+    def __init__(self, model: Model, min_paged_items: int) -> None:
         super().__init__(None)
         self._model = model
+        new_rows = self.tables._new_rows
+
+        def with_threshold(rows: Any) -> Any:
+            rows.min_paged_items = min_paged_items
+            return rows
+
+        with_threshold(self.tables._rows)
+        vars(self.tables)["_new_rows"] = lambda: with_threshold(new_rows())  # for each snapshot that it restores
 
     def apply(self, index: int, command: bytes) -> bytes | None:
         return self._model.follow(index, command, self.tables, lambda: Router.apply(self, index, command))

@@ -293,6 +293,7 @@ cdef class TableSet:
     cdef readonly Py_ssize_t nbytes
     cdef readonly Py_ssize_t queues
     cdef readonly int64_t newest_waiting
+    cdef public Py_ssize_t min_paged_items
     cdef dict _watchers
     cdef object _queue_type
     cdef str _queue_prefix
@@ -315,6 +316,7 @@ cdef class TableSet:
         self.lifetimes = lifetimes
         self._steps = lifetimes.steps
         self._pages = {}
+        self.min_paged_items = MIN_PAGED_ITEMS
         self._watchers = watchers
         self._queue_type = queue_type
         self._queue_prefix = queue_prefix
@@ -466,7 +468,7 @@ cdef class TableSet:
         return (<PackedTable>table).packed_bytes + len(table) * (chars_size(chars_of(name)) + MARK_BYTES + len(b"0.0"))
 
     cdef int _make_pages(self, str name, table) except -1:
-        if len(table) < MIN_PAGED_ITEMS:
+        if len(table) < self.min_paged_items:
             return 0
         if type(table) is dict and name.startswith(_DICTS):
             self.tables[name] = packed_table(table)

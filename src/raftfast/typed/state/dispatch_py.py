@@ -248,6 +248,8 @@ class TableSet:
         """Number of tables that are queues."""
         self.newest_waiting = 0
         """No item that has a time to live or is in a queue has a greater revision."""
+        self.min_paged_items = 2048
+        """The size from which the compiled twin keeps a table in pages, and packs a dict. The simulator lowers it."""
         self._steps: dict[float, dict[tuple[str, str], None]] = lifetimes.steps
         self._watchers = watchers
         self._queue_type = queue_type
