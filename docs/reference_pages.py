@@ -19,10 +19,11 @@ HIDDEN = {
     "ClusterMember": "is_abandoned place slot_bits",
     "ClusterView": "assigned_bits bits_of",
     "CommandFailed": "of",
-    "Config": "known_level",
+    "Config": "known_level change_node_timeout change_session_limits",
     "Node": "in_child on_inherited_read add_slots del_slots move_slots open_slot replicate failover announce",
     "RaftError": "once_sent",
     "State": "apply belong called_by",
+    "nodesconf.Address": "invited is_invited",
 }
 """Members that only raftfast calls, and those of `Node` that the reference describes under `Node.valkey`."""
 
@@ -35,6 +36,7 @@ SECTION = r"(?:\d+(?:\.\d+)?|A)\b"
 def setup(app):
     app.connect("source-read", on_source_read)
     app.connect("autodoc-process-docstring", link_citations)
+    app.connect("autodoc-process-signature", simplify_signature)
 
 
 def listed_names():
@@ -69,7 +71,7 @@ def directive_for(item):
 
 def class_options(name, value, members):
     if members:
-        return [f":members: {', '.join(members)}", ":inherited-members:"]
+        return [f":members: {', '.join(members)}", ":undoc-members:"]
     options = [":members:"]
     excluded = HIDDEN.get(name, "").split()
     excluded += [other.removeprefix(f"{name}.") for other in listed_names() if other.startswith(f"{name}.")]
@@ -77,7 +79,16 @@ def class_options(name, value, members):
         options.append(f":exclude-members: {', '.join(excluded)}")
     if issubclass(value, BaseException):
         options.append(":show-inheritance:")
+    elif name == "ClusterView":  # its base class has no item of its own
+        options.append(":inherited-members:")
     return options
+
+
+def simplify_signature(app, kind, name, value, options, signature, returns):
+    """Removes what is not Python, such as `<factory>`. Sphinx would print such a signature on one line."""
+    if signature:
+        signature = re.sub(r"<[^<>]+>", "...", signature).replace("~_", "_")
+    return signature, returns
 
 
 def link_citations(app, kind, name, value, options, lines):

@@ -216,12 +216,15 @@ class SharedDict(Typed[T]):
         return self._local.get(key, NO_ITEM).rev
 
     def keys(self) -> list[str]:
+        """Returns the keys, from the local copy."""
         return list(self._local)
 
     def values(self) -> list[T]:
+        """Returns the values, from the local copy."""
         return [self._read(item.text) for item in self._local.copy().values()]
 
     def items(self) -> list[tuple[str, T]]:
+        """Returns the keys with their values, from the local copy."""
         return [(key, self._read(item.text)) for key, item in self._local.copy().items()]
 
     def __getitem__(self, key: str) -> T:

@@ -369,6 +369,8 @@ class Job(Held, Generic[T]):
     `attempt` is 1 the first time. It counts each start, also one that does not count toward `max_attempts`.
     """
 
+    id: int
+    item: T
     attempt = 1
     _counted = 1
     """The number of this attempt among those that count toward `max_attempts`."""
