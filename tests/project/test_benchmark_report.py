@@ -33,14 +33,19 @@ def cells(*results: dict[str, Any]) -> list[list[str]]:
 
 
 def test_ratios_of_the_readme_are_rows_of_the_report_and_of_the_published_table() -> None:
-    readme = " ".join((ROOT / "README.md").read_text(encoding="utf-8").replace("`", "").split())
+    readme = (ROOT / "README.md").read_text(encoding="utf-8").replace("`", "")
     page = (ROOT / "benchmarks" / "README.md").read_text(encoding="utf-8").replace("`", "")
-    quoted = re.findall(r"\*\*([^*]+)\*\*[a-z ]+([\d.]+) times[a-z ]+\(\*([^*]+)\*\)", readme)
+    quoted = re.findall(r"^\| ([^|]+) \| ([^|]+) \| ([\d.]+) \|$", readme, re.MULTILINE)
     rows = [(heading, task) for heading, task, _, _ in import_module("cases").TASKS]
     assert [heading for heading, _, _ in quoted] == ["ring buffer", "wire codec", "nodes.conf"]
-    for heading, ratio, task in quoted:
+    for heading, task, ratio in quoted:
         assert (heading, task) in rows
         assert re.findall(rf"\| {heading} \| {task} \| [^|]+ \| (\S+) \|", page) == [ratio]
+
+
+def test_rate_of_the_readme_is_in_the_table_of_the_guide() -> None:
+    (rate,) = re.findall(r"\*\*([\d,]+) commands a second", (ROOT / "README.md").read_text(encoding="utf-8"))
+    assert f"lists of 1,024 | {rate} |" in (ROOT / "docs" / "throughput.md").read_text(encoding="utf-8")
 
 
 def test_rows_stand_below_their_headings_and_a_larger_ratio_is_better() -> None:
