@@ -6,8 +6,9 @@ import pytest
 
 from client_wiring import cluster_with_client
 from raftfast.core.member.leader_path import MAX_STALL
+from raftfast.errors import ClusterRestored
 from raftfast.messages import AppendEntries, AppendEntriesAck, ReadIndex, ReadIndexOk
-from wiring import Wiring, handing_over
+from wiring import Host, Token, Wiring, handing_over
 
 
 def cluster(names: str = "abc", *, steady: bool = True) -> Wiring:
@@ -162,3 +163,49 @@ def test_client_whose_machine_was_suspended_sends_nothing_before_it_has_caught_u
     client.barrier()
     client.turn()
     assert not any(isinstance(message, ReadIndex) for _, message in world.queue)
+
+
+def start_reads(world: Wiring, host: Host, count: int) -> list[Token]:
+    """Starts each read in a turn of its own, and holds back the answers to this host."""
+    world.held = lambda sender, to, message: to is host and isinstance(message, ReadIndexOk)
+    reads = []
+    for _ in range(count):
+        reads.append(host.barrier())
+        world.flow()
+    return reads
+
+
+def deliver_first_answer(world: Wiring) -> None:
+    world.queue.append(world.kept.popleft())
+    world.held = lambda sender, to, message: False
+    world.flow()
+
+
+@pytest.mark.parametrize("steady", [True, False])
+def test_four_requests_are_outstanding_and_each_answer_confirms_only_its_own_reads(steady: bool) -> None:
+    world = cluster(steady=steady)
+    reads = start_reads(world, world["b"], 6)
+    assert kinds(world) == [ReadIndex] * 4
+    deliver_first_answer(world)
+    assert kinds(world).count(ReadIndex) == 5
+    assert [read.ok for read in reads] == [True, False, False, False, True, True]
+    world.cut_all(world["b"])
+    world.until(lambda: all(read.ok for read in reads))
+
+
+@pytest.mark.parametrize("steady", [True, False])
+def test_link_that_goes_silent_between_two_answers_is_replaced(steady: bool) -> None:
+    world = cluster(steady=steady)
+    first, second = start_reads(world, world["b"], 2)
+    deliver_first_answer(world)
+    assert (first.ok, second.ok) == (True, False)
+    world.run(world.config.node_timeout)
+    assert second.ok
+
+
+def test_client_notices_a_restore_in_the_answer_to_an_earlier_request() -> None:
+    world, client = cluster_with_client("a")
+    start_reads(world, client, 2)
+    first, _ = client.member.barriers.asked
+    with pytest.raises(ClusterRestored, match="log ends at 1"):
+        client.member._on_read_confirmed(ReadIndexOk(first, 1))

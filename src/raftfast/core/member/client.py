@@ -382,7 +382,7 @@ class FeedClient(Member):
     def ask_for_reads(self) -> m.ReadIndex:
         """Returns the request for all reads that wait. The caller sends it."""
         number = self.barriers.begin_request()
-        self._history.on_read_asked(number)
+        self._history.on_read_asked(self.barriers.asked)
         return m.ReadIndex(number)
 
     @property

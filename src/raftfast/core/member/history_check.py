@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from contextlib import suppress
 
 from raftfast.core.context import Context
@@ -26,8 +27,8 @@ class HistoryCheck:
         self._client = client
         self._strange_since = math.inf
         """Since when only members of another history are ready to serve."""
-        self._read = (-1, 0)
-        """The number of the last read that the client has asked for, and the index that it had applied then."""
+        self._applied_at_read: dict[int, int] = {}
+        """The index that the client had applied when it sent a READ_INDEX, by the number of that request."""
 
     def refusal(self, name: str, offer: FeedOffer, is_served: bool) -> str:
         """Returns why the client must not follow a member that is ready; an empty text if it may.
@@ -76,14 +77,16 @@ class HistoryCheck:
         """Notes that a member of the client's own history serves it."""
         self._strange_since = math.inf
 
-    def on_read_asked(self, number: int) -> None:
-        self._read = (number, self._client.raft.last_applied)
+    def on_read_asked(self, outstanding: Iterable[int]) -> None:
+        """Notes a new request. `outstanding` has its number, and those of all others that still need an answer."""
+        applied = self._client.raft.last_applied
+        self._applied_at_read = {number: self._applied_at_read.get(number, applied) for number in outstanding}
 
     def on_read_confirmed(self, number: int, index: int) -> None:
         """Raises ClusterRestored if the cluster has committed less than the client had applied when it asked.
 
         This shows a restore at the levels that have no stamps.
         """
-        asked, applied = self._read
-        if number == asked and index < applied:
+        applied = self._applied_at_read.get(number, 0)
+        if index < applied:
             raise restored(f"this client has applied entry {applied}, but the cluster's log ends at {index}")

@@ -235,7 +235,7 @@ class LeaderPath:
         sends = self._confirm_reads() if leadership.confirms_reads(self._voters) else []
         has_others = reads.wants_round
         barriers.gather(now)
-        if barriers.may_ask(now):
+        if not barriers.asked and barriers.may_ask(now):  # only one round runs at a time
             reads.add(barriers.begin_request())
         if reads.wants_round:
             sends += self._begin_round(now, has_others)

@@ -16,6 +16,9 @@ from raftfast.hot import batch as hot_batch
 
 __all__ = ["Barriers", "RemoteRead"]
 
+_MAX_OUTSTANDING = 4
+"""Requests that may wait for their answers. With one, most reads would first wait for an earlier round trip."""
+
 
 class RemoteRead(NamedTuple):
     """A READ_INDEX from another member, and the link for the answer. Local reads are identified by their number
@@ -47,7 +50,8 @@ class Barriers:
         self.intake = hot_batch.Intake(refuse, 1 << 40, 1 << 60, 1 << 30)
         self.intake.is_held = True  # a node that was forgotten before it started accepts no reads
         self.waiting: list[_Waiting] = []
-        self._asked: dict[int, list[_Waiting]] = {}
+        self.asked: dict[int, list[_Waiting]] = {}
+        """The reads of each outstanding request, by its number."""
         self.confirmed_reads: list[tuple[int, list[_Waiting]]] = []
         self._number = 0
         self._not_before = 0.0
@@ -62,17 +66,17 @@ class Barriers:
         self.waiting.append(_Waiting(token, now + self._config.proposal_timeout, True))
 
     def may_ask(self, now: float) -> bool:
-        """Returns whether to send READ_INDEX now. Only one is outstanding at a time; later reads share the next one."""
-        return bool(self.waiting) and not self._asked and now >= self._not_before
+        """Returns whether to send READ_INDEX now. If too many are outstanding, later reads share the next one."""
+        return bool(self.waiting) and len(self.asked) < _MAX_OUTSTANDING and now >= self._not_before
 
     @property
     def is_idle(self) -> bool:
-        return not (len(self.intake) or self.waiting or self._asked or self.confirmed_reads)
+        return not (len(self.intake) or self.waiting or self.asked or self.confirmed_reads)
 
     def begin_request(self) -> int:
         """Returns the number for a READ_INDEX that covers all waiting reads."""
         self._number += 1
-        self._asked[self._number] = self.waiting
+        self.asked[self._number] = self.waiting
         self.waiting = []
         return self._number
 
@@ -81,7 +85,7 @@ class Barriers:
 
         They are not answered before the end of the turn, because the node may be reset in it.
         """
-        batch = self._asked.pop(number, None)
+        batch = self.asked.pop(number, None)
         if batch is not None:
             self.confirmed_reads.append((index, batch))
 
@@ -106,13 +110,13 @@ class Barriers:
 
     def on_refused(self, number: int, not_before: float = 0.0) -> None:
         """Puts the reads of `number` back in the queue. They are sent under another number, after `not_before`."""
-        if number in self._asked:
-            self.waiting = self._asked.pop(number) + self.waiting
+        if number in self.asked:
+            self.waiting = self.asked.pop(number) + self.waiting
             self._not_before = not_before
 
     def resend_all(self) -> None:
         """Sends all outstanding reads again, because the leader or the link to it has changed."""
-        for number in list(self._asked):
+        for number in sorted(self.asked, reverse=True):  # each goes to the front, so the reads keep their order
             self.on_refused(number)
         self._not_before = 0.0
 
@@ -144,5 +148,5 @@ class Barriers:
 
         self.gather(now)
         self.waiting = live(self.waiting)
-        self._asked = {number: left for number, batch in self._asked.items() if (left := live(batch))}
+        self.asked = {number: left for number, batch in self.asked.items() if (left := live(batch))}
         self.confirmed_reads = [(index, live(batch)) for index, batch in self.confirmed_reads]
