@@ -11,15 +11,17 @@ from xml.etree import ElementTree
 import pytest
 
 import builds
-import clients
+import client_mode
 import cluster
 import delay
+import fixed_rate
 import flat
 import large_state
 import members
 import peer
 import picture
 import raftfast
+import redis_port
 import responses
 import services
 import steps
@@ -53,14 +55,16 @@ def test_plot_has_two_lines_for_each_panel() -> None:
 def test_services_has_a_row_for_each_call() -> None:
     rates = services.measure_rates(["raw", "typed"], rounds=1, seconds=0, callers=(2,))
     assert len(services.markdown(services.rates_table(rates)).splitlines()) == 11
+    assert len(list(services.lists_table(rates))) == 3
 
 
 def test_picture_has_bars_in_proportion_to_the_rates() -> None:
-    rates = {(*bar, 64): rate for bar, rate in zip(picture.BARS, (21_040, 42_080, 4_208), strict=True)}
+    figures = (21_040, 42_080, 4_208, 42_080, 8_416)
+    rates = {(*bar, 64): rate for bar, rate in zip(picture.BARS | picture.LIST_BARS, figures, strict=True)}
     drawn = ElementTree.fromstring(picture.draw(rates))
     widths = [float(bar.attrib["width"]) for bar in drawn.iterfind("{*}rect[@x]")]
-    assert [width / picture.LONGEST_BAR for width in widths] == [0.5, 1, 0.1]
-    assert [text.text for text in drawn.iterfind("{*}text")][-4:] == ["64 callers", "21,000", "42,000", "4,200"]
+    assert [width / picture.LONGEST_BAR for width in widths] == [0.5, 1, 0.1, 1, 0.2]
+    assert [text.text for text in drawn.iterfind("{*}text")][-3:] == ["lists of 64", "42,000", "8,400"]
 
 
 def test_services_compares_threads_with_tasks() -> None:
@@ -112,10 +116,10 @@ def test_delay_passes_on_all_bytes_in_order_and_then_the_end() -> None:
 
 
 @pytest.mark.skipif(shutil.which("redis-benchmark") is None, reason="there is no redis-benchmark")
-def test_clients_measures_commands_and_submits(tmp_path: Path) -> None:
-    with clients.raftfast(tmp_path / "nodes", 1) as port:
-        assert min(clients.measure(port, "set", 1000, 5, 10)) > 0
-    assert asyncio.run(clients.submit(str(tmp_path / "submit"), 100, 10)) > 0
+def test_redis_port_measures_commands_and_submits(tmp_path: Path) -> None:
+    with redis_port.raftfast(tmp_path / "nodes", 1) as port:
+        assert min(redis_port.measure(port, "set", 1000, 5, 10)) > 0
+    assert asyncio.run(redis_port.submit(str(tmp_path / "submit"), 100, 10)) > 0
 
 
 def test_members_measures_each_kind_of_work() -> None:
@@ -128,13 +132,25 @@ def test_members_measures_each_kind_of_work() -> None:
 def test_builds_has_a_row_for_each_load() -> None:
     with builds.clusters(Path(raftfast.__file__).parents[1]) as running:
         rates = builds.measure(running, rounds=2, seconds=0)
-    assert [line.split("  ")[0] for line in builds.table(rates)][1:] == list(peer.LOADS)
+    assert [line.split("  ")[0] for line in builds.table(rates)][1:] == list(builds.LOADS)
     assert builds.file_system()
 
 
 @pytest.mark.skipif(not peer.is_installed(), reason="there is no C compiler with the library raft")
 def test_peer_measures_both_clusters() -> None:
-    with peer.c_cluster() as theirs, cluster.Cluster() as ours:
-        pairs = peer.measure(theirs, ours, rounds=2, seconds=0)
-    assert [line.split("  ")[0] for line in peer.table(pairs)][2:] == list(peer.LOADS)
-    assert all(row.rate > 0 for rounds in pairs.values() for pair in rounds for row in pair)
+    with peer.c_cluster() as theirs, cluster.Cluster("secret") as ours:
+        rates = builds.measure({"C library": theirs, "secret": ours}, rounds=2, seconds=0)
+    assert "secret / C library" in next(builds.table(rates))
+    assert all(min(each["C library"]) > 0 for each in rates.values())
+
+
+def test_client_mode_has_a_line_for_each_figure() -> None:
+    assert len(list(client_mode.measure(0.01, rounds=1, clients=2, keys=10))) == 7
+
+
+def test_fixed_rate_has_a_row_for_each_rate() -> None:
+    _, (rate, _, median, _, refused, unknown, _) = fixed_rate.overload(0.1, [300])
+    assert (rate, refused, unknown) == ("300", "0", "0")
+    assert median != "nan"
+    _, *rows = fixed_rate.compaction(100, rounds=1, margin=0.02, rates=[300])
+    assert [(row[0], row[-1]) for row in rows] == [("300", "0")]

@@ -33,6 +33,14 @@ import peer
 from cluster import LOOP, MEMBER, Cluster
 
 SECONDS = 0.05
+PAYLOAD = 64
+LOADS = {
+    "1": ("commands", 1),
+    "64 one by one": ("commands", 64),
+    "1,024 one by one": ("commands", 1024),
+    "64 in lists": ("lists", 64),
+    "1,024 in lists": ("lists", 1024),
+}
 RATIOS = {
     "secret: this / other": ("secret", "other secret"),
     "plain: this / other": ("plain", "other plain"),
@@ -60,16 +68,16 @@ def clusters(other: Path) -> Iterator[dict[str, Cluster]]:
 def measure(running: Mapping[str, Cluster], rounds: int, seconds: float = SECONDS) -> Rates:
     """Gives each cluster each load once in each round, for about `seconds`."""
     counts = {
-        (load, name): int(4 * outstanding + seconds * cluster.measure(what, outstanding, peer.PAYLOAD, seconds).rate)
-        for load, (what, outstanding) in peer.LOADS.items()
+        (load, name): int(4 * outstanding + seconds * cluster.measure(what, outstanding, PAYLOAD, seconds).rate)
+        for load, (what, outstanding) in LOADS.items()
         for name, cluster in running.items()
     }
     rng = random.Random(0)
-    rates: Rates = {load: {name: [] for name in running} for load in peer.LOADS}
+    rates: Rates = {load: {name: [] for name in running} for load in LOADS}
     for _ in range(rounds):
-        for load, (what, outstanding) in peer.LOADS.items():
+        for load, (what, outstanding) in LOADS.items():
             for name in rng.sample(sorted(running), len(running)):
-                rates[load][name].append(running[name].run(what, outstanding, peer.PAYLOAD, counts[load, name]).rate)
+                rates[load][name].append(running[name].run(what, outstanding, PAYLOAD, counts[load, name]).rate)
     return rates
 
 
@@ -110,7 +118,7 @@ def main() -> None:
     parser.add_argument("other", type=Path, help="the folder that has the package raftfast of the other build")
     parser.add_argument("--rounds", type=int, default=60, help="how often each cluster gets each load (60)")
     parser.add_argument("--peer", action="store_true", help="also measure the C library")
-    parser.add_argument("--prefix", type=Path, metavar="DIR", help="where the C library is, as for peer.py")
+    parser.add_argument("--prefix", type=Path, metavar="DIR", help="the folder with include and lib of the C library")
     given = parser.parse_args()
     if given.rounds < 2:
         parser.error("--rounds must be at least 2")

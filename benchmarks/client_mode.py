@@ -7,164 +7,114 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import multiprocessing
 import resource
 import statistics
-import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
-from multiprocessing.connection import Connection
-from typing import Any
 
-import raftfast
-from raftfast.cli.node_process import HOST, unused_ports
+from service_process import Process, Service
+from services import Group
 
-SECRET = "a-secret-for-a-benchmark"
+CLIENTS = 3
+"""The number of the process that runs the clients."""
 
 
-class Counter(raftfast.State):
-    value: int = 0
+class ClientProcess(Process):
+    """The further requests of this benchmark."""
 
-    @raftfast.command
-    def add(self, n: int) -> int:
-        self.value += n
-        return self.value
-
-
-class Process:
-    """The calls that the benchmark makes in one process."""
-
-    def __init__(self, peers: list[str]) -> None:
-        self.peers = peers
-        self.nodes: list[raftfast.Node[Counter]] = []
-
-    async def start(self, options: dict[str, Any]) -> float:
-        """Starts one more node, and returns the seconds until it was ready."""
+    async def open_clients(self, count: int) -> float:
+        """Starts clients in this process. Returns the seconds until all were ready."""
         began = time.perf_counter()
-        self.nodes.append(raftfast.Node(**{"peers": self.peers, **options}, secret=SECRET, state=Counter()))
-        await self.nodes[-1].start()
+        self.clients = [self._new_node(state=Service()) for _ in range(count)]
+        for client in self.clients:
+            await client.start()
         return time.perf_counter() - began
 
-    async def close(self) -> None:
-        while self.nodes:
-            await self.nodes.pop().close()
+    async def close_clients(self) -> None:
+        for client in self.clients:
+            await client.close()
 
-    async def leads(self) -> bool:
-        return self.nodes[0].is_leader
+    async def close_node(self) -> None:
+        await self.node.close()
 
     async def fill(self, keys: int) -> None:
-        users = self.nodes[0].dict("users", str)
+        texts = self.node.dict("texts", str)
         for first in range(0, keys, 1000):
-            await asyncio.gather(*(users.set(f"user {key}", "x" * 80) for key in range(first, first + 1000)))
+            await texts.set_many((f"user {key}", "x" * 80) for key in range(first, min(keys, first + 1000)))
 
-    async def write(self, callers: int, seconds: float, pause: float = 0.0) -> float:
-        """Returns the commands per second of callers that each wait for their answer."""
-        add = self.nodes[0].state.add
+    async def write_slowly(self, callers: int, seconds: float) -> None:
+        """Runs callers that pause for 10 ms after each write. Takes `seconds` also without callers."""
         end = time.perf_counter() + seconds
 
-        async def call() -> int:
-            count = 0
+        async def caller() -> None:
             while time.perf_counter() < end:
-                await add(1)
-                count += 1
-                if pause:
-                    await asyncio.sleep(pause)
-            return count
+                await self.node.state.add(1)
+                await asyncio.sleep(0.01)
 
-        return sum(await asyncio.gather(*(call() for _ in range(callers)))) / seconds
+        await asyncio.gather(asyncio.sleep(seconds), *(caller() for _ in range(callers)))
 
     async def usage(self) -> tuple[float, float]:
         """Returns the processor seconds and the peak MiB of this process."""
         return time.process_time(), resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
 
 
-def serve(pipe: Connection, peers: list[str]) -> None:
-    async def main() -> None:
-        process = Process(peers)
-        while True:
-            name, args = await asyncio.to_thread(pipe.recv)
-            pipe.send(await getattr(process, name)(*args))
+def measure(seconds: float, rounds: int, clients: int = 50, keys: int = 100_000) -> Iterator[str]:
+    """Yields the lines of the report."""
+    with Group("typed", None, ClientProcess) as group:
+        leader = group.leader()
+        follower = (leader + 1) % 3
 
-    asyncio.run(main())
+        def client_rate(member: int) -> float:
+            group.start_clients({CLIENTS: member})
+            rate = group.ask(CLIENTS, "rate", "counter", 64, seconds)
+            group.ask(CLIENTS, "close_node")
+            group.kill(CLIENTS)
+            return rate
 
+        def cost(callers: int) -> float:
+            before, _ = group.ask(follower, "usage")
+            group.ask(leader, "write_slowly", callers, seconds)
+            return 100 * (group.ask(follower, "usage")[0] - before) / seconds
 
-@contextmanager
-def processes(count: int, peers: list[str]) -> Iterator[list[Connection]]:
-    context = multiprocessing.get_context("spawn")
-    pipes = [context.Pipe() for _ in range(count)]
-    started = [context.Process(target=serve, args=(theirs, peers)) for _, theirs in pipes]
-    for process in started:
-        process.start()
-    try:
-        yield [ours for ours, _ in pipes]
-    finally:
-        for process in started:
-            process.kill()
-            process.join()
+        def start_time() -> float:
+            took = group.ask(CLIENTS, "open_clients", 1)
+            group.ask(CLIENTS, "close_clients")
+            return took
 
+        found = [
+            (group.ask(follower, "rate", "counter", 64, seconds), client_rate(follower), client_rate(leader))
+            for _ in range(rounds)
+        ]
+        rates = [statistics.median(column) for column in zip(*found, strict=True)]
+        for name, rate in zip(("follower", "client of a follower", "client of the leader"), rates, strict=True):
+            yield f"64 callers on a {name}: {rate:,.0f} commands per second, {rate / rates[0]:.2f} of a follower"
 
-def ask(pipe: Connection, name: str, *args: object) -> Any:
-    pipe.send((name, args))
-    return pipe.recv()
+        group.start_clients({CLIENTS: follower})
+        group.ask(CLIENTS, "close_node")
+        for count in (0, clients):
+            group.ask(CLIENTS, "open_clients", count)
+            idle, busy = (statistics.median(cost(callers) for _ in range(rounds)) for callers in (0, 10))
+            yield (
+                f"a follower with {count} clients: {idle:.1f} % of a core when idle, {busy:.1f} % while 10 callers "
+                f"write every 10 ms, at most {group.ask(follower, 'usage')[1]:.0f} MiB"
+            )
+            group.ask(CLIENTS, "close_clients")
 
-
-def measure(pipes: list[Connection], peers: list[str], folder: str, seconds: float, rounds: int) -> None:
-    *members, client = pipes
-    for number, member in enumerate(members):
-        member.send(("start", ({"directory": f"{folder}/{number}", "listen": peers[number]},)))
-    for member in members:
-        member.recv()
-    leading = next(number for number, member in enumerate(members) if ask(member, "leads"))
-    following = (leading + 1) % len(members)
-    leader, follower = members[leading], members[following]
-
-    def start_client(member: int) -> float:
-        return ask(client, "start", {"mode": "client", "peers": [peers[member]]})
-
-    rates: dict[str, list[float]] = {"follower": [], "client of a follower": [], "client of the leader": []}
-    for _ in range(rounds):
-        rates["follower"].append(ask(follower, "write", 64, seconds))
-        for name, member in (("client of a follower", following), ("client of the leader", leading)):
-            start_client(member)
-            rates[name].append(ask(client, "write", 64, seconds))
-            ask(client, "close")
-    for name, found in rates.items():
-        ratio = statistics.median(found) / statistics.median(rates["follower"])
-        print(f"64 callers on a {name}: {statistics.median(found):,.0f} commands per second, {ratio:.2f} of a follower")
-
-    def cost(callers: int) -> float:
-        before, _ = ask(follower, "usage")
-        ask(leader, "write", callers, seconds, 0.01) if callers else time.sleep(seconds)
-        return 100 * (ask(follower, "usage")[0] - before) / seconds
-
-    for count in (0, 50):
-        for _ in range(count):
-            start_client(following)
-        idle, busy = (statistics.median(cost(callers) for _ in range(rounds)) for callers in (0, 10))
-        print(
-            f"a follower with {count} clients: {idle:.1f} % of a core when idle, {busy:.1f} % while 10 callers write "
-            f"every 10 ms, at most {ask(follower, 'usage')[1]:.0f} MiB"
-        )
-    ask(client, "close")
-
-    for keys in (0, 100_000):
-        ask(leader, "fill", keys)
-        times = []
-        for _ in range(rounds):
-            times.append(start_client(following))
-            ask(client, "close")
-        print(f"start of a client with {keys:,} keys of 100 bytes: {1000 * statistics.median(times):.0f} ms")
+        for count in (0, keys):
+            group.ask(leader, "fill", count)
+            took = statistics.median(start_time() for _ in range(rounds))
+            yield f"start of a client with {count:,} keys of 100 bytes: {1000 * took:.0f} ms"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=3.0, help="length of one measurement")
+    parser.add_argument("--seconds", type=float, default=1.0, help="length of one measurement")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    peers = [f"{HOST}:{port}" for port in unused_ports(3)]
-    with tempfile.TemporaryDirectory() as folder, processes(4, peers) as pipes:
-        measure(pipes, peers, folder, options.seconds, options.rounds)
+    if options.rounds < 1 or options.seconds <= 0:
+        parser.error("--rounds and --seconds must be positive")
+    for line in measure(options.seconds, options.rounds):
+        print(line, flush=True)
 
 
 if __name__ == "__main__":

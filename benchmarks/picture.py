@@ -9,6 +9,13 @@ BARS = {
 }
 """The name, the remark and the colour of each bar, by system and call."""
 
+LIST_BARS = {
+    ("typed", "list"): ("raftfast", "call_many", "#1f77b4"),
+    ("redis", "list"): ("redis-py", "a pipeline", "#999"),
+}
+
+Rates = dict[tuple[str, str, int], float]
+
 LEFT = 275
 PANEL_WIDTH = 170
 LONGEST_BAR = 105
@@ -16,25 +23,30 @@ TOP = 34
 ROW_HEIGHT = 22
 
 
-def draw(rates: dict[tuple[str, str, int], float]) -> str:
-    """Returns an SVG with a panel for each number of callers. Each panel has its own scale, which begins at 0."""
-    callers = sorted({count for _, _, count in rates})
-    pieces = [text(10, 22, "Records written a second", 'font-weight="bold"')]
-    for row, (name, remark, _) in enumerate(BARS.values()):
-        y = TOP + row * ROW_HEIGHT + 12
-        pieces += [text(10, y, name), text(84, y, remark, 'font-size="11" fill="#666"')]
-    for panel, count in enumerate(callers):
-        x = LEFT + panel * PANEL_WIDTH
-        pieces.append(text(x, 22, f"{count:,} caller{'s' * (count > 1)}", 'font-weight="bold"'))
-        highest = max(rates[*bar, count] for bar in BARS)
-        for row, (bar, (_, _, colour)) in enumerate(BARS.items()):
-            rate = rates[*bar, count]
-            y = TOP + row * ROW_HEIGHT
-            width = LONGEST_BAR * rate / highest
-            pieces.append(f'<rect x="{x}" y="{y}" width="{width:.1f}" height="16" fill="{colour}"/>')
-            pieces.append(text(x + width + 5, y + 12, f"{float(f'{rate:.2g}'):,.0f}"))
-    width = LEFT + len(callers) * PANEL_WIDTH
-    height = TOP + len(BARS) * ROW_HEIGHT + 4
+def draw(rates: Rates) -> str:
+    """Returns an SVG with single calls above lists. Each column has its own scale, which begins at 0."""
+    counts = sorted({count for _, _, count in rates})
+    pieces = []
+    height = 0
+    for title, bars in (("Records written a second", BARS), ("The same in lists, by one caller", LIST_BARS)):
+        tops = {bar: height + TOP + row * ROW_HEIGHT for row, bar in enumerate(bars)}
+        pieces.append(text(10, height + 22, title, 'font-weight="bold"'))
+        for bar, (name, remark, _) in bars.items():
+            pieces += [text(10, tops[bar] + 12, name), text(84, tops[bar] + 12, remark, 'font-size="11" fill="#666"')]
+        for column, count in enumerate(counts):
+            if any((*bar, count) not in rates for bar in bars):
+                continue
+            x = LEFT + column * PANEL_WIDTH
+            heading = f"{count:,} caller{'s' * (count > 1)}" if bars is BARS else f"lists of {count:,}"
+            pieces.append(text(x, height + 22, heading, 'font-weight="bold"'))
+            highest = max(rates.get((*bar, count), 0) for bar in BARS | LIST_BARS)
+            for bar, (_, _, colour) in bars.items():
+                rate = rates[*bar, count]
+                length = LONGEST_BAR * rate / highest
+                pieces.append(f'<rect x="{x}" y="{tops[bar]}" width="{length:.1f}" height="16" fill="{colour}"/>')
+                pieces.append(text(x + length + 5, tops[bar] + 12, f"{float(f'{rate:.2g}'):,.0f}"))
+        height += TOP + len(bars) * ROW_HEIGHT + 4
+    width = LEFT + len(counts) * PANEL_WIDTH
     head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}"'
     font = 'font-family="sans-serif" font-size="12" fill="#222"'
     return "\n".join([f"{head} {font}>", '<rect width="100%" height="100%" rx="6" fill="#fff"/>', *pieces, "</svg>\n"])

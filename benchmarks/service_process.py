@@ -19,6 +19,7 @@ import raftfast
 from cluster import HOST, LOOP, SECRET, Machine, loop_factory
 
 Call = Callable[[str, "User"], Awaitable[object]]
+ListCall = Callable[[list[tuple[str, "User"]]], Awaitable[object]]
 
 QUIET_SECONDS = 0.06
 """A pause after which the nodes have sent all that the last call has caused."""
@@ -66,6 +67,7 @@ class Process:
     announced_port: int = 0
     """The port at which others reach a member, if it is not the one of `address`."""
     calls: dict[str, Call] = field(default_factory=dict)
+    list_calls: dict[str, ListCall] = field(default_factory=dict)
     node: Any = None
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
 
@@ -113,6 +115,10 @@ class Process:
             "own lock": lambda key, record: lock(key),
             "one lock": lambda key, record: lock("one"),
         }
+        self.list_calls = {
+            "list": lambda records: node.call_many(Service.put.call(key, record) for key, record in records),
+            "one command": users.set_many,
+        }
 
     async def start_redis(self, port: int) -> None:
         import redis.asyncio
@@ -133,6 +139,16 @@ class Process:
             async with client.lock(f"lock {key}", timeout=10):
                 pass
 
+        async def pipeline(records: list[tuple[str, User]]) -> None:
+            async with client.pipeline(transaction=False) as commands:
+                for key, record in records:
+                    commands.set(key, json.dumps(vars(record)))
+                await commands.execute()
+
+        self.list_calls = {
+            "list": pipeline,
+            "one command": lambda records: client.mset({key: json.dumps(vars(record)) for key, record in records}),
+        }
         self.calls = {
             "set": lambda key, record: client.set(key, json.dumps(vars(record))),
             "get": get,
@@ -182,6 +198,12 @@ class Process:
 
         counts = await asyncio.gather(*[caller(*each) for each in records])
         return sum(counts) / (clock() - began)
+
+    async def list_rate(self, name: str, length: int, seconds: float) -> float:
+        """Returns the records per second of one caller that writes one list after the other."""
+        records = [user(number) for number in range(length)]
+        self.calls[name] = lambda key, record: self.list_calls[name](records)
+        return length * await self.rate(name, 1, seconds)
 
     # ------------------------------------------------------------------ single calls
 

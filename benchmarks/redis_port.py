@@ -1,6 +1,6 @@
 """Runs `redis-benchmark` against `raftfast serve --kv` with one node and with three, and against a valkey-server.
 
-    python benchmarks/clients.py [--requests 50000] [--clients 50] [--pipelines 1,16,100]
+    python benchmarks/redis_port.py [--requests 50000] [--clients 50] [--pipelines 1,16,100]
 
 The valkey-server syncs each write. The program prints the commands per second, and the processor time per command on
 the node that is asked. Last, it prints what `node.submit` of the same bytes costs inside a process. You need
