@@ -27,6 +27,9 @@ HIDDEN = {
 }
 """Members that only raftfast calls, and those of `Node` that the reference describes under `Node.valkey`."""
 
+CREATED_BY_USERS = {"BlockingCluster", "Cluster", "FrameDecoder", "Node", "NodeCollector", "RaftLog", "Simulation"}
+"""The reference shows the arguments of these classes, and the fields of records. It hides other constructors."""
+
 CITED_PAGES = {"PROTOCOL": "The cluster bus", "NODESCONF": "nodes.conf"}
 """Docstrings cite sections of two pages, as in "PROTOCOL 6.3". These are the titles of the pages."""
 
@@ -85,8 +88,11 @@ def class_options(name, value, members):
 
 
 def simplify_signature(app, kind, name, value, options, signature, returns):
-    """Removes what is not Python, such as `<factory>`. Sphinx would print such a signature on one line."""
-    if signature:
+    """Hides the constructors that only raftfast calls, and makes the other signatures valid Python."""
+    is_record = hasattr(value, "__match_args__")
+    if kind == "class" and not is_record and value.__name__ not in CREATED_BY_USERS:
+        return "", None
+    if signature:  # Sphinx can't parse a default such as `<factory>`, and would put all arguments on one line
         signature = re.sub(r"<[^<>]+>", "...", signature).replace("~_", "_")
     return signature, returns
 
