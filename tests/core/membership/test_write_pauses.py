@@ -84,6 +84,7 @@ def restart(world: Wiring, name: str) -> Server:
     world[name].start()
     server = Server(world)
     world[name].member.roles.start(server, world.now)
+    world[name].member.roles.notify_data_plane()  # as the first turn does, before `Node.start` returns
     return server
 
 
@@ -218,3 +219,29 @@ def test_marker_of_an_earlier_pause_does_not_end_a_new_one() -> None:
     assert owner(world) is asker
     assert server.leads, "it has not heard of the failover"
     assert not server.accepts_writes
+
+
+@pytest.mark.parametrize("knows_role", [True, False])
+def test_data_plane_that_can_pause_only_as_a_primary_survives_a_restart(knows_role: bool) -> None:
+    calls = []
+
+    class Strict(Data):
+        def lead(self, myself: ClusterMember) -> None:
+            calls.append("lead")
+
+        def pause_writes(self, seconds: float) -> None:
+            calls.append("pause")
+            if "lead" not in calls:
+                raise AttributeError("this is no primary")
+
+    world = shard()
+    host = world["p"]
+    if not knows_role:
+        host.member.lifecycle.on_forgotten(world.now)
+        world.run(0.5)
+    host.crash()
+    host.start()
+    assert host.member.phase.is_inside == knows_role
+    host.member.roles.start(Strict(100), world.now)
+    world.until(lambda: len(calls) >= 2)
+    assert calls[:2] == ["lead" if knows_role else "pause", "pause"]

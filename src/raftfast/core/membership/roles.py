@@ -43,8 +43,11 @@ class DataPlane:
     def pause_writes(self, seconds: float) -> None:
         """Called when a replica may soon replace this primary. Accept no writes for `seconds`, or until `follow`.
 
-        It is called again before that time is over if the failover may still take effect. It is also called after a
-        restart, until the node knows that no failover is under way. Each call may replace the time of the last one.
+        It is called again before that time is over if the failover may still take effect. After a restart, it is
+        called right after `lead`, and until the node knows that no failover is under way. Each call may replace the
+        time of the last one.
+
+        A node that restarts as a joiner, or as forgotten, calls it without `lead`. It only logs an exception then.
         """
 
     def lead(self, myself: ClusterMember) -> None:
@@ -101,6 +104,7 @@ class Roles:
         self.data_plane = DataPlane()
         self._notified_role: object = None
         """The role that the data plane was last told."""
+        self._is_told_to_lead = False
         self._sent_offsets: dict[int, dict[str, int]] = {}
         """The offsets that were last sent on each link."""
         self._stored_slots = self._seen_slots = context.open_slots
@@ -131,6 +135,7 @@ class Roles:
         role = (mine.shard_id, place)
         if role != self._notified_role and context.phase.is_inside:
             self._notified_role = role
+            self._is_told_to_lead = primary is None
             if primary is None:
                 context.open_slots = context.open_slots.of_owner(mine.slot_bits)
                 self.data_plane.lead(mine)
@@ -268,8 +273,17 @@ class Roles:
         self._pause_if_primary(seconds)
 
     def _pause_if_primary(self, seconds: float) -> None:
-        if self._context.state.primary_of(self._context.node_id) is None:
+        """A data plane may be unable to pause before `lead`. `notify_data_plane` pauses it right after that call."""
+        context = self._context
+        if context.state.primary_of(context.node_id) is not None:
+            return
+        if self._is_told_to_lead:
             self.data_plane.pause_writes(seconds)
+        elif not context.phase.is_inside:  # no role is in sight, and the data plane may serve by its own records
+            try:
+                self.data_plane.pause_writes(seconds)
+            except Exception as error:
+                context.log(f"the data plane has no role yet, and can't pause its writes: {error!r}")
 
     def _on_marker(self, pause: WritePause, error: Exception | None) -> None:
         pause.is_waiting = False
