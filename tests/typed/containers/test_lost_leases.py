@@ -251,3 +251,20 @@ def test_each_block_of_one_lock_ends_its_own_lease(node, threads, order: tuple[i
         error = thread.submit(*call).exception()
         assert isinstance(error, LeaseLost) if number == 0 else error is None
     assert not tables_of(node._inner).table("lock:x")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("has_renewed", [False, True])
+@on_a_loop
+async def test_body_goes_on_after_it_has_ended_its_own_lease(
+    tmp_path: Path, kind: str, has_renewed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    loop = asyncio.get_running_loop()
+    clock = loop.time
+    monkeypatch.setitem(globals(), "TTL", 20.0)  # less than the time limit of a test
+    async with Node(tmp_path, bus_port=0, config=CONFIG) as node, await block_of(node, kind) as held:
+        if has_renewed:
+            await held.renew()
+        await (held.release() if kind in ("lock", "lease") else held.finish())
+        monkeypatch.setattr(loop, "time", lambda: clock() + TTL)
+        await asyncio.sleep(0.01)

@@ -170,7 +170,7 @@ class Held:
             self._body_timer = loop.call_soon(self._cancel_body, self._body)
 
     def _cancel_body(self, body: asyncio.Task[object]) -> None:
-        if not self._is_body_cancelled:
+        if not (self._is_body_cancelled or self._is_ended_in_time):
             self._is_body_cancelled = True
             body.cancel()
             if self._body_timer is not None:

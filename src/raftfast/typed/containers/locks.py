@@ -69,6 +69,7 @@ class Lease(Held):
         """Releases the lock, so that the next task in the queue gets it at once.
 
         If the cluster can't be reached, the node goes on trying. The lock is free after its time to live at the latest.
+        Inside `async with`, the rest of the body runs without the lock.
         """
         if self._is_inherited:
             return
