@@ -43,6 +43,10 @@ class Values:
         self._marked: Form | None = None
         """The form of the texts behind the mark, once one was needed. A `cached_property` would slow each call."""
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """A `FailedJob` refers to this object, and programs copy or pickle those."""
+        return values_of, (self.form.hint,)
+
     def may_have_other_keys(self, key: str) -> bool:
         """Returns whether another program, or raftfast 0.4 on another Python, may have another key for this value."""
         return self.may_differ or (MAPPED in key and bool(self.form.builder.hooks))

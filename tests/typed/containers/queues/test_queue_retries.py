@@ -6,6 +6,8 @@ The tests move the clock of the tables, so none waits for a pause.
 from __future__ import annotations
 
 import asyncio
+import copy
+import pickle
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -14,7 +16,7 @@ from typing import Any
 import pytest
 
 from node_cluster import CONFIG, error_of, tables_in_use
-from raftfast import LeaseLost, Node, Rejected, SharedQueue
+from raftfast import LeaseLost, Node, Rejected, SharedQueue, blocking
 from raftfast.testing import Cluster
 from raftfast.typed.containers.tables.job_tables import JobTables
 
@@ -256,3 +258,13 @@ def test_bad_arguments_are_refused(run, tmp_path: Path) -> None:
             assert not jobs
 
     run(main())
+
+
+def test_failed_jobs_can_be_pickled_and_copied(node: blocking.Node[None]) -> None:
+    jobs = node.queue("pickled", tuple[str, int])
+    jobs.put(("ann", 7))
+    with pytest.raises(KeyError), jobs.take(max_attempts=1):
+        raise KeyError
+    for copies in (pickle.loads(pickle.dumps(jobs.failed())), copy.deepcopy(jobs.failed())):
+        assert copies == jobs.failed()
+        assert [each.item for each in copies] == [("ann", 7)]
