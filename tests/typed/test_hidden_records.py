@@ -26,19 +26,19 @@ class Color(enum.Enum):
     RED = "red"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Place:
     city: str
 
 
-@dataclass
+@dataclass(frozen=True)
 class Flat:
     name: str
     color: Color = Color.RED
     when: datetime | None = datetime(2026, 1, 2, tzinfo=UTC)
     span: timedelta = timedelta(1)
     id: UUID = field(default_factory=lambda: UUID(int=7))
-    place: Place = Place("Rome")
+    place: Place = field(default_factory=lambda: Place("Rome"))
     pairs: tuple[tuple[int, str], ...] = ((1, "a"),)
 
 
@@ -52,7 +52,7 @@ class Loose:
     value: Any = None
 
 
-@dataclass
+@dataclass(frozen=True)
 class Cached:
     name: str = ""
 
@@ -61,15 +61,15 @@ class Cached:
         return [self]
 
 
-@dataclass
+@dataclass(frozen=True)
 class Proud:
     name: str = ""
 
     def __post_init__(self) -> None:
-        self.me = [self]
+        object.__setattr__(self, "me", [self])
 
 
-@dataclass
+@dataclass(frozen=True)
 class Line:
     count: int = 0
 
@@ -80,27 +80,35 @@ class Order:
 
     def __post_init__(self) -> None:
         for line in self.lines:
-            line.order = self
+            object.__setattr__(line, "order", self)
+
+
+@dataclass
+class Plain:
+    name: str = ""
+
+
+@dataclass(frozen=True)
+class Lazy:
+    name: str = ""
+
+    def fill_cache(self) -> None:
+        object.__setattr__(self, "cache", [self])
+
+
+class WithCache:
+    __slots__ = ("__weakref__", "cache")
+
+
+@dataclass(slots=True)
+class Roomy(WithCache):
+    name: str = ""
 
 
 class Shop(raftfast.State):
     flats: list[Flat]
-    orders: list[Order]
-
-    @raftfast.command
-    def add(self, flat: Flat) -> None:
-        self.flats.append(flat)
-
-    @raftfast.command
-    def make_cycles(self, link: Link, loose: Loose, cached: Cached, proud: Proud, line: Line) -> None:
-        link.next = link
-        loose.value = loose
-        assert cached.view
-        Order([line])
-        MADE.extend(map(weakref.ref, (link, loose, cached, proud, line)))
-
-
-MADE: list[weakref.ref[Any]] = []
+    neighbours: list[tuple[Flat, Order]]
+    """`Order` must expose only the records inside it."""
 
 
 def shop_with(count: int) -> tuple[Router, Any]:
@@ -111,13 +119,9 @@ def shop_with(count: int) -> tuple[Router, Any]:
     return router, shop
 
 
-def test_records_are_hidden_by_a_command_a_snapshot_and_a_restore() -> None:
+def test_records_are_hidden_by_a_snapshot_and_a_restore() -> None:
     router, shop = shop_with(3000)
-    own = Flat("own", pairs=())
     other = Router(Shop())
-    Shop.add(shop, own)
-    shop.apply(1, Shop.add.encode(own))
-    assert [gc.is_tracked(flat) for flat in shop.flats[-2:]] == [True, False]
     gc.collect()  # it untracks the tuples, from the inside
     gc.collect()
     other.restore(router.snapshot())
@@ -132,20 +136,46 @@ def test_values_that_callers_get_are_not_hidden() -> None:
     assert gc.is_tracked(form.decode(form.write(Flat("a"))))
 
 
-def test_cycles_that_hints_or_classes_allow_are_freed() -> None:
-    router, _ = shop_with(0)
-    MADE.clear()
-    router.apply(1, OWN + Shop.make_cycles.encode(Link(), Loose(), Cached(), Proud(), Line()))
+CYCLES = {
+    Link: lambda record: setattr(record, "next", record),
+    Loose: lambda record: setattr(record, "value", record),
+    Cached: lambda record: record.view,
+    Proud: lambda record: None,
+    Line: lambda record: Order([record]),
+    Plain: lambda record: setattr(record, "cache", [record]),
+    Lazy: Lazy.fill_cache,
+    Roomy: lambda record: setattr(record, "cache", [record]),
+}
+
+
+@pytest.mark.parametrize("last_step", ["command", "snapshot", "restore"])
+@pytest.mark.parametrize("kind", CYCLES)
+def test_cycles_that_hints_or_classes_allow_are_freed(kind: type, last_step: str) -> None:
+    def fill(self: Any, records: Any) -> None:
+        self.records.extend(records)
+
+    fill.__annotations__["records"] = list[kind]
+    hints = {"records": list[kind], "orders": list[Order]}
+    state = type("Records", (raftfast.State,), {"__annotations__": hints, "fill": raftfast.command(fill)})
+    router = member(state, [agree(state)])
+    router.cluster_level = lambda: since.LATEST_VALUES
+    router.apply(2, OWN + state.fill.encode([kind()] * 6000))
+    if last_step != "command":
+        pieces = list(router.snapshot())
+    if last_step == "restore":
+        router.restore(pieces)
+    CYCLES[kind](router.own.records[3000])
+    gone = weakref.ref(router.own.records.pop(3000))
     gc.collect()
-    assert [made() for made in MADE] == [None] * 5
+    assert gone() is None
 
 
 @pytest.mark.parametrize("count", [1, 3000])
 def test_snapshot_reveals_a_record_that_has_got_a_reference(count: int) -> None:
     router, shop = shop_with(count)
-    shop.apply(1, Shop.add.encode(Flat("a")))
+    router.restore(list(router.snapshot()))
     assert not gc.is_tracked(shop.flats[-1])
-    shop.flats[-1].me = [shop.flats[-1]]
+    object.__setattr__(shop.flats[-1], "me", [shop.flats[-1]])
     list(router.snapshot())
     gone = weakref.ref(shop.flats.pop())
     gc.collect()

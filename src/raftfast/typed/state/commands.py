@@ -5,11 +5,12 @@ from __future__ import annotations
 import inspect
 import json
 from collections.abc import Callable
-from typing import Any, NamedTuple, get_type_hints
+from typing import Any, NamedTuple
 
 from raftfast.errors import EntryError, InvariantViolation
 from raftfast.hot import batch
 from raftfast.typed.values import codec
+from raftfast.typed.values.annotations import method_hints, signature_of
 from raftfast.typed.values.encoding import (
     MAX_DEPTH,
     MAX_STORED_DEPTH,
@@ -65,9 +66,9 @@ class CommandSpec(dispatch.Spec):
         """
         self.verb = verb
         self.called = f"{owner}.{verb}"
-        self.signature = inspect.signature(function)
-        hints = get_type_hints(function)
+        self.signature = signature_of(function)
         names = list(self.signature.parameters)[1:]
+        hints = method_hints(function, [*names, "return"], self.called)
         self._known = {} if agreed is None else by_position(verb, dict.fromkeys(names), agreed.commands.get(verb, {}))
         self._checks_types = agreed is not None and agreed.is_first
         """Whether the log may have commands of a program with other types, because nobody has compared them."""
@@ -83,7 +84,7 @@ class CommandSpec(dispatch.Spec):
             function,
             packed(f"{verb} "),
             len(names),
-            codec.Codec(TupleShape([form.shape for form in self.forms.values()]), True),
+            codec.Codec(TupleShape([form.shape for form in self.forms.values()])),
             self.result.codec,
             max(form.first_level for form in (*self.forms.values(), self.result)),
             (MAX_DEPTH, MAX_STORED_DEPTH),

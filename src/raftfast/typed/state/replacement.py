@@ -9,6 +9,7 @@ from raftfast.statemachine import Replacement
 from raftfast.typed.values.freeing import free
 
 from . import stale
+from .collector import no_full_collections
 from .plan import ClusterSchema
 
 __all__ = ["NewAttributes", "NewFields"]
@@ -25,7 +26,8 @@ class NewFields(Replacement):
         self._state = state
         self._forms = forms
         initial = vars(type(state)(*args, **kwargs))
-        stored = forms.read(pieces)
+        with no_full_collections():
+            stored = forms.read(pieces)
         if stored:
             forms.drop_arguments(initial)
         self._values = initial | stored

@@ -25,13 +25,13 @@ from typing import (
     TypeVar,
     get_args,
     get_origin,
-    get_type_hints,
     overload,
 )
 
 from raftfast.errors import CommandFailed, ConfigError, Dropped, EntryError, InvariantViolation, NodeClosed, RaftError
 from raftfast.hot import batch
 from raftfast.statemachine import StateMachine
+from raftfast.typed.values.annotations import class_hints
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH
 from raftfast.typed.values.resolving import stand_ins
 from raftfast.typed.values.shapes import Refused
@@ -365,9 +365,10 @@ class State(StateMachine):
     your attributes. `restore` runs in a thread, on a shallow copy of the state, so assign new objects and don't change
     the old ones in place. It must also read the snapshots of your earlier releases.
 
-    The compiled package hides *flat* records from the garbage collector, in a `State` and in the arguments of commands.
-    A record is flat if its fields are strings, numbers, times, enums, tuples or other flat records. Don't give one a
-    further attribute that leads back to it: if it is dropped before the next snapshot, that cycle is never freed.
+    The compiled package hides *flat* records from the garbage collector, which makes a large state quicker. A record is
+    flat if its fields are strings, numbers, times, enums, tuples or other flat records, and it can't get further
+    attributes. So use `@dataclass(slots=True)`, or a frozen dataclass without methods. Don't force a reference cycle on
+    the latter with `object.__setattr__`: if the record is dropped before the next snapshot, it is never freed.
 
     **Updates.** docs/updating.md says how the class may change. These cases are rare:
 
@@ -495,7 +496,7 @@ def _plan_of(kind: type[State]) -> Plan:
     """
     attributes = {name: inspect.getattr_static(kind, name) for name in dir(kind)}
     has_fields = kind.snapshot is State.snapshot  # otherwise, its attributes may have any type
-    all_hints = get_type_hints(kind) if has_fields else {}
+    all_hints = class_hints(kind) if has_fields else {}
     mistakes = _mistakes_of(kind)
     without_hint = {name: each for name, each in attributes.items() if has_fields and name not in all_hints}
     unhinted = Unhinted(kind.__name__, without_hint, mistakes)

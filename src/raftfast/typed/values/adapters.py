@@ -15,7 +15,7 @@ from functools import lru_cache
 from itertools import takewhile
 from typing import Any, NotRequired, Required, get_args, get_origin
 
-from .annotations import hints_of, own_annotations
+from .annotations import hints_of, own_annotations, signature_of
 from .descriptions import Declared, Description, attempt
 from .losses import Loss, compared, takes_more
 from .pydantic_models import describe_model, field_of, keyword_of
@@ -194,7 +194,7 @@ def _attrs(kind: Any, hints: dict[str, Any]) -> Description:
             if is_made and earlier.values(record) == values:
                 return
             earlier.fill(record, values)  # a converter has changed a field once more
-        elif len(inspect.signature(record.__attrs_pre_init__).parameters):
+        elif len(signature_of(record.__attrs_pre_init__).parameters):
             attempt(record.__attrs_pre_init__, **arguments(values))
         else:
             attempt(record.__attrs_pre_init__)

@@ -1,14 +1,17 @@
-"""Evaluates the type hints of a class, and says which one is at fault if that fails."""
+"""Evaluates the type hints of classes and functions, and says which one is at fault if that fails."""
 
 from __future__ import annotations
 
 import functools
 import inspect
+import re
 import sys
 from collections.abc import Callable, Iterable
-from typing import Any, get_origin, get_type_hints
+from typing import Any, ClassVar, get_origin, get_type_hints
 
-__all__ = ["UndefinedHint", "hints_of", "own_annotations", "wraps"]
+__all__ = ["UndefinedHint", "class_hints", "hints_of", "method_hints", "own_annotations", "signature_of", "wraps"]
+
+_CLASS_VAR = re.compile(r"""(ForwardRef\()?['"]?(\w+\.)?ClassVar\b""")
 
 
 class UndefinedHint(TypeError):
@@ -19,8 +22,8 @@ class UndefinedHint(TypeError):
         super().__init__(f"{place}: its hint names {name}, which is not defined: import it outside of TYPE_CHECKING")
 
 
-def own_annotations(kind: type) -> dict[str, Any]:
-    """Returns the annotations in the body of a class. A name that is not defined does not raise."""
+def own_annotations(kind: Callable[..., Any]) -> dict[str, Any]:
+    """Returns the annotations of a function, or in the body of a class. A name that is not defined does not raise."""
     if sys.version_info >= (3, 14):
         import annotationlib
 
@@ -28,9 +31,40 @@ def own_annotations(kind: type) -> dict[str, Any]:
     return inspect.get_annotations(kind)
 
 
+def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Does what `inspect.signature` does. A hint with a name that is not defined does not raise."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
+
+
 def wraps(function: Callable[..., Any]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Does what `functools.wraps` does. From Python 3.14 on, that one misses hints that a decorator has assigned."""
-    return functools.wraps(function, (*functools.WRAPPER_ASSIGNMENTS, "__annotations__"))
+
+    def update(wrapper: Callable[..., Any]) -> Callable[..., Any]:
+        functools.update_wrapper(wrapper, function).__annotations__ = own_annotations(function)
+        return wrapper
+
+    return update
+
+
+def method_hints(method: Callable[..., Any], names: list[str], place: str) -> dict[str, Any]:
+    """Returns the hints of a method for these names only: that of `self` is not needed. Raises UndefinedHint."""
+    holder = wraps(method)(lambda: None)
+    holder.__annotations__ = {name: hint for name, hint in holder.__annotations__.items() if name in names}
+    try:
+        return get_type_hints(holder)
+    except NameError as error:
+        raise UndefinedHint(place, error) from None
+
+
+def class_hints(kind: type) -> dict[str, Any]:
+    """Returns all hints of a class. The type inside a `ClassVar` need not be defined. Raises UndefinedHint."""
+    declared = {name: hint for base in kind.__mro__[::-1] for name, hint in own_annotations(base).items()}
+    fields = [name for name, hint in declared.items() if not _CLASS_VAR.match(str(hint))]
+    return dict.fromkeys(declared, ClassVar[Any]) | hints_of(kind, fields, ())
 
 
 def hints_of(kind: Any, fields: Iterable[str], others: tuple[type, ...], *, extras: bool = False) -> dict[str, Any]:

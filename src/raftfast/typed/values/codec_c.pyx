@@ -297,7 +297,7 @@ cdef class Codec:
         cdef _Node node
         self.root = node_of(shape, nodes)
         for node in nodes.values():
-            node.hides = hides and node is not self.root  # which may be the tuple of a command's arguments
+            node.hides = hides
             node.types = field_types(node) if hides and node.kind == RECORD else None
 
     def write(self, value, int depth, Py_ssize_t limit=0):

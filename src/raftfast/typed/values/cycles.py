@@ -1,24 +1,24 @@
 """Decides which records the compiled codec may hide from Python's garbage collector.
 
 A full collection visits each record and blocks the event loop meanwhile, only to look for cycles. So the codec hides
-the *flat* records of a `State` and of the arguments of its commands. Their hints allow only numbers, strings, times,
+the *flat* records of a `State` when it writes or reads a snapshot. Their hints allow only numbers, strings, times,
 enums, tuples and other flat records, and they really hold nothing else. A hidden record is still freed with its last
 reference.
 
-A program may later give a hidden record a reference that its hints don't have. The next snapshot reveals such a record.
-If it has left the state before that as a part of a cycle, the cycle is never freed. So a class is never hidden if it
-is likely to get such references: see `expose`.
+A cycle through a hidden record would never be freed. So a class is hidden only if its records can't get further
+attributes: see `expose`. If a program forces one on a frozen record from outside, the next snapshot reveals the record.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import Enum
-from functools import cached_property
+from inspect import ismemberdescriptor
 from pathlib import PurePath
 from uuid import UUID
 
-from .records import RecordShape
+from .losses import shapes_inside
+from .records import RecordShape, is_frozen_with_dict
 
 __all__ = ["EXPOSED", "LASTING", "expose"]
 
@@ -28,18 +28,28 @@ LASTING = (Enum, UUID, PurePath)
 EXPOSED: set[type] = set()
 """The classes whose records are never hidden."""
 
+_HARMLESS = {*vars(object), "__dict__", "__weakref__", "__annotate_func__", "__replace__", "__post_init__"}
+"""The methods of a plain dataclass. The codec itself sees what `__post_init__` has added to a record."""
+
 
 def expose(records: Iterable[RecordShape]) -> None:
-    """Notes the classes that the program's code may give further attributes. Takes those of a type, innermost first.
+    """Notes the classes whose records may get further attributes, such as a cache that refers to its record.
 
-    A `cached_property` may keep an object that refers to its record. A `__post_init__` or the like may give the
-    records inside its own a reference to their parent.
+    A `__post_init__` or the like may give the frozen records inside its own a reference to their parent.
     """
-    inner: list[type] = []
     for record in records:
-        caches = any(isinstance(each, cached_property) for base in record.kind.__mro__ for each in vars(base).values())
-        if caches:
+        if not _is_sealed(record):
             EXPOSED.add(record.kind)
         if record.adapter.derive is not None:
-            EXPOSED.update(inner)
-        inner.append(record.kind)
+            inner = (each.kind for each in shapes_inside(record) if isinstance(each, RecordShape))
+            EXPOSED.update(kind for kind in inner if kind.__dictoffset__)
+
+
+def _is_sealed(record: RecordShape) -> bool:
+    """Returns whether a class has room only for its fields, or is frozen and has no code that could fill a cache."""
+    kind = record.kind
+    parts = [pair for base in kind.__mro__ for pair in vars(base).items() if pair[0] not in record.fields]
+    if not kind.__dictoffset__:
+        return not any(ismemberdescriptor(part) for _, part in parts)
+    has_code = any(hasattr(type(part), "__get__") for name, part in parts if name not in _HARMLESS)
+    return not has_code and is_frozen_with_dict(kind, list(record.fields))

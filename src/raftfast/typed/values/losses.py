@@ -6,7 +6,6 @@ not fail for what is in the state already. Classes whose instances are made of t
 
 from __future__ import annotations
 
-import inspect
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator
 from types import MemberDescriptorType
@@ -14,6 +13,7 @@ from typing import Any, TypeAlias
 
 from raftfast.runtime.caller_warnings import warn_caller
 
+from .annotations import signature_of
 from .records import RecordShape
 from .shapes import (
     ABSENT,
@@ -31,7 +31,7 @@ from .shapes import (
 )
 from .unions import UnionShape
 
-__all__ = ["Loss", "LossCheck", "compared", "takes_more"]
+__all__ = ["Loss", "LossCheck", "compared", "shapes_inside", "takes_more"]
 
 Loss: TypeAlias = Callable[[Any, Callable[[], Any]], str]
 """Gets a record, and a function that writes and reads it. Returns what would be lost and what helps, or nothing."""
@@ -39,7 +39,7 @@ Loss: TypeAlias = Callable[[Any, Callable[[], Any]], str]
 
 def takes_more(kind: Any, fields: Container[str]) -> bool:
     """Returns whether the constructor of a class has a named argument that is no field."""
-    named = list(inspect.signature(kind.__init__).parameters.values())[1:]
+    named = list(signature_of(kind.__init__).parameters.values())[1:]
     return any(each.name not in fields and each.kind not in (each.VAR_KEYWORD, each.VAR_POSITIONAL) for each in named)
 
 
@@ -164,14 +164,19 @@ class LossCheck:
     def leads(self, shape: Shape) -> bool:
         """Returns whether the values of a shape may contain a record to check."""
         if shape not in self._leads:
-            found = {shape}
-            left = [shape]
-            while left:
-                new = set(_inner_shapes(left.pop())) - found
-                found |= new
-                left += new
-            self._leads[shape] = not found.isdisjoint(self._losses)
+            self._leads[shape] = shape in self._losses or not shapes_inside(shape).isdisjoint(self._losses)
         return self._leads[shape]
+
+
+def shapes_inside(shape: Shape) -> set[Shape]:
+    """Returns the shapes of all that a value may contain, at any depth."""
+    found: set[Shape] = set()
+    left = [shape]
+    while left:
+        new = set(_inner_shapes(left.pop())) - found
+        found |= new
+        left += new
+    return found
 
 
 def _inner_shapes(shape: Shape) -> Iterable[Shape]:

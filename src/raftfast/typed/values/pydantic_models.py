@@ -8,7 +8,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
-from .annotations import UndefinedHint, hints_of
+from .annotations import UndefinedHint, hints_of, signature_of
 from .descriptions import Declared, Description, attempt
 from .losses import compared, takes_more
 from .records import EXTRA, FIELDS_SET, Adapter
@@ -99,7 +99,7 @@ def _validators(kind: Any) -> list[Callable[[Any, dict[str, Any]], object]]:
     """Returns a call of each validator of the whole model that may set a private attribute."""
 
     def call(function: Any, *, wraps: bool) -> Callable[[Any, dict[str, Any]], object]:
-        needed = [each for each in inspect.signature(function).parameters.values() if each.default is each.empty]
+        needed = [each for each in signature_of(function).parameters.values() if each.default is each.empty]
         info = [_INFO] * (len(needed) > 1 + wraps)
         if wraps:
             return lambda record, values: function(_keywords(kind, values), lambda *_: record, *info)

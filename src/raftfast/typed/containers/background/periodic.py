@@ -7,7 +7,6 @@ already has that period, and writes the record before it releases the lock.
 from __future__ import annotations
 
 import asyncio
-import inspect
 import logging
 import re
 from collections.abc import Callable
@@ -18,6 +17,7 @@ from typing import Any, TypeVar
 from raftfast.durations import Duration
 from raftfast.errors import LeaseLost
 from raftfast.typed.containers.locks import Lease, Lock, acquire_patiently
+from raftfast.typed.values.annotations import signature_of
 
 from .records import Periods
 from .schedules import Days, Interval, schedule_of
@@ -73,7 +73,7 @@ def _names_a_lease(function: Callable[..., Any]) -> bool:
     The wrapper of a decorator often takes any arguments. It may fill others in, so their number does not tell.
     """
     try:
-        parameters = inspect.signature(function).parameters.values()
+        parameters = signature_of(function).parameters.values()
     except (TypeError, ValueError):  # it is no function, or a built-in one without a signature
         return False
     needed = (each for each in parameters if each.default is each.empty)
