@@ -6,8 +6,11 @@ import copy
 import gc
 import sys
 import tracemalloc
-from collections.abc import Callable
+from array import array
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice, pairwise
 from typing import Any
 
 import pytest
@@ -15,6 +18,7 @@ from test_updates import agree
 
 import raftfast
 from raftfast.typed import router as routers
+from raftfast.typed.containers.tables.fifo import keys_now
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import OWN, TABLES, Router
 from raftfast.typed.values.encoding import form_of
@@ -53,6 +57,33 @@ def test_tables_are_read_from_pieces_that_are_cut_anywhere(size: int) -> None:
 @pytest.mark.skipif(not raftfast.COMPILED, reason="the pure twin has ordinary objects")
 def test_garbage_collector_does_not_visit_the_items_of_tables() -> None:
     assert not gc.is_tracked(with_dict(1, "").tables.table("dict:a")["0"])
+
+
+@pytest.mark.parametrize("has_reader", [False, True])
+def test_replaced_table_is_freed_in_steps(has_reader: bool) -> None:
+    tables = Tables()
+    tables._rows.write("dict:a", dict.fromkeys(map(str, range(20_000)), ""), 1, 0.0, 0.0)
+    reader = keys_now(tables.table("dict:a") if has_reader and raftfast.COMPILED else {})
+    replacement = tables.replacement(tables.read([]))
+    replacement.swap()
+    blocks = array("q", [sys.getallocatedblocks()])
+
+    def count(*_: object) -> Callable[..., object]:
+        blocks.append(sys.getallocatedblocks())
+        return count
+
+    tracer = sys.gettrace()
+    sys.settrace(count)
+    try:
+        replacement.free()
+    finally:
+        sys.settrace(tracer)
+    for _ in islice(reader, 0, None, 500):
+        count()
+    del reader
+    count()
+    assert blocks[0] - blocks[-1] > 19_000
+    assert max(before - after for before, after in pairwise(blocks)) < 5000
 
 
 @dataclass
@@ -170,3 +201,28 @@ def test_state_with_its_own_apply_gets_each_command() -> None:
 
     assert Router(Logged()).apply(1, OWN + b"discounts []") == b"0"
     assert seen == [b"discounts []"]
+
+
+@pytest.mark.parametrize("ending", ["done", "error", "own threshold"])
+def test_restore_puts_off_full_collections_and_leaves_the_thresholds_as_they_were(ending: str) -> None:
+    state = shop(1)()
+    usual = gc.get_threshold()
+    seen = []
+
+    def pieces() -> Iterator[bytes]:
+        seen.append(gc.get_threshold())
+        if ending == "error":
+            raise OSError
+        if ending == "own threshold":
+            gc.set_threshold(900, 9, 9)
+            seen.append(gc.get_threshold())
+        yield from state.snapshot()
+
+    try:
+        with suppress(OSError):
+            state.restore(pieces())
+        assert gc.get_threshold() == (seen[-1] if ending == "own threshold" else usual)
+    finally:
+        gc.set_threshold(*usual)
+    assert seen[0][:2] == usual[:2]
+    assert seen[0][2] > 1e9 or not usual[2]  # the incremental collector has no such threshold

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import enum
+import tracemalloc
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
 import pytest
 
-from raftfast import Conflict, blocking
+from raftfast import COMPILED, Conflict, blocking
 
 KEYS = 3000
 WORDS = ["", "ann", '"\\', "Zoë", "安\n", "😀\0", "x" * 500]
@@ -87,3 +88,25 @@ def test_transaction_over_the_whole_dict_notices_any_other_write(users: blocking
 
     with pytest.raises(Conflict, match="has changed"):
         read_all()
+
+
+@pytest.mark.skipif(not COMPILED, reason="the pure twin has ordinary objects")
+@pytest.mark.parametrize("begin", [iter, blocking.SharedDict.watch])
+def test_loop_or_watch_begins_without_a_copy_of_the_keys(node: blocking.Node[None], begin) -> None:
+    numbers = node.dict("many numbers", int)
+    numbers.set_many({str(number): number for number in range(30_000)})
+    tracemalloc.start()
+    try:
+        begun = begin(numbers)
+        next(begun)
+        assert tracemalloc.get_traced_memory()[0] < 8 * len(numbers)
+    finally:
+        tracemalloc.stop()
+
+
+def test_loop_sees_the_keys_of_its_beginning(users: blocking.SharedDict[User]) -> None:
+    before = users.keys()
+    keys = iter(users)
+    users.delete_many(before[10:])
+    users.set("new", User("new", 1))
+    assert list(keys) == before

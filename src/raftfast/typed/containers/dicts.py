@@ -17,6 +17,7 @@ from raftfast.typed.values.encoding import MAX_STORED_DEPTH
 from raftfast.version import since
 
 from .base import KEYS_PER_STEP, NO_ITEM, T, Typed, check_key, check_read_key, rev_of_write
+from .tables.fifo import keys_now
 from .tables.tables import Item, Tables
 from .tables.watchers import Watcher
 from .transactions import TransactionDict, transaction
@@ -221,11 +222,16 @@ class SharedDict(Typed[T]):
 
     def values(self) -> list[T]:
         """Returns the values, from the local copy."""
-        return [self._read(item.text) for item in self._local.copy().values()]
+        return [self._read(item.text) for item in self._steady_local().values()]
 
     def items(self) -> list[tuple[str, T]]:
         """Returns the keys with their values, from the local copy."""
-        return [(key, self._read(item.text)) for key, item in self._local.copy().items()]
+        return [(key, self._read(item.text)) for key, item in self._steady_local().items()]
+
+    def _steady_local(self) -> dict[str, Item]:
+        """Returns a table whose iterators see no later change. A packed table is one already."""
+        table = self._local
+        return table.copy() if isinstance(table, dict) else table
 
     def __getitem__(self, key: str) -> T:
         if type(key) is not str:
@@ -243,7 +249,7 @@ class SharedDict(Typed[T]):
         return key in self._tables._tables.get(self._name, ())
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self.keys())
+        return keys_now(self._local)
 
     def __len__(self) -> int:
         return len(self._local)

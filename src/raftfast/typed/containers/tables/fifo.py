@@ -6,13 +6,13 @@ An OrderedDict can do both. But copying or growing one with a million keys block
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import TypeVar
 
 from raftfast.typed.state import dispatch
 
-__all__ = ["Fifo", "TableCopy"]
+__all__ = ["Fifo", "TableCopy", "keys_now"]
 
 _V = TypeVar("_V")
 
@@ -73,3 +73,8 @@ class TableCopy:
         items = dispatch.page_items(self._pages)
         front = self._front
         return chain(front.values(), (item for item in items if item.key not in front)) if front else items
+
+
+def keys_now(table: Iterable[str]) -> Iterator[str]:
+    """Returns the keys that a table has now. A packed table needs no copy: its iterators see no later change."""
+    return iter(list(table) if isinstance(table, dict) else table)

@@ -371,16 +371,19 @@ class _NewRows(Replacement):
             watcher.all_changed()
 
     def free(self) -> None:
-        old: list[list[Any]] = []
-        for name, table in self._rows.tables.items():
-            old += (
-                (list(table), list(table.values()))
-                if isinstance(table, dict)
-                else map(list, zip(self._rows.pages(name)))
-            )
+        old = list(self._contents())
         del self._rows
         while old:
             clear_in_steps(old.pop())
+
+    def _contents(self) -> Iterator[list[Any]]:
+        """Yields lists that keep all keys and items alive while the tables themselves are freed."""
+        for name, table in self._rows.tables.items():
+            if isinstance(table, dict):
+                yield list(table)
+                yield list(table.values())
+            else:
+                yield from ([page] for page in self._rows.pages(name))
 
 
 class Lines:

@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any
 
+from .fifo import keys_now
+
 __all__ = ["Listener", "Watcher", "Watchers"]
 
 
@@ -35,7 +37,7 @@ class Watcher:
         self.event.clear()
         if self._is_new:
             self._is_new = False
-            return chain(list(told), list(table))
+            return chain(list(told), keys_now(table))
         return iter(keys)
 
     def changed(self, key: str) -> None:

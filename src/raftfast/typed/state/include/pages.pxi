@@ -78,12 +78,12 @@ cdef class PageItems:
     """An iterator that has the processor load the next items. They lie all over the memory, and each would stall it."""
 
     cdef list pages
+    """Those that are left, the next one last. If the table is gone, each page is freed as soon as it was read."""
     cdef list page
-    cdef Py_ssize_t number
     cdef Py_ssize_t at
 
     def __cinit__(self, list pages not None):
-        self.pages = pages
+        self.pages = pages[::-1]
         self.page = []
 
     def __iter__(self):
@@ -101,10 +101,9 @@ cdef class PageItems:
                 self.at += 1
                 if (item := self.page[self.at - 1]) is not None:
                     return item
-            if self.number >= len(self.pages):
+            if not self.pages:
                 raise StopIteration
-            self.page = <list?>self.pages[self.number]
-            self.number += 1
+            self.page = <list?>self.pages.pop()
             self.at = 0
 
 
