@@ -13,11 +13,12 @@ from node_cluster import PATIENCE
 from raftfast.typed.containers.background import databases
 
 BEGIN = """
-import asyncio, sys
+import asyncio, sys, threading
 import raftfast
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import connection
+from raftfast.typed.containers.background import databases
 
 def query(number):
     with connection.cursor() as cursor:
@@ -25,8 +26,13 @@ def query(number):
     if number == 0:
         connection.connection.close()  # as a server that restarts does
 
-def configure():
-    settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1] + "/db"}})
+def use_session(number):
+    connection.cursor().execute("select * from mine" if number else "create temporary table mine (a)")
+
+def configure(*, is_idle=False, **more):
+    databases._CHECK_INTERVAL = 0 if is_idle else 1e9
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1] + "/db"}
+    settings.configure(DATABASES={"default": database | more})
 """
 
 IN_A_THREAD = """
@@ -48,28 +54,37 @@ with blocking.Node(sys.argv[1] + "/node") as node:
 """
 
 IN_A_TASK = """
-configure()
+configure(is_idle={is_idle})
 async def main():
     async with raftfast.Node(sys.argv[1] + "/node") as node:
         jobs = node.queue("jobs", int)
         done = node.counter("done")
 
-        @jobs.worker(max_attempts=2, pause=0)
+        @jobs.worker(max_attempts=1 if {is_idle} else 2, pause=0)
         async def work(job):
-            await sync_to_async(query)(job.item)
+            {query}
             await done.add()
 
         for number in range(4):
             await jobs.put(number)
         await node.wait_for(lambda: done.value + len(jobs.failed()) == 4)
         print(done.value)
+        finished.set()
+finished = threading.Event()
+blocked = []
 asyncio.run(main())
 """
 
 PROGRAMS = {
     "thread": IN_A_THREAD.format(setup="configure()", query="query(job.item)"),
     "only imported": IN_A_THREAD.format(setup="", query=""),
-    "task": IN_A_TASK,
+    "idle thread": IN_A_THREAD.format(setup="configure(is_idle=True, CONN_MAX_AGE=None)", query="query(job.item)"),
+    "task": IN_A_TASK.format(is_idle=False, query="await sync_to_async(query)(job.item)"),
+    "idle task": IN_A_TASK.format(is_idle=True, query="await sync_to_async(query)(job.item)"),
+    "working connection stays": IN_A_TASK.format(is_idle=True, query="await sync_to_async(use_session)(job.item)"),
+    "Django's thread is busy": IN_A_TASK.format(
+        is_idle=True, query="blocked.append(asyncio.create_task(sync_to_async(finished.wait)()))"
+    ),
 }
 
 

@@ -5,13 +5,19 @@ Django is used only if the program has imported and configured it.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 import sys
 import time
 from typing import Any
 
-__all__ = ["drop_broken_connections", "drop_old_connections"]
+from raftfast.runtime.tasks import start_task
+
+__all__ = ["ConnectionCheck", "drop_broken_connections", "drop_old_connections"]
+
+_CHECK_INTERVAL = 1.0
+"""Seconds for which a connection counts as working. A check costs a round trip to the database."""
 
 _SILENCE = 60.0
 """Seconds for which further errors are only counted."""
@@ -56,3 +62,39 @@ async def drop_broken_connections() -> None:
     """Does that in the one thread in which Django's async calls run, but only after an error: all tasks share it."""
     if _django_db() is not None:
         await sys.modules["asgiref.sync"].sync_to_async(drop_old_connections)(only_after_errors=True)
+
+
+class ConnectionCheck:
+    """Closes the connections of one thread that no longer work, because the database has ended them while idle."""
+
+    def __init__(self) -> None:
+        self._due_at = -math.inf
+        self._task: asyncio.Task[None] | None = None
+
+    def is_due(self) -> bool:
+        return _django_db() is not None and time.monotonic() >= self._due_at
+
+    def run(self) -> None:
+        """Checks the connections of this thread. One inside a transaction stays, so that its user gets the error."""
+        self._due_at = time.monotonic() + _CHECK_INTERVAL
+        try:
+            for each in _django_db().connections.all():
+                if each.connection is not None and each.autocommit and not _works(each):
+                    each.close()
+        except Exception as error:  # the function may need no database
+            _log_seldom(error)
+
+    async def enqueue(self) -> None:
+        """Puts the check ahead of Django's later async calls. It does not wait, because their thread may be busy."""
+        if self._task is None or self._task.done():
+            self._task = start_task(sys.modules["asgiref.sync"].sync_to_async(self.run)())
+        await asyncio.sleep(0)
+
+
+def _works(connection: Any) -> bool:
+    try:
+        if connection.vendor == "sqlite":  # its `is_usable` is always true
+            connection.connection.cursor().close()
+    except connection.Database.Error:
+        return False
+    return bool(connection.is_usable())

@@ -25,12 +25,18 @@ from raftfast.runtime.background import RETRY_PAUSE, Failures
 from raftfast.runtime.facts import NodeFacts
 from raftfast.runtime.tasks import KeptTask, start_for_program
 from raftfast.typed.containers.calls import as_exception, context_of_exit, log_error_after_cancel, stop_in
+from raftfast.typed.values.annotations import signature_of
 
-from .databases import drop_broken_connections, drop_old_connections
+from .databases import ConnectionCheck, drop_broken_connections, drop_old_connections
 
 __all__ = ["BackgroundWork", "Holding", "Runner", "Work", "check_function", "name_of"]
 
 _NEEDS_PLAIN_DEF = "must be a plain `def`, because a blocking node runs it in a thread"
+
+_CUT_SHORT = (
+    "%s is cut short: it has not ended within shutdown_timeout (%g s). If your server replaces its workers, as with "
+    "gunicorn's --max-requests, give long work a process of its own: see docs/workers.md"
+)
 
 _RUNNER = contextvars.ContextVar["Runner"]("raftfast.runner")
 """The runner of a function. The tasks that the function starts inherit it."""
@@ -78,7 +84,7 @@ def check_function(function: Callable[..., Any], counts: tuple[int, ...], *, in_
     if not in_thread and not any(map(inspect.iscoroutinefunction, layers)):
         raise TypeError(f"{name} must be `async def`: use `asyncio.to_thread` in it for code that blocks")
     try:
-        signature = inspect.signature(function, follow_wrapped=False)
+        signature = signature_of(function, follow_wrapped=False)
     except ValueError:  # some built-in functions have none
         return counts[0]
     for count in counts:
@@ -119,6 +125,7 @@ class Runner:
         self._failures = Failures(f"run {work.title}", facts.log)
         self._calls: queue.SimpleQueue[tuple[Future[BaseException | None], tuple[Any, ...]] | None] | None = None
         self._has_failed = False
+        self._connections = ConnectionCheck() if work.in_thread else crew.connections
         self._step: asyncio.Task[None] | None = None
         self._kept = KeptTask(f"run {work.title}", self._watch_steps, facts.loop, facts.log)
 
@@ -205,6 +212,8 @@ class Runner:
             error = await asyncio.wrap_future(self._call_in_thread(args))
             return None if error is None else as_exception(error)
         try:
+            if self._connections.is_due():
+                await self._connections.enqueue()
             await work.function(*args)
         except BaseException as raised:
             error = raised
@@ -255,6 +264,8 @@ class Runner:
 
     def _call_plainly(self, args: tuple[Any, ...]) -> None:
         drop_old_connections()
+        if self._connections.is_due():
+            self._connections.run()
         try:
             result = self.work.function(*args)
         finally:
@@ -274,6 +285,7 @@ class _Crew:
     def __init__(self, facts: NodeFacts) -> None:
         self.facts = facts
         self.context = contextvars.copy_context()
+        self.connections = ConnectionCheck()
         self._runners: dict[Work, list[Runner]] = {}
         self._is_stopping = False
         self._traced: BaseException | None = None
@@ -314,7 +326,7 @@ class _Crew:
             if patience and (busy := [task for task, runner in self._alive().items() if runner.is_busy]):
                 await asyncio.wait(busy, timeout=patience)
                 for title in sorted({runner.work.title for runner in self._alive().values() if runner.is_busy}):
-                    _log.warning("%s is cut short: it has not ended within shutdown_timeout (%g s)", title, patience)
+                    _log.warning(_CUT_SHORT, title, patience)
         finally:
             for runner in self._alive().values():
                 runner.cancel()
