@@ -27,7 +27,7 @@ from . import node as _node
 from .config import Config
 from .core.metadata.view import ClusterView
 from .durations import Duration
-from .errors import LeaseLost, NodeClosed, ProposalTimeout, RaftError, TimedOut
+from .errors import ConfigError, LeaseLost, NodeClosed, ProposalTimeout, RaftError, TimedOut
 from .node import cluster_calls, session
 from .node.internals import background_of, leave_work_to_children, load_in_child, work_in_child
 from .node.process import gunicorn, signals
@@ -35,6 +35,7 @@ from .node.settings.arguments import NodeOptions
 from .node.settings.environment import with_environment
 from .node.threads.loop_thread import LoopThread, timeout
 from .runtime.pubsub import Message
+from .runtime.storage.disk import has_green_threads
 from .status import Status
 from .typed.containers import counters, dicts, locks, sets
 from .typed.containers.background import periodic
@@ -620,14 +621,32 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
                 return
         if self._inner.mode != "member" and gunicorn.is_preloading():
             leave_work_to_children(self._inner)
+        if has_green_threads():  # it is not refused now, because the program may close the node before any fork
+            gunicorn.before_worker_fork(self._refuse_green_fork)
         self._thread.start()
 
-    def _on_fork_in_master(self) -> None:
+    def _refuse_green_fork(self) -> None:
+        if self._thread.running:
+            raise ConfigError(
+                "after gevent's patch_all(), the master's node would run on in each worker of gunicorn: "
+                "drop --preload, or start the node in the hook post_worker_init"
+            )
+
+    def _on_fork_in_master(self, max_requests: int) -> None:
         """Ends the background work of gunicorn's master, which a program that starts gunicorn itself has begun."""
+        has_work = self._thread.running and self._inner.config.background_work and background_of(self._inner).has_works
         if self._inner.mode != "member":
             self._thread.call_soon(functools.partial(leave_work_to_children, self._inner))
-        elif self._thread.running and self._inner.config.background_work and background_of(self._inner).has_works:
-            _warn_of_work_in_master()
+            if has_work and max_requests:
+                _warn_once(
+                    "gunicorn's --max-requests replaces workers, and cuts their background work short after "
+                    "shutdown_timeout: give longer work a process of its own, see docs/workers.md"
+                )
+        elif has_work:
+            _warn_once(
+                "background work runs in gunicorn's master, which hides the exit codes of the programs that it starts: "
+                'use mode="auto", so that it runs in the workers'
+            )
 
     def _on_fork_in_worker(self) -> None:
         if self._inner.config.background_work:
@@ -917,19 +936,16 @@ _started: weakref.WeakSet[Node[Any]] = weakref.WeakSet()
 
 
 @functools.cache
-def _warn_of_work_in_master() -> None:
-    _log.warning(
-        "background work runs in gunicorn's master, which hides the exit codes of the programs that it starts: "
-        'use mode="auto", so that it runs in the workers'
-    )
+def _warn_once(text: str) -> None:
+    _log.warning(text)
 
 
-def _on_each(call: Callable[[Node[Any]], None]) -> None:
+def _on_each(call: Callable[..., None], *args: object) -> None:
     for node in list(_started):
-        call(node)
+        call(node, *args)
 
 
-gunicorn.at_worker_fork(lambda: _on_each(Node._on_fork_in_master), lambda: _on_each(Node._on_fork_in_worker))
+gunicorn.at_worker_fork(functools.partial(_on_each, Node._on_fork_in_master), lambda: _on_each(Node._on_fork_in_worker))
 
 
 def _close_all() -> None:

@@ -6,7 +6,7 @@ import signal
 from pathlib import Path
 
 import pytest
-from servers import Server
+from servers import PATIENCE, Server
 
 from raftfast.cli.node_process import HOST, unused_ports
 
@@ -56,8 +56,8 @@ else:
 """
 
 
-def serve(folder: Path, command: str, mode: str = "auto") -> Server:
-    (folder / "app.py").write_text(APPLICATION)
+def serve(folder: Path, command: str, mode: str = "auto", application: str = APPLICATION) -> Server:
+    (folder / "app.py").write_text(application)
     variables = {"RAFTFAST_MODE": mode, "RAFTFAST_DIR": "data", "RAFTFAST_LISTEN": f"{HOST}:{unused_ports(1)[0]}"}
     return Server(folder, f"{command} --bind {HOST}:{{port}} app", RAFTFAST_NODE_TIMEOUT="5", **variables)
 
@@ -74,6 +74,7 @@ def test_workers_do_the_work_before_any_request_and_after_a_reload(tmp_path: Pat
             server.wait_for("exit code 1 in a worker", count)
         assert server.stop() == 0
         assert "in the master" not in server.log()
+        assert "--max-requests" not in server.log()
         assert "Traceback" not in server.log()
 
 
@@ -101,3 +102,34 @@ def test_member_keeps_its_work_and_warns_because_its_workers_have_no_node(tmp_pa
         server.wait_for("background work runs in gunicorn's master")
         assert server.stop() == 0
         assert server.log().count("background work runs in gunicorn's master") == 1
+
+
+def test_master_warns_once_that_recycled_workers_cut_work_short(tmp_path: Path) -> None:
+    with serve(tmp_path, "gunicorn --preload --workers 2 --max-requests 1000") as server:
+        server.wait_for("Booting worker", 2)
+        server.wait_for("tick in a worker")
+        assert server.log().count("--max-requests replaces workers") == 1
+
+
+PATCHED = "from gevent import monkey\nmonkey.patch_all()\n" + APPLICATION
+
+
+@pytest.mark.parametrize("mode", ["auto", "member"])
+def test_node_in_a_greenlet_is_refused_before_the_first_fork(tmp_path: Path, mode: str) -> None:
+    with serve(tmp_path, "gunicorn --preload --worker-class gevent", mode, PATCHED) as server:
+        assert server.process.wait(PATIENCE) != 0
+        assert "drop --preload" in server.log()
+        assert "Booting worker" not in server.log()
+
+
+def test_patched_master_may_use_a_node_that_it_closes_before_the_fork(tmp_path: Path) -> None:
+    only_at_import = "first = blocking.Node.from_env(); first.start(); first.close()"
+    application = PATCHED.replace("\nnode.start()", f"\n{only_at_import}").replace("jobs.put(0)", "")
+    hooks = "def pre_fork(server, worker):\n    server.log.info('own hook')\n"
+    hooks += "def post_worker_init(worker):\n    import app\n    app.node.start()\n"
+    (tmp_path / "gunicorn.conf.py").write_text(hooks)
+    with serve(tmp_path, "gunicorn --preload --worker-class gevent", application=application) as server:
+        server.wait_for("own hook")
+        assert server.ask("GET", "/") == "ok"
+        server.wait_for("exit code 1 in a worker")
+        assert "Traceback" not in server.log()

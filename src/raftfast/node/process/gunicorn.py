@@ -15,7 +15,7 @@ from collections.abc import Callable
 from traceback import walk_stack
 from typing import Any
 
-__all__ = ["at_worker_fork", "is_preloading"]
+__all__ = ["at_worker_fork", "before_worker_fork", "is_preloading"]
 
 _ARBITER = "gunicorn.arbiter"
 
@@ -25,16 +25,29 @@ def is_preloading() -> bool:
     return _variables_of("setup") is not None
 
 
-def at_worker_fork(in_master: Callable[[], object], in_worker: Callable[[], object]) -> None:
-    """Calls these functions whenever gunicorn forks a worker from this process.
+def before_worker_fork(check: Callable[[], None]) -> None:
+    """Adds a call to the `pre_fork` hook, if gunicorn is preloading. An error of that call ends the server."""
+    if (variables := _variables_of("setup")) is not None:
+        settings = variables["self"].cfg
+        of_program = settings.pre_fork
+
+        def pre_fork(server: object, worker: object) -> None:
+            of_program(server, worker)
+            check()
+
+        settings.set("pre_fork", pre_fork)
+
+
+def at_worker_fork(in_master: Callable[[int], object], in_worker: Callable[[], object]) -> None:
+    """Calls these functions whenever gunicorn forks a worker from this process. `in_master` gets `max_requests`.
 
     `in_worker` runs just before the worker serves. By then the worker has changed its user, gevent has patched the
     modules, and the program's hooks have run.
     """
 
     def after_in_parent() -> None:
-        if _new_worker(os.getpid()) is not None:
-            in_master()
+        if (worker := _new_worker(os.getpid())) is not None:
+            in_master(worker.cfg.max_requests)
 
     def after_in_child() -> None:
         if (worker := _new_worker(os.getppid())) is not None:

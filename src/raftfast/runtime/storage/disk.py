@@ -19,7 +19,17 @@ from raftfast.errors import StorageError
 from raftfast.hot import PythonWriter, Writer
 from raftfast.runtime import descriptors
 
-__all__ = ["PIECE_BYTES", "Disk", "check_written", "error_at", "open_new", "read_exactly", "read_pieces", "write_all"]
+__all__ = [
+    "PIECE_BYTES",
+    "Disk",
+    "check_written",
+    "error_at",
+    "has_green_threads",
+    "open_new",
+    "read_exactly",
+    "read_pieces",
+    "write_all",
+]
 
 PIECE_BYTES = 1 << 20
 """Bytes that are read or copied at a time."""
@@ -90,7 +100,7 @@ class Disk:
         It bypasses `pwrite` and `fdatasync` of this object. A test that replaces them returns `PythonWriter(self)`
         here.
         """
-        return descriptors.use(PythonWriter if _has_green_threads() else Writer)
+        return descriptors.use(PythonWriter if has_green_threads() else Writer)
 
     def ftruncate(self, fd: int, size: int) -> None:
         os.ftruncate(fd, size)
@@ -143,7 +153,7 @@ class Disk:
         return True
 
 
-def _has_green_threads() -> bool:
+def has_green_threads() -> bool:
     """Returns whether gevent has replaced threads: all run in one, which the compiled `Writer` would block."""
     gevent = sys.modules.get("gevent.monkey")
     return gevent is not None and gevent.is_module_patched("threading")
