@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import io
 import logging
+import os
+import subprocess
+import sys
 import threading
 
 import pytest
@@ -79,3 +82,10 @@ def test_reader_that_has_closed_the_pipe_causes_no_error() -> None:
         stream.write("to nobody\n")
         stream.settle(PATIENCE)
         assert gone.calls == number
+
+
+def test_process_of_the_demo_writes_its_whole_traceback() -> None:
+    command = [sys.executable, "-m", "raftfast.cli.counting"]
+    variables = os.environ | {"RAFTFAST_NODE_TIMEOUT": "soon"}
+    ended = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert "ConfigError" in ended.stderr.splitlines()[-1]

@@ -14,12 +14,14 @@ with its input, so that no process outlives the demo.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import sys
 
 from raftfast import Node, RaftError, State, command
 from raftfast.node.internals import engine_of
 
 from .logs import configure
+from .nonblocking_stderr import settle
 
 _PAUSE = 0.005
 _RETRY_PAUSE = 0.05
@@ -71,4 +73,5 @@ async def _add(node: Node[Counter]) -> None:
 
 if __name__ == "__main__":
     configure("plain", "info")
+    atexit.register(settle)  # Python prints the traceback of an error before that
     asyncio.run(main())
