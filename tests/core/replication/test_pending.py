@@ -114,10 +114,10 @@ def test_waiting_commands_are_proposed_while_a_client_has_room() -> None:
 
 def test_a_time_counts_in_the_first_bucket_that_holds_it() -> None:
     histogram = Histogram()
-    for seconds in (0.0, 0.0001, 0.00011, 10.0, 11.0):
+    for seconds in (0.0, 0.0001, 0.00011, 250.0, 251.0):
         histogram.add(seconds)
     assert histogram.counts == [2, 1, *[0] * (len(BOUNDS) - 3), 1, 1]
-    assert histogram.seconds == pytest.approx(21.00021)
+    assert histogram.seconds == pytest.approx(501.00021)
 
 
 def test_the_next_entry_of_a_session_is_applied_and_recorded() -> None:
