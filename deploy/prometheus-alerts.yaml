@@ -54,6 +54,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to store log entries"
+      - alert: RaftfastDiskIsNearlyFull
+        expr: raftfast_disk_shortage > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is short of disk space; commands stop if the majority needs this member"
+      - alert: RaftfastCompactionFails
+        expr: increase(raftfast_compactions_failed_total[15m]) > 0 unless increase(raftfast_compactions_total[15m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} can't store its state, so its disk fills up; its log names the cause"
       - alert: RaftfastClocksDiffer
         expr: abs(raftfast_peer_clock_offset_seconds) > 1
         for: 1m

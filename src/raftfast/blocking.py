@@ -842,6 +842,7 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
     add_voter = _waits(_node.Node[Any].add_voter)
     del_voter = _waits(_node.Node[Any].del_voter)
     announce = _waits(_node.Node[Any].announce)
+    compact = _waits(_node.Node[Any].compact)
     save_backup = _waits(_node.Node[Any].save_backup)
     reset = _waits(_node.Node[Any].reset)
     transfer_leadership = _waits(_node.Node[Any].transfer_leadership)

@@ -5,7 +5,11 @@ To decide whether a command may be retried, read `may_take_effect`, not the name
 
 from __future__ import annotations
 
+import logging
+import re
+import time
 from contextlib import suppress
+from functools import lru_cache
 from typing import TYPE_CHECKING, Self
 
 if TYPE_CHECKING:
@@ -95,13 +99,39 @@ class CommandFailed(RaftError):
 
     @classmethod
     def of(cls, error: Exception) -> Self:
-        """Returns the error that the proposer gets when the state machine raises `error`."""
-        text = type(error).__name__
-        with suppress(Exception):  # an exception whose text can't be made must not stop every member
-            text += f": {error}"
-        failed = cls(text)
+        """Returns the error that the proposer gets when the state machine raises `error`.
+
+        Logs an error of SQLite that other members may not have met, because only the proposer would hear of it.
+        """
+        for each in (error, error.__cause__):
+            name = getattr(each, "sqlite_errorname", "") if type(each).__module__ == "sqlite3" else ""
+            if _LOCAL_SQLITE_ERROR.match(name):
+                _log_local_error(str(each), minute=time.monotonic() // 60)
+        failed = cls(describe(error))
         failed.__cause__ = error
         return failed
+
+
+def describe(error: Exception) -> str:
+    """Returns the class and the text of an exception of the user's program."""
+    text = type(error).__name__
+    with suppress(Exception):  # an exception whose text can't be made must not stop every member
+        text += f": {error}"
+    return text
+
+
+_LOCAL_SQLITE_ERROR = re.compile(
+    "SQLITE_(BUSY|CANTOPEN|CORRUPT|FULL|INTERRUPT|IOERR|LOCKED|NOLFS|NOTADB|PERM|PROTOCOL|READONLY)"
+)
+
+
+@lru_cache  # each text once a minute: a full disk fails every command
+def _log_local_error(text: str, minute: float) -> None:
+    logging.getLogger("raftfast.node").error(
+        "a command has failed in SQLite: %s. If other members have applied it, this member's state is now wrong: see "
+        '"Members have different states" in docs/runbook.md. Let `apply` raise OSError for such errors',
+        text,
+    )
 
 
 class Rejected(RaftError):
@@ -212,7 +242,7 @@ class ParseError(RaftError, ValueError):
 
 
 class SnapshotError(RaftError, ValueError):
-    """A snapshot is invalid. Nothing of it was used (PROTOCOL 7)."""
+    """A snapshot is invalid, or can't be taken. Nothing of it was used (PROTOCOL 7)."""
 
 
 class Compacted(RaftError, IndexError):

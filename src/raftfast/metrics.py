@@ -71,6 +71,7 @@ _OF_FOLDER = {
 }
 _OF_SNAPSHOTS = {
     "compactions": "compactions of the log",
+    "compactions_failed": "compactions that have failed, so that the log keeps growing",
     "compacted_bytes": "bytes of log entries that compactions have removed from the disk",
     "snapshots_sent": "snapshots sent to members",
     "snapshot_sent_bytes": "bytes of the snapshots sent to members and clients",
@@ -175,6 +176,10 @@ class NodeCollector(Collector):
             figures.append(GaugeMetricFamily(f"raftfast_{name}", text, float(value)))
         for name, value in folder_of(engine).items():
             figures.append(GaugeMetricFamily(f"raftfast_{name}", _OF_FOLDER[name], value))
+        if not engine.is_client:
+            text = "1 if the disk has less free space than disk_reserve_bytes plus what a compaction needs"
+            is_short = bool(engine.driver.disk.space.shortage)
+            figures.append(GaugeMetricFamily("raftfast_disk_shortage", text, float(is_short)))
         for name, text in _OF_PEERS.items():
             gauge = GaugeMetricFamily(f"raftfast_peer_{name}", text, labels=["peer"])
             for peer in status.peers:

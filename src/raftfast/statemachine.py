@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterable
 
-from .errors import StorageError
+from .machine_calls import LiveSnapshot, call_restore, uses_yield
 
-__all__ = ["LeveledMachine", "LiveSnapshot", "Replacement", "StateMachine", "prepare_restore"]
+__all__ = ["LeveledMachine", "LiveSnapshot", "Replacement", "StateMachine", "needs_pause", "prepare_restore"]
 
 
 class StateMachine(ABC):
@@ -17,6 +15,9 @@ class StateMachine(ABC):
 
     `apply`, `snapshot` and `restore` are never called concurrently. Only the iterable that `snapshot` returned is read
     in another thread while `apply` continues to be called.
+
+    **Start empty**: a node without a stored state does not call `restore`, and applies its whole log. So a new object
+    must have the initial state. If it keeps its data in a file, `__init__` must empty that file.
 
     **Cost**: `apply` and the call of `snapshot` block the event loop. Reading the snapshot and `restore` run in other
     threads, but a single long operation of the interpreter on a large state (a sort, a join, a copy) still blocks all
@@ -42,7 +43,7 @@ class StateMachine(ABC):
         If the method raises an exception, the proposer gets `CommandFailed`, changes made so far remain, and the next
         command is applied. Therefore the exception must also be the same on every member. MemoryError, RecursionError,
         OSError, ImportError and exceptions that do not derive from Exception may occur on one member alone, so they
-        stop the node.
+        stop the node. Raise OSError for any other local trouble, such as a database that is locked.
         """
 
     def makes_room(self, command: bytes) -> bool:
@@ -55,11 +56,16 @@ class StateMachine(ABC):
 
     @abstractmethod
     def snapshot(self) -> Iterable[bytes]:
-        """Returns the state after the last applied command, in pieces of any size.
+        """Returns the state after the last applied command, in pieces of any size. Plain bytes are one piece.
 
         The call itself must be quick, because it runs on the event loop. The iterable is read once, in another thread,
-        and must not include commands that are applied after the call. Equal states should give equal bytes. If the
-        state can't be written now, raise SnapshotError in the call: the node keeps its log and tries again later.
+        while commands go on. So copy in the call what they may change, including mutable values. If the node stops
+        reading early, it closes the iterator. Equal states should give equal bytes.
+
+        If the method itself uses `yield`, all of it runs in that thread, and this member applies nothing until it has
+        ended. That needs no copy, but its callers wait meanwhile.
+
+        If the method or the iterable raises, the node warns, keeps its log, and tries again later.
         """
 
     def snapshot_bytes(self) -> int | None:
@@ -74,9 +80,10 @@ class StateMachine(ABC):
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Replaces the whole state with a snapshot.
 
-        `pieces` are the bytes that a `snapshot` gave, though they may be split differently. No pieces at all stand for
-        an empty state: the node was reset. No other method runs meanwhile. The call is made in another thread, except
-        for a reset. If the method raises, the snapshot is refused, and the old state must be unchanged.
+        `pieces` are the bytes that a `snapshot` gave, though they may be split differently. Read all of them. No
+        pieces at all stand for an empty state: the node was reset. No other method runs meanwhile. The call is made in
+        another thread, except for a reset. If the method raises, the snapshot is refused, and the old state must be
+        unchanged.
 
         The event loop runs meanwhile. So build the new state first, and put it in place with one assignment.
         """
@@ -124,7 +131,7 @@ class LeveledMachine(StateMachine):
     """
 
     def needs_pause(self) -> bool:
-        """Returns whether `snapshot` would return a `LiveSnapshot` now."""
+        """Returns whether `snapshot` would return live pieces now."""
         return False
 
     def read_snapshot(self, pieces: Iterable[bytes]) -> Replacement:
@@ -140,52 +147,12 @@ def prepare_restore(machine: StateMachine, pieces: Iterable[bytes]) -> Replaceme
     """Reads a snapshot, and returns what is left to do. A machine with a `restore` of its own is restored at once."""
     if isinstance(machine, LeveledMachine) and type(machine).restore is LeveledMachine.restore:
         return machine.read_snapshot(pieces)
-    machine.restore(pieces)
+    call_restore(machine, pieces)
     return Replacement()
 
 
-class LiveSnapshot:
-    """A snapshot of a state that is too large to be copied on the event loop.
-
-    `fixed` is a part that later commands do not change. `live` follows it, and reads the state itself. So nothing may
-    be applied until `freeze` has returned. A node calls that in another thread.
-
-    To keep that pause short, `live` may yield anything that later commands do not change. `finish` turns all of it into
-    bytes, while commands are applied again.
-    """
-
-    def __init__(
-        self, fixed: Iterable[bytes], live: Iterable[Any], finish: Callable[[Iterator[Any]], Iterable[bytes]] = iter
-    ) -> None:
-        self._fixed = fixed
-        self._live: Iterable[Any] | None = live
-        self._finish = finish
-        self._frozen: deque[Any] = deque()
-        self._error: Exception | None = None
-
-    def freeze(self, is_cancelled: Callable[[], bool] = bool) -> None:
-        """Reads the live part into memory, so that a slow disk does not make the pause longer. Idempotent.
-
-        If that fails, iterating raises the error.
-        """
-        live = self._live or ()
-        self._live = None
-        try:
-            for piece in live:
-                if is_cancelled():
-                    raise StorageError("writing the state was cancelled")
-                self._frozen.append(piece)
-        except Exception as error:
-            self._frozen.clear()
-            self._error = error
-
-    def __iter__(self) -> Iterator[bytes]:
-        """Returns the pieces, once. Freezes first if nobody has."""
-        self.freeze()
-        return self._pieces()
-
-    def _pieces(self) -> Iterator[bytes]:
-        if self._error is not None:
-            raise self._error
-        yield from self._fixed
-        yield from self._finish(self._frozen.popleft() for _ in range(len(self._frozen)))
+def needs_pause(machine: StateMachine | None) -> bool:
+    """Returns whether commands would have to wait while a snapshot of the machine is read."""
+    if isinstance(machine, LeveledMachine) and machine.needs_pause():
+        return True
+    return machine is not None and uses_yield(machine)

@@ -207,7 +207,7 @@ def test_node_that_ends_does_not_wait_for_an_unfinished_snapshot(run, tmp_path: 
 
     class Endless(Journal):
         def snapshot(self):
-            while not over.wait(0.001):  # slow, so that it does not fill the disk
+            while self.commands and not over.wait(0.001):  # slow, so that it does not fill the disk
                 yield b"5:piece"
                 begun.set()
 

@@ -192,6 +192,8 @@ def test_reset_waits_until_no_thread_reads_the_state_machine(run, tmp_path: Path
 
     async def main() -> None:
         async with cluster_of(tmp_path, 0) as cluster:
+            (node,) = await cluster.start(0)
+            await node.close()  # only the first start takes a snapshot
             machine = Read()
             (node,) = await cluster.start(0, state_machine=machine)
             try:

@@ -153,7 +153,7 @@ def test_node_stores_its_state_later_if_it_cannot_create_the_file_now(
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
         return working(self, path, flags)
 
-    monkeypatch.setattr("raftfast.runtime.snapshots.compaction._MIN_RETRY_DELAY", 0.01)
+    monkeypatch.setattr("raftfast.runtime.snapshots.backoff._MIN_DELAY", 0.01)
 
     async def main() -> None:
         async with cluster_of(tmp_path, 1, rewrite_min_bytes=400, rewrite_factor=0.1) as cluster:
@@ -167,7 +167,7 @@ def test_node_stores_its_state_later_if_it_cannot_create_the_file_now(
             monkeypatch.setattr(FailingDisk, "open", working)
             await cluster.until(lambda: storage.stored_index > before, "it is tried again by itself")
             await settled(node._engine)
-            assert len(list(Path(node.directory).glob("app-*"))) == 1
+            await cluster.until(lambda: len(list(Path(node.directory).glob("app-*"))) == 1, "one state is left")
             commands = list(cluster.journals[0].commands)
             await node.close()
             await cluster.start(0)
@@ -254,9 +254,9 @@ def test_member_writes_a_removed_folder_again_at_once(run, tmp_path: Path, monke
         async with Node(path, bus_port=0, state_machine=Large(), config=CONFIG) as node:
             await node.propose(b"before")
             monkeypatch.setattr(ApplyPause, "may_begin", lambda *_: False)
-            monkeypatch.setattr("raftfast.runtime.snapshots.compaction._MIN_RETRY_DELAY", 2 * PATIENCE)
+            monkeypatch.setattr("raftfast.runtime.snapshots.backoff._MIN_DELAY", 2 * PATIENCE)
             await settled(node._engine)
-            node._engine.driver.compaction.postpone(StorageError("it has failed"), node._engine.clock())
+            node._engine.driver.compaction.backoff.on_failure(StorageError("it has failed"), node._engine.clock())
             path.rename(tmp_path / "removed")
             async with asyncio.timeout(PATIENCE):
                 while not (path / "nodes.conf").exists():

@@ -12,10 +12,13 @@ from itertools import chain
 from pathlib import Path
 
 import pytest
+from prometheus_client import CollectorRegistry
 
 from node_cluster import Journal, cluster_of, error_of, meet, propose_apart, running
 from raftfast import Node, Rejected, StorageError
+from raftfast.metrics import NodeCollector
 from raftfast.runtime.disk_space import DiskSpace
+from raftfast.runtime.snapshots.compaction import reason_to_compact
 from raftfast.runtime.storage import Disk, Storage
 from raftfast.runtime.storage.snapshot_files import app_line
 from real_nodes import settled
@@ -89,7 +92,7 @@ def test_file_is_rewritten_early_if_disk_space_is_short(run, tmp_path: Path, roo
                 await settled(engine)
             before = stored(node)
             assert before < node.status().last_applied
-            assert not engine.driver.compaction._file_has_grown()
+            assert not reason_to_compact(engine.driver.compaction.figures(), node.config)
             free = RESERVE + storage.rewrite_bytes - 1
             room.set(node, free)
             await cluster.until(lambda: stored(node) > before, "the file is rewritten")
@@ -113,16 +116,21 @@ def test_node_without_space_for_a_rewrite_begins_none_and_goes_on(run, tmp_path:
             (node,) = cluster.live
             engine = node._engine
             await propose_apart(node, [b"%d" % number for number in range(20)])
+            registry = CollectorRegistry()
+            registry.register(NodeCollector(node))
+            assert registry.get_sample_value("raftfast_disk_shortage") == 0
             room.set(node, 100)
             await cluster.until(lambda: short(node), "the shortage is noticed")
+            assert registry.get_sample_value("raftfast_disk_shortage") == 1
             await settled(engine)
             before = stored(node)
             for slot in range(20):  # an operator's changes are still appended, so the log grows
                 await node.add_slots([slot])
             await settled(engine)
-            assert engine.driver.compaction._file_has_grown()
+            assert reason_to_compact(engine.driver.compaction.figures(), node.config)
             assert not engine.driver.compaction.start()
-            assert not engine.driver.compaction.start(moves=False)
+            with pytest.raises(StorageError, match="does not fit into"):
+                await node.compact()
             assert stored(node) == before
             names = sorted(os.listdir(node.directory))
             await node.close()

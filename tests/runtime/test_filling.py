@@ -10,7 +10,7 @@ import pytest
 from node_cluster import Cluster, cluster_of
 from raftfast import Config, Node
 from raftfast.node.restore import recover
-from raftfast.runtime.storage import CONF_NAME, inspect
+from raftfast.runtime.storage import CONF_NAME
 from raftfast.testing import CALM, Simulation
 from raftfast.testing.machine import Registers
 from real_nodes import settled
@@ -34,7 +34,7 @@ def test_new_cluster_fills_its_files_without_a_snapshot_and_a_clean_stop_leaves_
             for node in cluster.live:
                 await until_filled(cluster, node)
                 assert re.search(rb"needs-raftfast-0\.[34]", text_of(node))  # the level may be in the log only
-            assert "appSnapshot" not in inspect(Path(cluster[0].directory, CONF_NAME)).vars
+            assert cluster[0].status().counters["compactions"] == 1  # that of its first start
             follower = (await cluster.followers())[0]
             await follower.close()
             assert b"\n\n" not in text_of(follower)

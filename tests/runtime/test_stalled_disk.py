@@ -106,7 +106,7 @@ def test_event_loop_goes_on_while_a_compaction_hangs(run, tmp_path, hang: Hang, 
             await settled(leader._engine)
             closing.callback(hang.release)
             hang.begin([leader], call, part)
-            leader._engine.driver.compaction.start(moves=False)
+            leader._engine.driver.compaction.on_turn(wants_rewrite=True)
             await cluster.until(lambda: hang.began, "the disk hangs")
             if part == "/app-":
                 for number in range(5):

@@ -497,6 +497,7 @@ _plain("SharedDict.get", lambda t: _dict(t).get("a"))
 _plain("SharedDict.get_many", lambda t: _dict(t).get_many(["a"]))
 _plain("SharedSet.has", lambda t: t.node.set(t.name, str).has("a"))
 _plain("SharedCounter.get", lambda t: t.node.counter(t.name).get())
+_plain("Node.compact", lambda t: t.node.compact(), with_bytes=True)
 _plain("Node.barrier", lambda t: t.node.barrier())
 for _name in ("cluster", "is_leader", "is_member", "leader", "members", "node_id", "ready"):
     _plain(f"Node.{_name}", lambda t, name=_name: getattr(t.node, name), only_in="threads")

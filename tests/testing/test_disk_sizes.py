@@ -13,7 +13,6 @@ from raftfast.core.metadata.session_table import CLOSING
 from raftfast.errors import Rejected, StorageError
 from raftfast.messages import Propose
 from raftfast.runtime.ready import waits_for
-from raftfast.runtime.snapshots.compaction import Compaction
 from raftfast.testing import CALM, SimulatedNode, Simulation, SimulationFailure, disk_sizes
 from raftfast.testing.invariants import BrokenInvariant
 from raftfast.testing.workload import Operation
@@ -379,7 +378,7 @@ def test_check_finds_commands_that_use_the_reserve_without_end(monkeypatch: pyte
 
 def test_check_finds_a_log_that_is_too_short_to_be_compacted(monkeypatch: pytest.MonkeyPatch) -> None:
     simulation, _, _ = formed()
-    monkeypatch.setattr(Compaction, "_disk_needs_it", lambda compaction: False)
+    monkeypatch.setattr("raftfast.runtime.snapshots.compaction._disk_needs_it", lambda *_: False)
     with pytest.raises(SimulationFailure, match="no command is accepted although a majority has space"):
         disk_sizes.check_small_disks(simulation)
 
@@ -406,9 +405,9 @@ def test_end_of_a_shortage_ends_the_delay_after_a_failed_snapshot(*, is_short: b
     compaction = leader.driver.compaction
     if is_short:
         disk_sizes.leave(leader, RESERVE // 2)
-    compaction.postpone(StorageError("no space left"), leader.clock() - 100)
+    compaction.backoff.on_failure(StorageError("no space left"), leader.clock() - 100)
     simulation.run_for(5.0)
-    assert not compaction.may_write_state(leader.clock())
+    assert not compaction.backoff.may_write(0)
     simulation.heal()
     simulation.run_for(5.0)
-    assert compaction.may_write_state(leader.clock()) is is_short
+    assert compaction.backoff.may_write(0) is is_short

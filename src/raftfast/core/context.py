@@ -8,16 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from itertools import chain
 from typing import Any
 
 from raftfast.config import Config
 from raftfast.errors import SnapshotError
 from raftfast.hot import log as hot_log
 from raftfast.hot import nodesconf
+from raftfast.machine_calls import take_snapshot
 from raftfast.messages import Module, Publish
 from raftfast.records import Address, NodeRecord, OpenSlots, StoredState
-from raftfast.statemachine import LeveledMachine, LiveSnapshot, StateMachine
+from raftfast.statemachine import LeveledMachine, StateMachine
 
 from .apply_pause import ApplyPause
 from .commit_watch import CommitWatch
@@ -255,14 +255,12 @@ class Context:
         index = self.raft.last_applied
         if index < self.ahead.index:
             raise SnapshotError("the log has not caught up with the state yet")
-        pieces = live = None
+        pieces = None
         if self.state_machine is not None:
             table = map(session_part, [self.sessions.copy()])  # encoded when it is read: the results may take gigabytes
-            snapshot = self.state_machine.snapshot()
-            live = snapshot if isinstance(snapshot, LiveSnapshot) else None
-            pieces = chain(table, snapshot)
+            pieces = take_snapshot(self.state_machine).prepend(table)
         term = self.raft.log.term_at(index)
-        return Capture(index, term, node_lines(self.state), pieces, self.image(), live)
+        return Capture(index, term, node_lines(self.state), pieces, self.image(), pieces is not None and pieces.is_live)
 
     # ------------------------------------------------------------------ answers, log and events
 

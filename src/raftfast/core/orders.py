@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from raftfast.machine_calls import Pieces
 from raftfast.messages import Message
 from raftfast.records import AppFile, HardState, StoredState
-from raftfast.statemachine import LiveSnapshot
 
 __all__ = [
     "Answer",
@@ -87,15 +87,15 @@ class Capture:
 
     `node_lines` is the head of a snapshot. `app_pieces` holds the session table and the state machine's bytes, to be
     iterated in another thread; it is None if there is no state machine. `image` does not name an app file yet.
-    If `live` is set, it must be frozen before the next entry is applied.
+    `needs_pause` says whether the pieces were live when they were captured.
     """
 
     index: int
     term: int
     node_lines: bytes
-    app_pieces: Iterable[bytes] | None
+    app_pieces: Pieces | None
     image: StoredState
-    live: LiveSnapshot | None = None
+    needs_pause: bool = False
 
 
 class SnapshotOrder(NamedTuple):

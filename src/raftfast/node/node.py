@@ -609,6 +609,18 @@ class Node(MembershipCalls, Shared[S]):
         """
         return unjoined_at(self._member())
 
+    async def compact(self) -> None:
+        """Stores this member's state now, and drops the applied log from its disk. Returns once that is durable.
+
+        Members compact by themselves. Call it to choose the moment, for example after a large import. It waits for a
+        compaction or an install that is in progress, and goes on if the caller is cancelled.
+
+        Raises StorageError if the state can't be written, SnapshotError if `snapshot` fails, and Rejected on a client
+        or a node that is not a member. The node then keeps its log, and goes on.
+        """
+        engine = self._running()
+        await engine.run_procedure(procedures.compact(engine.driver))
+
     async def backup(self) -> Backup:
         """Takes a consistent snapshot of everything committed before this call. Read it in pieces, then close it.
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator
+from contextlib import closing
 
 from raftfast.core.consensus import Standing
 from raftfast.core.member import Member
 from raftfast.core.metadata.snapshot_format import node_lines
+from raftfast.machine_calls import Pieces, take_snapshot
 from raftfast.messages import Role
 from raftfast.records import NodeRecord
 from raftfast.runtime.engine import Engine
@@ -140,12 +142,15 @@ def digest_steps(member: Member) -> Iterator[str]:
     """
     lines = node_lines(member.state, with_stamps=False)  # an election changes no data
     digest = hashlib.sha1(lines, usedforsecurity=False)
-    pieces = iter(member.state_machine.snapshot() if member.state_machine is not None else ())
+    pieces = Pieces(()) if member.state_machine is None else take_snapshot(member.state_machine)
 
     def steps() -> Iterator[str]:
-        for piece in pieces:
-            digest.update(piece)
-            yield ""
+        with closing(pieces):
+            for piece in pieces:
+                digest.update(piece)
+                yield ""
         yield digest.hexdigest()
 
-    return steps()
+    if pieces.is_live:
+        pieces.freeze()
+    return iter(list(steps())) if pieces.is_live else steps()  # commands are applied between two steps

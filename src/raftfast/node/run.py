@@ -18,7 +18,7 @@ from typing import Any, Protocol
 
 from raftfast.config import Config
 from raftfast.core.member import DataPlane, Event, FeedClient, Member, PeerNames
-from raftfast.errors import NodeClosed, NotLinearizable, StorageError, TimedOut
+from raftfast.errors import NodeClosed, NotLinearizable, Rejected, SnapshotError, StorageError, TimedOut
 from raftfast.hot import COMPILED
 from raftfast.runtime import procedures
 from raftfast.runtime.background import repeat
@@ -28,6 +28,7 @@ from raftfast.runtime.module_messages import Modules
 from raftfast.runtime.net import Listener, PeerAuth, check_free, listen
 from raftfast.runtime.opening import Opened, give_up, new_id, open_member
 from raftfast.runtime.ready import waits_for
+from raftfast.runtime.snapshots.compaction import Reason
 from raftfast.runtime.state_comparison import Comparison
 from raftfast.runtime.storage import refuse_if_in_use
 from raftfast.runtime.tasks import KeptTask, start_task
@@ -306,10 +307,22 @@ class Run:
             self._allow_reads()
             await self._leave_note(engine)
             await self._machine.publish()
+            await self._store_first_state(engine)
         except Exception as error:
             engine.driver.fail(error)
         finally:
             takeover.settled.set()
+
+    async def _store_first_state(self, engine: Engine) -> None:
+        """Makes sure that the next start of a lone node calls `restore`. Other members store a state when they join.
+
+        Otherwise a class that keeps its data in a file would get the whole log a second time after a crash.
+        """
+        is_needed = self._machine.has_own_restore and engine.member.raft.alone
+        if is_needed and engine.driver.storage.stored_state.app is None:
+            # The node logs a failure or a shortage itself. It must start all the same, so that commands can mend it.
+            with suppress(Rejected, SnapshotError, StorageError):
+                await engine.run_procedure(procedures.compact(engine.driver, Reason.MISSING))
 
     async def _leave_note(self, engine: Engine) -> None:
         """Leaves the member's note in its folder, and again whenever it was removed."""
@@ -351,6 +364,7 @@ class Run:
             self._allow_reads()
             if waits:
                 await self._machine.publish()
+                await self._store_first_state(engine)
         except BaseException:
             self.is_closed = True
             try:

@@ -41,9 +41,6 @@ class _NoCompaction(Compaction):
     def on_turn(self, *, wants_rewrite: bool) -> None:
         pass
 
-    def _app_bytes(self) -> None:
-        return None
-
 
 class ClientWorld(World, Protocol):
     """The surroundings of a client."""

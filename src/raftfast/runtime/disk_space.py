@@ -7,6 +7,7 @@ decided in `core/membership/shortage.py` and `snapshots/compaction.py`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 from raftfast.core.member import Member
 from raftfast.core.metadata.entries import carries_commands
@@ -16,7 +17,7 @@ from raftfast.errors import StorageError
 from .storage import Storage
 from .world import Jobs, World
 
-__all__ = ["DiskMonitor", "DiskSpace"]
+__all__ = ["DiskFigures", "DiskMonitor", "DiskSpace"]
 
 
 _CHECK_INTERVAL = 1.0
@@ -27,6 +28,22 @@ _MAX_LINE_OVERHEAD = 48
 
 _MAX_LAST_BYTES = 32 << 10
 """Bytes that a follower keeps for votes and changes of the cluster. With a small reserve, it keeps less."""
+
+
+class DiskFigures(NamedTuple):
+    """What the decision about a compaction knows of the disk."""
+
+    is_short: bool
+    spare_bytes: float
+    """What may be written before a shortage begins."""
+    room_beside_state: int
+    """The bytes that would be left after writing the state. Negative if it does not fit."""
+    room_for_commands: int
+    """The bytes that are left before all commands stop."""
+    may_recover: bool
+    """Whether a compaction would end the shortage at best. If the state's size is unknown, only an attempt tells."""
+    was_short_after_compaction: bool
+    """Whether the present shortage has outlasted a compaction."""
 
 
 class DiskSpace:
@@ -52,6 +69,9 @@ class DiskSpace:
         """Describes the shortage for people. Empty if there is enough space."""
         self.is_lost = False
         """Whether files of the node were removed while it was running."""
+        self._margin: int | None = None
+        """Half of the space that was to spare when the present claim began. Negative if the state did not fit."""
+        self._was_short_after_compaction = False
         storage.before_app_write = self._require_room
 
     def check(self) -> None:
@@ -85,6 +105,7 @@ class DiskSpace:
         rewrite = self._storage.rewrite_bytes
         if free + min(self.rewritten_bytes, rewrite) >= self.reserve_bytes + rewrite:
             self.shortage = ""
+            self._was_short_after_compaction = False
         elif not self.shortage:
             self.shortage = (
                 f"{self._storage.path}: {free} bytes are free on the disk, but {self.reserve_bytes} "
@@ -138,6 +159,41 @@ class DiskSpace:
     def fits(self, size: int) -> bool:
         """Returns whether a state of `size` bytes fits, according to the last check. True if checks are disabled."""
         return self.free is None or self.free >= self.needed_for(size)
+
+    def figures(self, expected_bytes: int, least_bytes: int) -> DiskFigures | None:
+        """Returns the figures for a compaction that would write so many bytes. None if checks are disabled."""
+        free = self.free
+        if free is None:
+            return None
+        return DiskFigures(
+            is_short=bool(self.shortage),
+            spare_bytes=self.spare_bytes,
+            room_beside_state=free - self.needed_for(expected_bytes),
+            room_for_commands=free - self.min_free_bytes,
+            may_recover=free + self._storage.rewrite_bytes - least_bytes >= self.reserve_bytes + least_bytes,
+            was_short_after_compaction=self._was_short_after_compaction,
+        )
+
+    def claim(self, size: int) -> None:
+        """Stops commands before they take the space of a compaction that writes `size` bytes.
+
+        They may use half of what is to spare. Deletions make more. A state that does not fit claims nothing, because
+        only commands can make it smaller.
+        """
+        if self.free is not None:
+            needed = self.needed_for(size)
+            if self._margin is None:
+                self._margin = min((self.free + self.rewritten_bytes - needed) // 2, self.log_room)
+            self.wanted_bytes = needed + self._margin if self._margin >= 0 else 0
+
+    def release_claim(self) -> None:
+        """Ends what `claim` has begun."""
+        self._margin = None
+        self.wanted_bytes = 0
+
+    def on_compacted(self) -> None:
+        """Notes whether a compaction has left a shortage behind."""
+        self._was_short_after_compaction = bool(self.shortage)
 
     def _require_room(self, size: int, nbytes: int) -> None:
         """Raises StorageError if an app state file of `size` bytes must not get `nbytes` more. Runs in a worker.

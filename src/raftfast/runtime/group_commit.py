@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import NamedTuple
 
 from raftfast.core.member import StoreJob
-from raftfast.records import StoredState
 
 __all__ = ["Rewrite", "join_jobs"]
 
@@ -15,10 +15,10 @@ _MAX_JOB_BYTES = 1 << 20
 
 
 class Rewrite(NamedTuple):
-    """A rewrite of the file that does not change the log. Without an `image`, it only makes the file a filled one."""
+    """A job that replaces the file. `work` runs in the "disk" worker, and `then` gets its result."""
 
-    image: StoredState | None
-    keep_above: int | None
+    work: Callable[[], int | Exception]
+    then: Callable[[int | Exception], None]
 
 
 def join_jobs(job: StoreJob, waiting: deque[StoreJob | Rewrite]) -> StoreJob:

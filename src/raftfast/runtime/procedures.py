@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import TypeVar
 
-from raftfast.core.member import Capture
-from raftfast.errors import Dropped, Rejected, StorageError
+from raftfast.core.member import Capture, FeedClient
+from raftfast.errors import Dropped, Rejected, SnapshotError, StorageError, describe
 
 from .driver import Driver
+from .snapshots.compaction import Reason
 from .storage import SnapshotFile
 
-__all__ = ["Procedure", "end", "lend_snapshot", "reset", "settle", "start", "transfer_leadership"]
+__all__ = ["Procedure", "compact", "end", "lend_snapshot", "reset", "settle", "start", "transfer_leadership"]
 
 _Result = TypeVar("_Result")
 Procedure = Generator[None, None, _Result]
@@ -37,9 +38,31 @@ def settle(driver: Driver) -> Procedure[None]:
     queued = driver.jobs_queued
     while driver.jobs_done < queued and not member.closed:
         yield
-    capture = driver.compaction.in_progress
-    while capture is not None and driver.compaction.in_progress is capture and not member.closed:
+    attempt = driver.compaction.in_progress
+    while attempt is not None and driver.compaction.in_progress is attempt and not member.closed:
         yield
+
+
+def compact(driver: Driver, reason: Reason = Reason.REQUEST) -> Procedure[None]:
+    """Stores a state that includes all entries applied so far. Raises the errors of `Node.compact`."""
+    member = driver.member
+    compaction = driver.compaction
+    if isinstance(member, FeedClient):
+        raise Rejected("this process is a client, which stores no log: call compact() on a member")
+    attempt = None
+    while attempt is None or attempt.is_cancelled:
+        while compaction.is_busy and not (member.closed or member.phase.is_outside):
+            yield
+        member.refuse_if_closed()
+        attempt = compaction.force(reason)
+        driver.schedule()
+        while compaction.in_progress is attempt:
+            member.refuse_if_closed()
+            yield
+    if isinstance(attempt.error, StorageError | SnapshotError):
+        raise attempt.error
+    if attempt.error is not None:
+        raise SnapshotError(f"snapshot() has raised {describe(attempt.error)}") from attempt.error
 
 
 def _hand_over(driver: Driver) -> Procedure[None]:
@@ -60,8 +83,9 @@ def _hand_over(driver: Driver) -> Procedure[None]:
 def end(driver: Driver) -> Procedure[None]:
     """Transfers leadership and stores the state. The caller then stops the driver."""
     yield from _hand_over(driver)
+    driver.compaction.on_stopping()
     yield from settle(driver)
-    driver.guard(driver.compaction.start)
+    driver.guard(driver.compaction.start, Reason.STOP)
     yield from settle(driver)
 
 
@@ -133,7 +157,7 @@ def lend_snapshot(driver: Driver) -> Procedure[tuple[Capture, SnapshotFile]]:
         if not waits and not isinstance(file, BaseException):
             driver.transfers.release_snapshot(file)
 
-    driver.run_state(write, then, capture.live)
+    driver.run_state(write, then, capture.app_pieces)
     try:
         while not written and not member.closed:
             yield

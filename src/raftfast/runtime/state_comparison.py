@@ -10,8 +10,9 @@ import logging
 from collections.abc import Callable, Iterable
 from functools import partial
 
+from raftfast.machine_calls import pieces_of
 from raftfast.messages import Module
-from raftfast.statemachine import LiveSnapshot, StateMachine
+from raftfast.statemachine import StateMachine
 
 from .background import repeat_until
 from .engine import Engine
@@ -98,10 +99,12 @@ class Comparison:
             return False
         try:
             compared = compared_state()
+            if compared is None:
+                return False
+            form, result = compared
+            pieces = pieces_of(self._member.state_machine, result, "compared_state")
         except Exception as error:
             self._report(error)
-            return False
-        if compared is None:
             return False
         began = self._engine.clock()
 
@@ -113,9 +116,7 @@ class Comparison:
             else:
                 then(digest)
 
-        form, pieces = compared
-        live = pieces if isinstance(pieces, LiveSnapshot) else None
-        self._engine.driver.run_state(partial(self._digest_of, form, pieces), done, live)
+        self._engine.driver.run_state(partial(self._digest_of, form, pieces), done, pieces)
         return True
 
     def _digest_of(self, form: str, pieces: Iterable[bytes]) -> bytes | Exception:

@@ -10,8 +10,9 @@ from typing import Any, Literal, Protocol
 
 from raftfast.core.member import Event
 from raftfast.hot import Offload
+from raftfast.machine_calls import Pieces
 from raftfast.messages import AppendEntries, Message
-from raftfast.statemachine import LiveSnapshot, Replacement
+from raftfast.statemachine import Replacement
 
 from .group_commit import Rewrite
 
@@ -138,9 +139,7 @@ class Jobs(Protocol):
     def queue(self, job: Rewrite, /) -> None: ...
     def swap_in(self, replacement: Replacement) -> None: ...
     def run(self, worker: Worker, work: Callable[[], Any], then: Callable[[Any], None]) -> None: ...
-    def run_state(
-        self, work: Callable[[], Any], then: Callable[[Any], None], live: LiveSnapshot | None = None
-    ) -> None: ...
+    def run_state(self, work: Callable[[], Any], then: Callable[[Any], None], pieces: Pieces | None = None) -> None: ...
 
 
 def answer_callers(answers: list[tuple[Any, Any, Exception | None]]) -> None:

@@ -12,7 +12,8 @@ from hashlib import blake2b
 from itertools import chain
 
 from raftfast.errors import InvariantViolation, RaftError, SnapshotError
-from raftfast.statemachine import LeveledMachine, LiveSnapshot, Replacement, StateMachine, prepare_restore
+from raftfast.machine_calls import LiveSnapshot, take_snapshot, uses_yield
+from raftfast.statemachine import LeveledMachine, Replacement, StateMachine, prepare_restore
 from raftfast.typed.router import Router, state_command
 from raftfast.typed.state.own_errors import MARK
 from raftfast.typed.state.state import State
@@ -147,7 +148,7 @@ class WatchedMachine(LeveledMachine):
     def _state(self, machine: StateMachine) -> bytes:
         name = "snapshot()" if self._state_of is None else "digest"
         try:
-            return b"".join(machine.snapshot()) if self._state_of is None else self._state_of(machine)
+            return b"".join(map(bytes, take_snapshot(machine))) if self._state_of is None else self._state_of(machine)
         except Exception as error:
             raise MachineFault(f"{name} raised {error!r} after the command at index {self.index}") from error
 
@@ -155,13 +156,13 @@ class WatchedMachine(LeveledMachine):
         """Returns the hash and the machine's state, both as of now."""
         state = self.compare_state()
         head = b"%d %s%s\n" % (self.index, self.digest.hex().encode(), b" " * self._watch.padding())
-        if self.is_large:
+        if self.needs_pause():
             return LiveSnapshot((), self._live(head, self.index, state))
         return self._copied(head, state)
 
     def needs_pause(self) -> bool:
         """Returns whether snapshots are live ones."""
-        return self.is_large
+        return self.is_large or uses_yield(self.inner)
 
     def _live(self, head: bytes, index: int, state: bytes) -> Iterator[bytes]:
         if self.index != index:
@@ -170,9 +171,8 @@ class WatchedMachine(LeveledMachine):
 
     def _copied(self, head: bytes, state: bytes) -> Iterator[bytes]:
         try:
-            pieces = self.inner.snapshot()
-            if isinstance(pieces, LiveSnapshot):
-                pieces.freeze()
+            taken = take_snapshot(self.inner)
+            pieces = list(map(bytes, taken)) if taken.is_live else taken
         except Exception as error:
             raise MachineFault(f"snapshot() raised {error!r} after the command at index {self.index}") from error
         return self._stream(head, self.index, pieces, state if self._state_of is None else None)
@@ -190,8 +190,7 @@ class WatchedMachine(LeveledMachine):
         if state is not None and seen.digest() != blake2b(state).digest():
             raise MachineFault(
                 f"the result of snapshot() at index {index} changed before it was iterated, because commands up to "
-                f"{self.index} were applied meanwhile. snapshot() must copy what apply() changes before it returns. A "
-                "generator function does not: its body runs only when it is iterated."
+                f"{self.index} were applied meanwhile. snapshot() must copy what apply() changes before it returns."
             )
 
     def read_snapshot(self, pieces: Iterable[bytes]) -> Replacement:

@@ -170,9 +170,11 @@ class SimulatedDisk:
     release_files = retain_files
 
     def write_app(
-        self, index: int, pieces: Iterable[bytes], cancelled: object = None, *, syncs_parts: bool = False
+        self, index: int, pieces: Iterable[bytes], cancelled: Callable[[], bool] = bool, *, syncs_parts: bool = False
     ) -> AppFile:
-        data = b"".join(pieces)
+        data = b"".join(map(bytes, pieces))
+        if cancelled():
+            raise SnapshotError("writing the app state was cancelled")
         self.grow_app(0, len(data))
         return self.keep_app(index, data)
 

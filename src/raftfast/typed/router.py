@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 
 from raftfast.errors import ConfigError, InvariantViolation, SnapshotError
-from raftfast.statemachine import LeveledMachine, LiveSnapshot, Replacement
+from raftfast.machine_calls import LiveSnapshot, pieces_of, take_snapshot, uses_yield
+from raftfast.statemachine import LeveledMachine, Replacement
 from raftfast.version import VERSION
 
 from .containers.reserve import may_use_reserve
@@ -166,10 +167,12 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         return None if own is None else own + self.tables.snapshot_bytes()
 
     def needs_pause(self) -> bool:
-        """Returns whether the user's own state is too large to be written on the event loop."""
+        """Returns whether the user's own state is too large to be written on the event loop, or uses `yield`."""
         own = self.own
-        if own is None or type(own).snapshot is not State.snapshot:
+        if own is None:
             return False
+        if type(own).snapshot is not State.snapshot:
+            return uses_yield(own)
         return self._conversion is not None or not own._inner.forms.is_small(vars(own))
 
     def snapshot(self) -> Iterable[bytes]:
@@ -177,9 +180,11 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         own = self.own
         self._plain_items.check(_plain_items(self.tables._tables))
         tables = self._tables_size.measured(_with_size(self.tables.snapshot()))
-        if own is not None and self.needs_pause():
+        if own is None:
+            return tables
+        if type(own).snapshot is State.snapshot and self.needs_pause():
             return LiveSnapshot(tables, self._live(own), self._finished)
-        return chain(tables, () if own is None else own.snapshot())
+        return take_snapshot(own).prepend(tables)
 
     def _live(self, own: State) -> Iterator[Part]:
         self._convert()
@@ -203,7 +208,8 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         compared = getattr(own, "compared_state", lambda: None)()
         if compared is None:
             return None
-        return f"{VERSION} {compared[0]}", chain(_with_size(self.tables.snapshot()), compared[1])
+        pieces = pieces_of(own, compared[1], "compared_state")
+        return f"{VERSION} {compared[0]}", pieces.prepend(_with_size(self.tables.snapshot()))
 
     def read_snapshot(self, pieces: Iterable[bytes]) -> Replacement:
         """Reads the tables and the user's own state. They replace the present ones together."""

@@ -17,7 +17,7 @@ from raftfast.config import Config
 from raftfast.durations import Duration
 from raftfast.errors import CommandFailed, ConfigError, Rejected
 from raftfast.runtime.facts import NodeFacts
-from raftfast.statemachine import StateMachine
+from raftfast.statemachine import LeveledMachine, StateMachine
 
 from .client_programs import digest_of
 from .containers.background.periodic import every
@@ -365,6 +365,13 @@ class Machine:
     @property
     def is_typed(self) -> bool:
         return self._router is not None
+
+    @property
+    def has_own_restore(self) -> bool:
+        """Whether the user's class restores its state itself, and so may keep it in a file."""
+        if self.state is not None:
+            return type(self.state).restore is not State.restore
+        return self.machine is not None and not isinstance(self.machine, LeveledMachine)
 
     def check_bytes(self) -> None:
         """Raises ConfigError if the node has typed state, whose log must not contain other commands.

@@ -154,7 +154,7 @@ def test_state_that_cannot_be_written_ends_the_pause_and_keeps_the_log() -> None
 
 def with_stored_state(monkeypatch: pytest.MonkeyPatch) -> Wiring:
     """Returns a cluster whose leader has stored 20 kB, and trimmed the log before it. `d` is no member yet."""
-    monkeypatch.setattr("raftfast.runtime.snapshots.compaction._MIN_SENT_STATE", 10_000)
+    monkeypatch.setattr("raftfast.runtime.snapshots.state_size._MIN_SENT_STATE", 10_000)
     world = formed("abcd", trim_keep=0, trim_keep_time=0.0)
     leader = world["a"]
     world.done(leader.propose(b"x" * 20_000))
@@ -189,7 +189,7 @@ def test_new_snapshot_is_sent_if_the_log_after_the_stored_state_is_long(monkeypa
 
 
 def test_state_that_took_long_to_store_is_sent_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftfast.runtime.snapshots.compaction._MIN_SENT_STATE", 10_000)
+    monkeypatch.setattr("raftfast.runtime.snapshots.state_size._MIN_SENT_STATE", 10_000)
     world = formed("abcd", trim_keep=0, trim_keep_time=0.0)
     leader = world["a"]
     world.done(leader.propose(b"x" * 20_000))

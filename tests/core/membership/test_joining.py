@@ -135,7 +135,7 @@ def test_joiner_that_has_the_newest_entries_wins_the_election() -> None:
     world = Wiring("abc", trim_keep=1000)
     world.form("ab")
     a, b, c = (world[name] for name in "abc")
-    c.driver.compaction.start = lambda **_: False  # type: ignore[method-assign]
+    c.driver.compaction.start = lambda *_: False  # type: ignore[method-assign]
     world.done(c.meet(a))
     world.until(lambda: all(host.member.is_voter(c.id) for host in (a, b, c)))
     world.isolate("b")
@@ -158,7 +158,7 @@ def member_but_in_its_file(names: str) -> Wiring:
     world.form(names[:-1])
     first, last = world[names[0]], world[names[-1]]
     world.done(first.propose(b"x"))
-    last.driver.compaction.start = lambda **_: False  # type: ignore[method-assign]
+    last.driver.compaction.start = lambda *_: False  # type: ignore[method-assign]
     world.done(last.meet(first))
     world.until(lambda: first.member.is_voter(last.id) and last.member.is_voter(last.id))
     world.run(0.3)
@@ -271,7 +271,7 @@ def test_member_behind_the_log_does_not_make_a_joiner_give_up() -> None:
     world = Wiring("abcd", trim_keep=1000)
     a, b, c, d = (world[name] for name in "abcd")
     world.form("abc")
-    d.driver.compaction.start = lambda **_: False  # type: ignore[method-assign]
+    d.driver.compaction.start = lambda *_: False  # type: ignore[method-assign]
     world.isolate("c")
     world.done(d.meet(a))
     world.until(lambda: a.member.is_voter(d.id) and d.member.is_voter(d.id))

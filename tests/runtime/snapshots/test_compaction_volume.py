@@ -19,7 +19,7 @@ from raftfast.runtime.storage import Disk, folder
 from real_nodes import settled
 
 MAX_AMPLIFICATION = 3.0
-"""The most bytes that may be written for each byte of the entries, everything counted."""
+"""The most bytes that may be written for each byte of the entries while the node runs."""
 
 COUNT, BATCH = 12_000, 500
 
@@ -78,7 +78,7 @@ def test_node_writes_at_most_three_times_the_size_of_its_entries(run, tmp_path: 
                 entry_bytes += sum(len(command) + len("1 APP ") + 40 + len(":12345 ") for command in commands)
                 await propose_apart(node, commands)
                 await settled(node._engine)
-        factor = CountingDisk.written / entry_bytes
+            factor = CountingDisk.written / entry_bytes  # a stop stores the state however short the log is
         print(f"{factor:.2f} bytes written a byte of {COUNT} entries, {CountingDisk.rewrites} rewrites")
         assert CountingDisk.rewrites > 4, "no rewrite, no measure"
         assert factor <= MAX_AMPLIFICATION
@@ -134,7 +134,7 @@ def test_long_uncommitted_log_is_not_copied_with_each_commit(run, tmp_path: Path
                 GatedDisk.let.release(1000)
             await asyncio.gather(*tasks)
             await settled(engine)
-        factor = CountingDisk.written / entry_bytes
+            factor = CountingDisk.written / entry_bytes  # a stop stores the state however short the log is
         print(f"{factor:.2f} bytes written a byte")
         assert factor <= MAX_AMPLIFICATION
 

@@ -53,7 +53,8 @@ def test_compaction_is_logged_with_its_index_bytes_and_time() -> None:
     host.install_held = False
     world.flow()
     replaced = f"{log_bytes} bytes of log replaced by a state of {host.disk.state_bytes} bytes"
-    assert lines(host, "compacted") == [f"compacted the log: index {index}, {replaced}, in 0.500 s"]
+    line = f"compacted the log: index {index}, {replaced}, in 0.500 s, because compact() was called"
+    assert lines(host, "compacted") == [line]
     assert log_bytes > 5000
     assert lines(host, "compacted")[0] not in host.warnings
 

@@ -173,7 +173,7 @@ def test_node_goes_on_if_no_snapshot_can_hold_its_state(run, tmp_path: Path, cap
                 await node.state.keep(name)
             compaction = node._engine.driver.compaction
             # A thread finds the wrong value, so an attempt fails some time after its start.
-            while compaction.may_write_state(node._engine.clock()):
+            while not compaction.backoff.is_waiting:
                 compaction.start()
                 await asyncio.sleep(0.01)
             assert not compaction.start()

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from raftfast.core.histogram import Histogram
 from raftfast.core.member import Member
 from raftfast.core.orders import Transfer
-from raftfast.core.severity import INFO
+from raftfast.core.severity import INFO, WARNING
 from raftfast.runtime.log_messages import NodeLog
 
 __all__ = ["LastCompaction", "SnapshotActivity"]
@@ -25,6 +25,7 @@ class LastCompaction(NamedTuple):
     state_bytes: int
     seconds: float
     ended_at: float
+    pause_seconds: float
 
 
 class SnapshotActivity:
@@ -39,14 +40,33 @@ class SnapshotActivity:
         self._node_log = node_log
         self._clock = clock
 
-    def on_compacted(self, index: int, log_bytes: int, state_bytes: int, began_at: float) -> None:
+    def on_compacted(
+        self, index: int, log_bytes: int, state_bytes: int, began_at: float, pause_seconds: float, reason: str
+    ) -> None:
         """Records a compaction that has just become durable."""
         now = self._clock()
-        self.last_compaction = LastCompaction(index, log_bytes, state_bytes, now - began_at, now)
+        self.last_compaction = LastCompaction(index, log_bytes, state_bytes, now - began_at, now, pause_seconds)
         self._member.count("compactions")
         self._member.count("compacted_bytes", log_bytes)
         figures = f"index {index}, {log_bytes} bytes of log replaced by a state of {state_bytes} bytes"
-        self._record(self.compaction_times, "compacted the log", figures, now - began_at)
+        self._record(self.compaction_times, "compacted the log", figures, now - began_at, f", because {reason}")
+
+    def on_stalled(self, written_bytes: int, began_at: float) -> None:
+        """Warns of a compaction that has written nothing for a while."""
+        now = self._clock()
+        how = f"{written_bytes} bytes written in {now - began_at:.0f} s; check the disk, and what snapshot() waits for"
+        self._node_log.repeated(WARNING, "a compaction makes no progress, so the log keeps growing", how, now)
+
+    def on_generator_read(self, method: str, began_at: float) -> None:
+        """Warns once if commands have waited long for a `snapshot` that is a generator function."""
+        seconds = self._clock() - began_at
+        if seconds > self._member.config.heartbeat_interval:
+            self._member.report(
+                f"commands waited {seconds:.2f} s for {method}(), because snapshot() uses `yield`. They need not wait "
+                "if it copies the state and returns a generator: "
+                "`items = list(self.items); return (encode(item) for item in items)`",
+                once="snapshot with yield",
+            )
 
     def on_sent(self, transfer: Transfer) -> None:
         """Records that a member has installed a snapshot of this node, or that a client was sent the last piece."""
@@ -62,6 +82,7 @@ class SnapshotActivity:
         figures = f"index {transfer.last_index}, term {transfer.last_term}, {transfer.total} bytes"
         self._record(times, what, figures, self._clock() - transfer.began_at)
 
-    def _record(self, times: Histogram, what: str, figures: str, seconds: float) -> None:
+    def _record(self, times: Histogram, what: str, figures: str, seconds: float, suffix: str = "") -> None:
         times.add(seconds)
-        self._node_log.repeated(INFO, what, f"{figures}, in {seconds:.3f} s", self._clock(), lines=_LINES_PER_MINUTE)
+        how = f"{figures}, in {seconds:.3f} s{suffix}"
+        self._node_log.repeated(INFO, what, how, self._clock(), lines=_LINES_PER_MINUTE)

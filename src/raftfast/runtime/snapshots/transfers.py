@@ -9,7 +9,6 @@ import contextlib
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from raftfast.core.member import Capture, Member, Orders, PieceRead, PieceWrite
 from raftfast.core.metadata.snapshot_format import node_lines
@@ -17,7 +16,7 @@ from raftfast.core.metadata.state import ClusterState
 from raftfast.core.orders import SnapshotName, SnapshotOrder
 from raftfast.core.severity import WARNING
 from raftfast.core.snapshots.outgoing import OutgoingSnapshot
-from raftfast.errors import InvariantViolation, SnapshotError, StorageError
+from raftfast.errors import SnapshotError, StorageError
 from raftfast.records import AppFile, StoredState
 from raftfast.runtime.disk_space import DiskSpace
 from raftfast.runtime.opening import Restored, restore_state
@@ -26,11 +25,10 @@ from raftfast.runtime.world import Jobs, World
 from raftfast.statemachine import Replacement
 from raftfast.version import since
 
+from .backoff import result_or_error
 from .compaction import Compaction
 
 __all__ = ["SnapshotIO"]
-
-_T = TypeVar("_T")
 
 
 def _head_of(stored: StoredState) -> bytes:
@@ -102,7 +100,7 @@ class SnapshotIO:
             return file
 
         then = partial(self._on_built, snapshot, self._world.clock())
-        self._jobs.run("pieces", partial(self._attempt, open_stored), then)
+        self._jobs.run("pieces", partial(result_or_error, self._storage, open_stored), then)
 
     def _build(self, order: SnapshotOrder) -> None:
         member = self._member
@@ -111,7 +109,8 @@ class SnapshotIO:
         if member.installing:  # whoever needs the snapshot orders it again
             snapshots.on_build_failed("", began)
             return
-        if not self._compaction.may_write_state(began) or (self._space.is_full and not order.is_for_member):
+        may_write = self._compaction.backoff.may_write(self._storage.rewrite_bytes)
+        if not may_write or (self._space.is_full and not order.is_for_member):
             reason = self._space.shortage or "it can't store its state now"
             snapshots.on_build_failed(f"it can't write a snapshot: {reason}", began)
             return
@@ -123,16 +122,9 @@ class SnapshotIO:
         if not order.is_for_member:
             member.count("snapshots_for_clients")
         then = partial(self._on_built, snapshots.on_begun(capture, order), began)
-        self._jobs.run_state(partial(self._attempt, lambda: self.write_snapshot(capture)), then, capture.live)
-
-    def _attempt(self, work: Callable[[], _T]) -> _T | Exception:
-        """Returns the result of `work`, or its error if the storage is unharmed. Runs in a worker."""
-        try:
-            return work()
-        except Exception as error:
-            if self._storage.failed is not None or isinstance(error, InvariantViolation):
-                raise
-            return error
+        self._jobs.run_state(
+            partial(result_or_error, self._storage, lambda: self.write_snapshot(capture)), then, capture.app_pieces
+        )
 
     def _on_built(self, snapshot: OutgoingSnapshot, began: float, file: SnapshotFile | Exception) -> None:
         if not isinstance(file, Exception):
@@ -145,7 +137,7 @@ class SnapshotIO:
         self.on_progress()
 
     def _on_build_failed(self, error: Exception, began: float) -> None:
-        self._compaction.postpone(error, began)
+        self._compaction.backoff.on_failure(error, began)
         self._member.outgoing_snapshots.on_build_failed(f"it can't write a snapshot: {error}", self._world.clock())
 
     def _store_again(self, app: AppFile, error: Exception) -> None:
@@ -196,7 +188,9 @@ class SnapshotIO:
             then(None if isinstance(data, Exception) else data)
 
         self.reads_running += 1
-        self._jobs.run("pieces", partial(self._attempt, lambda: check.read(snapshot.handle, offset, size)), done)
+        self._jobs.run(
+            "pieces", partial(result_or_error, self._storage, lambda: check.read(snapshot.handle, offset, size)), done
+        )
 
     def _read_piece(self, order: PieceRead) -> None:
         sender = self._member.snapshot_sender

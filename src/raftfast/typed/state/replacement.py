@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from raftfast.machine_calls import call_restore
 from raftfast.statemachine import Replacement
 from raftfast.typed.values.freeing import free
 
@@ -61,7 +62,7 @@ class NewAttributes(Replacement):
         _set(self._copy, "__dict__", {})
         for name, value in self._before.items():
             _set(self._copy, name, value)
-        self._copy.restore(pieces)
+        call_restore(self._copy, pieces)
 
     def swap(self) -> None:
         state = self._state

@@ -1,0 +1,171 @@
+"""Calls the `snapshot` and `restore` of a user's class, so that each obvious way to write them works or is reported."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable, Iterator
+from itertools import chain
+from typing import Any, Self
+
+from .errors import SnapshotError, StorageError
+
+__all__ = ["LiveSnapshot", "Pieces", "call_restore", "pieces_of", "take_snapshot", "uses_yield"]
+
+_log = logging.getLogger("raftfast.node")
+
+_MAX_FROZEN_BYTES = 4 << 20
+"""How much of a generator is read into memory. A larger state goes straight to its reader, and the pause lasts."""
+
+_MUTABLE_COLLECTIONS = (list, deque, set, type({}.keys()), type({}.values()))
+
+
+class Pieces:
+    """The bytes of a state. A thread reads them once, and then closes them."""
+
+    def __init__(self, source: Iterable[Any], method: str = "snapshot", *, is_live: bool = False) -> None:
+        """`method` is the name of the method that has returned `source`, for messages."""
+        self.method = method
+        self.is_live = is_live
+        """Whether the unread pieces come from the state itself. No command may be applied as long as they do."""
+        self._source = source
+        self._fixed: Iterable[bytes] = ()
+        self._frozen: deque[Any] = deque()
+        self._error: Exception | None = None
+
+    def prepend(self, fixed: Iterable[bytes]) -> Self:
+        """Puts pieces in front that later commands do not change."""
+        self._fixed = chain(fixed, self._fixed)
+        return self
+
+    def freeze(self, is_cancelled: Callable[[], bool] = bool) -> None:
+        """Reads live pieces into memory, so that a slow disk does not make the pause longer.
+
+        `is_live` then tells whether some are left. If reading fails, iterating raises the error.
+        """
+        try:
+            for piece in self._read_ahead():
+                if is_cancelled():
+                    raise StorageError("writing the state was cancelled")
+                self._frozen.append(piece)
+        except Exception as error:
+            self.close()
+            self._error = error
+
+    def _read_ahead(self) -> Iterator[Any]:
+        size = 0
+        for piece in self._read():
+            yield piece
+            if size > _MAX_FROZEN_BYTES or not isinstance(piece, bytes):  # the generator may fill a buffer again
+                return
+            size += len(piece)
+
+    def _read(self) -> Iterator[bytes]:
+        self._source = iter(self._source)
+        for piece in self._source:
+            if type(piece) is not bytes:
+                try:
+                    memoryview(piece).release()
+                except TypeError:
+                    raise SnapshotError(f"{self.method}() must give bytes, not {type(piece).__name__}") from None
+            yield piece
+        self._source = ()
+        self.is_live = False
+
+    def _thaw(self) -> Iterator[Any]:
+        if self._error is not None:
+            raise self._error
+        while self._frozen:
+            yield self._frozen.popleft()
+
+    def __iter__(self) -> Iterator[bytes]:
+        return chain(self._fixed, self._thaw(), self._read())
+
+    def close(self) -> None:
+        """Drops the unread pieces and closes their iterator, which may hold a lock or a transaction. Idempotent."""
+        source = self._source
+        self._source = ()
+        self._fixed = ()
+        self._frozen.clear()
+        if isinstance(source, Iterator) and hasattr(source, "close"):
+            try:
+                source.close()
+            except Exception:
+                _log.exception("closing the result of %s() has failed", self.method)
+        self.is_live = False
+
+
+class LiveSnapshot(Pieces):
+    """A snapshot of one of raftfast's own states that is too large to be copied on the event loop.
+
+    `fixed` is a part that later commands do not change. `live` follows it, and reads the state itself. `freeze` reads
+    all of it.
+
+    To keep that pause short, `live` may yield anything that later commands do not change. `finish` turns all of it into
+    bytes, while commands are applied again.
+    """
+
+    def __init__(
+        self, fixed: Iterable[bytes], live: Iterable[Any], finish: Callable[[Iterator[Any]], Iterable[bytes]] = iter
+    ) -> None:
+        super().__init__(live, is_live=True)
+        self._fixed = fixed
+        self._finish = finish
+
+    def _read_ahead(self) -> Iterator[Any]:
+        yield from self._source
+        self._source = ()
+        self.is_live = False
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Returns the pieces, once. Freezes first if nobody has."""
+        self.freeze()
+        return chain(self._fixed, self._finish(self._thaw()))
+
+
+def uses_yield(machine: Any) -> bool:
+    """Returns whether `machine.snapshot` is a generator function. Even its first line runs only when it is read."""
+    return inspect.isgeneratorfunction(inspect.unwrap(machine.snapshot, stop=inspect.isgeneratorfunction))
+
+
+def take_snapshot(machine: Any) -> Pieces:
+    """Calls `machine.snapshot`, and raises what that raises."""
+    return pieces_of(machine, machine.snapshot(), "snapshot")
+
+
+def pieces_of(machine: Any, result: Any, method: str) -> Pieces:
+    """Wraps the pieces that a method of `machine` has just returned."""
+    if isinstance(result, Pieces):
+        return result
+    name = f"{type(machine).__name__}.{method}"
+    if isinstance(result, bytes | bytearray | memoryview):
+        return Pieces([bytes(result)], name)
+    if type(result) in _MUTABLE_COLLECTIONS:  # it may be the state itself, as in `return self.records`
+        return Pieces(list(result), name)
+    if not (isinstance(result, Iterable) or hasattr(result, "__getitem__")):
+        raise SnapshotError(f"{name}() must return bytes or an iterable of bytes, not {type(result).__name__}")
+    return Pieces(result, name, is_live=uses_yield(machine))
+
+
+def call_restore(machine: Any, pieces: Iterable[bytes]) -> None:
+    """Calls `machine.restore`, and warns if that can't have restored the whole state. Raises what it raises."""
+    source = iter(pieces)
+    unread: list[bytes] = []
+
+    def read() -> Iterator[bytes]:
+        # A class may keep this iterator for later, so it also gets the piece that the check has taken.
+        while (piece := unread.pop() if unread else next(source, None)) is not None:
+            yield piece
+
+    result = machine.restore(read() if pieces else ())
+    if isinstance(result, Generator | Coroutine | AsyncGenerator):
+        problem = "has not run: write it without `async` and `yield`"
+    elif piece := next(filter(None, source), None):
+        unread.append(piece)
+        problem = "has left bytes unread: read all pieces, which are not cut as snapshot() has cut them"
+    elif isinstance(result, type(machine) | dict | list | set) and result is not machine:
+        problem = "has returned an object, which is ignored: assign the state to `self`"
+    else:
+        return
+    _log.warning("%s.restore() %s. The next compaction deletes what was not restored", type(machine).__name__, problem)

@@ -1,0 +1,88 @@
+"""Failed attempts to write the state, for a compaction or for a snapshot to send.
+
+Such a failure ends no member, because the log still has everything. The next attempt only has to wait.
+"""
+
+from __future__ import annotations
+
+import math
+import traceback
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TypeVar
+
+from raftfast.core.member import Member
+from raftfast.core.severity import WARNING
+from raftfast.errors import InvariantViolation, RaftError, describe
+from raftfast.runtime.disk_space import DiskSpace
+from raftfast.runtime.log_messages import NodeLog
+from raftfast.runtime.storage import Storage
+
+__all__ = ["Backoff", "delay_after", "result_or_error"]
+
+_T = TypeVar("_T")
+
+_MIN_DELAY = 1.0
+
+
+def result_or_error(storage: Storage, work: Callable[[], _T]) -> _T | Exception:
+    """Returns the result of `work`, or its error if the node can go on. That includes any error of `snapshot()`."""
+    try:
+        return work()
+    except Exception as error:
+        if storage.failed is not None or isinstance(error, InvariantViolation):
+            raise
+        traceback.clear_frames(error.__traceback__)  # their variables may hold a copy of the whole state
+        return error
+
+
+def delay_after(seconds: float) -> float:
+    """Returns how long to wait after an attempt that took `seconds`, and has failed or freed little."""
+    return max(_MIN_DELAY, 10 * seconds)
+
+
+@dataclass(eq=False)
+class Backoff:
+    """The delay after the last failed attempt."""
+
+    _member: Member
+    _space: DiskSpace
+    _node_log: NodeLog
+    _clock: Callable[[], float]
+    _retry_at: float = -math.inf
+    _failed_at: float = math.inf
+    _waits_for_space: bool = False
+    """Whether a shortage has outlasted the failed attempt."""
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether it is too early for the next attempt."""
+        return self._clock() < self._retry_at
+
+    def may_write(self, size: int) -> bool:
+        """Returns whether the delay is over, and a state of `size` bytes fits on the disk."""
+        return not self.is_waiting and self._space.fits(size)
+
+    def on_failure(self, error: Exception, began_at: float) -> None:
+        """Begins the delay, and logs the error. An unexpected kind of error gets its traceback once."""
+        now = self._clock()
+        self._retry_at = now + delay_after(now - began_at)
+        self._failed_at = now
+        self._waits_for_space = False
+        cause = str(error) if isinstance(error, RaftError) else describe(error)
+        self._node_log.repeated(WARNING, "the state can't be stored now, so the log keeps growing", cause, now)
+        if not isinstance(error, RaftError | MemoryError):
+            lines = "".join(traceback.format_exception(error)).rstrip()
+            self._member.report(f"snapshot() has failed:\n{lines}", once=f"snapshot {type(error).__name__}")
+
+    def on_disk_checked(self) -> None:
+        """Ends the delay when a shortage ends, because a member may wait for a snapshot."""
+        if self._space.shortage:  # shortly after the failure, the file of that attempt may be the cause
+            self._waits_for_space = self._clock() >= self._failed_at + _MIN_DELAY
+        elif self._waits_for_space:
+            self.clear()
+
+    def clear(self) -> None:
+        """Ends the delay."""
+        self._waits_for_space = False
+        self._retry_at = -math.inf

@@ -1,0 +1,102 @@
+"""Replaces `nodes.conf` as a whole: at the end of a compaction, or to make it a file that is filled ahead."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from functools import partial
+
+from raftfast.core.member import Member
+from raftfast.core.severity import CRITICAL
+from raftfast.errors import SnapshotError, StorageError
+from raftfast.records import StoredState
+from raftfast.runtime.disk_space import DiskSpace
+from raftfast.runtime.group_commit import Rewrite
+from raftfast.runtime.log_messages import NodeLog
+from raftfast.runtime.storage import Storage
+from raftfast.runtime.world import Jobs
+from raftfast.version import since
+
+from .backoff import Backoff
+
+__all__ = ["Rewriter"]
+
+_MIN_RETAINED_BYTES = 4 << 20
+"""Old files of this size are freed by another worker, so that the log need not wait, if the disk has the space."""
+
+
+@dataclass(eq=False)
+class Rewriter:
+    """Queues the rewrites of one node between the writes of its log, and runs them."""
+
+    _jobs: Jobs
+    _member: Member
+    _storage: Storage
+    _space: DiskSpace
+    _node_log: NodeLog
+    _clock: Callable[[], float]
+    _backoff: Backoff
+    _extra_vars: Mapping[str, int | str]
+    _is_filling: bool = False
+    _has_retained: bool = False
+    """Whether the last rewrite has left it to another worker to free the old files."""
+
+    def replace_log(self, image: StoredState, then: Callable[[int | Exception], None]) -> None:
+        """Stores `image` in place of the entries that it includes. `then` gets their bytes, or the error."""
+        self._jobs.queue(Rewrite(partial(self._rewrite, image), partial(self._on_rewritten, then)))
+
+    def fill_ahead_if_due(self) -> None:
+        """Makes the file a filled one as soon as the level allows it, because the next compaction may be far away."""
+        is_due = not self._storage.is_filled and self._is_filled_at(self._member.state.level)
+        if is_due and not self._is_filling and self._backoff.may_write(self._storage.rewrite_bytes):
+            self._is_filling = True
+            then = partial(self._on_filled, self._clock())
+            self._jobs.queue(Rewrite(partial(self._rewrite, None), partial(self._on_rewritten, then)))
+
+    def _on_filled(self, began_at: float, result: int | Exception) -> None:
+        self._is_filling = False
+        if isinstance(result, Exception):
+            self._backoff.on_failure(result, began_at)
+
+    def reclaim_folder(self, then: Callable[[None], None]) -> None:
+        """Creates and locks a removed folder again. Raises StorageError on a non-member: it has nothing to save."""
+        text = f"{self._storage.path}, or an app state file beside it, was removed while the node was running"
+        if self._member.phase.is_outside:
+            raise StorageError(text)
+        self._node_log.repeated(CRITICAL, text, "writing all files again", self._clock())
+        self._jobs.run("disk", self._storage.reclaim, then)
+
+    def complete_image(self, image: StoredState) -> StoredState:
+        """Returns the image as it goes into the file: with the unknown `vars`, and filled ahead from its level on."""
+        unknown = {name: value for name, value in self._extra_vars.items() if name != "removed"}
+        return replace(image, extra={**unknown, **image.extra}, is_filled=self._is_filled_at(image.level))
+
+    def _is_filled_at(self, level: int) -> bool:
+        """Returns whether the file is filled ahead at a level. That of the control plane stays as Valkey reads it."""
+        return level >= since.FILLED_FILES and self._member.state_machine is not None
+
+    def _rewrite(self, image: StoredState | None) -> int | Exception:
+        """Returns the dropped bytes of the log, or the error if the storage is unharmed. Runs in the "disk" worker."""
+        storage = self._storage
+        self._has_retained = _MIN_RETAINED_BYTES <= storage.rewrite_bytes < self._space.spare_bytes
+        if self._has_retained:
+            storage.retain_files()
+        result: int | Exception = 0
+        try:
+            if image is None:
+                storage.fill_ahead()
+            else:
+                result, _ = storage.bytes_up_to(image.last_applied)
+                storage.rewrite(self.complete_image(image), image.last_applied)
+                self._space.end_rewrite()
+        except (StorageError, SnapshotError, MemoryError) as error:
+            if storage.failed is not None:
+                raise
+            result = error
+        self._space.check()
+        return result
+
+    def _on_rewritten(self, then: Callable[[int | Exception], None], result: int | Exception) -> None:
+        if self._has_retained:
+            self._jobs.run("pieces", self._storage.release_files, lambda _: None)
+        then(result)

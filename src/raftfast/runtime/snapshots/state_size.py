@@ -1,0 +1,86 @@
+"""Estimates how large a member's state is, without writing it, and how much log is worth keeping beside it."""
+
+from __future__ import annotations
+
+from raftfast.core.member import FeedClient, Member
+from raftfast.runtime.disk_space import DiskSpace
+from raftfast.runtime.storage import Storage
+from raftfast.statemachine import StateMachine
+
+__all__ = ["StateSize"]
+
+_MIN_SENT_STATE = 4 << 20
+"""The log after a stored state of this size is kept in memory. A smaller snapshot is quickly made again."""
+
+_MAX_GUESSED_GROWTH = 4 << 20
+"""Bytes by which a state of unknown size is assumed to have grown at most since it was stored."""
+
+
+class StateSize:
+    """Combines the size of the stored state with what `StateMachine.snapshot_bytes` reports. All sizes are bytes."""
+
+    def __init__(self, member: Member, storage: Storage) -> None:
+        self._member = member
+        self._storage = storage
+        self._when_stored = None if isinstance(member, FeedClient) else self.reported()
+        self._when_captured = self._when_stored
+
+    def on_captured(self) -> None:
+        """Notes that a compaction begins."""
+        self._when_captured = self.reported()
+
+    def on_stored(self) -> None:
+        """Notes that the captured state is now the stored one."""
+        self._when_stored = self._when_captured
+
+    def on_restored(self) -> None:
+        """Notes that a snapshot has replaced the state."""
+        self.on_captured()
+        self.on_stored()
+
+    def reported(self) -> int | None:
+        """Returns the size that the state machine reports, or None."""
+        machine = self._member.state_machine
+        return machine.snapshot_bytes() if isinstance(machine, StateMachine) else None
+
+    def growth(self) -> int:
+        """Returns how much the state has grown since it was stored. 0 if it does not report its size."""
+        size = self.reported()
+        return 0 if size is None else size - (self._when_stored or 0)
+
+    def expected(self) -> int:
+        """Returns about how much a compaction would write: the state and the unapplied log lines."""
+        _, unapplied = self._storage.bytes_up_to(self._member.raft.last_applied)
+        return max(0, self._storage.state_bytes + self.growth()) + unapplied
+
+    def of_snapshot(self) -> int:
+        """Returns about how large a snapshot would be now."""
+        reported = self.reported()
+        if reported is not None:
+            return reported
+        growth, _ = self._storage.bytes_up_to(self._member.raft.log.boundary_index)
+        return self._storage.state_bytes + min(growth, _MAX_GUESSED_GROWTH)
+
+    def may_fit(self, space: DiskSpace) -> bool:
+        """Returns whether a compaction is worth an attempt. The smallest estimate decides, because the file is counted.
+
+        A state of unknown size may have shrunk. It is tried, unless the disk is full and the stored one is too large.
+        """
+        size = self.reported()
+        if size is None:
+            return not space.is_full or space.fits(self._storage.state_bytes)
+        return space.fits(min(size, self.expected(), self._storage.rewrite_bytes))
+
+    def set_log_retention(self, next_index: int | None) -> None:
+        """Tells Raft up to which size the log is cheaper than a new snapshot. A compaction is storing `next_index`."""
+        member = self._member
+        if member.raft.leadership is not None and member.keeps_log_for_silent_members and not member.installing:
+            member.raft.leadership.snapshot_bytes = self.of_snapshot()
+        index = self._storage.stored_index
+        stored_bytes = self._storage.state_bytes
+        if next_index is not None and (index < member.raft.log.boundary_index or stored_bytes < _MIN_SENT_STATE):
+            # Otherwise the entries after the new state would be gone when it is stored, and it could not be sent.
+            index = next_index
+            stored_bytes = self._storage.rewrite_bytes
+        tail_bytes = stored_bytes // 2 if stored_bytes >= _MIN_SENT_STATE else 0
+        member.raft.keep_log_above(index, tail_bytes)

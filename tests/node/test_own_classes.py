@@ -1,0 +1,188 @@
+"""`Node.compact`, and real nodes with a user's own `snapshot` and `restore`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sqlite3
+import threading
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import raftfast
+from raftfast import CommandFailed, Node, Rejected, SnapshotError, blocking
+from raftfast.machine_calls import call_restore
+from raftfast.metrics import NodeCollector
+from raftfast.testing import Cluster, Simulation
+
+
+class Notes(raftfast.StateMachine):
+    def __init__(self) -> None:
+        self.notes: list[bytes] = []
+
+    def apply(self, index: int, command: bytes) -> None:
+        self.notes = [] if command == b"clear" else [*self.notes, command]
+
+    def snapshot(self) -> Iterator[bytes]:
+        for note in self.notes:
+            yield f"{note.decode()} ".encode()
+
+    def restore(self, pieces: Iterable[bytes]) -> None:
+        self.notes = b"".join(pieces).split()
+
+
+class Count(raftfast.State):
+    value = 0
+
+    @raftfast.command
+    def add(self) -> None:
+        self.value += 1
+
+    def snapshot(self) -> Any:
+        return b"%d" % self.value
+
+    def restore(self, pieces: Iterable[bytes]) -> None:
+        self.value = int(b"".join(pieces) or 0)
+
+
+def metric(node: Any, name: str) -> float:
+    samples = [sample for family in NodeCollector(node).collect() for sample in family.samples]
+    return next(sample.value for sample in samples if sample.name == f"raftfast_{name}")
+
+
+def test_compact_returns_when_the_state_is_stored_or_raises_why_not(tmp_path: Path) -> None:
+    with blocking.Node(tmp_path, state_machine=Notes()) as node:
+        assert metric(node, "compactions_failed_total") == 0
+        node.propose(b"\xff")
+        with pytest.raises(SnapshotError, match=r"snapshot\(\) has raised UnicodeDecodeError"):
+            node.compact()
+        assert metric(node, "compactions_failed_total") >= 1
+        node.propose(b"clear")
+        node.compact()
+        assert metric(node, "stored_index") == node.status().last_applied
+
+
+def test_compact_on_all_members_at_once_and_on_a_client(run) -> None:
+    async def main() -> None:
+        async with Cluster(2, state_machine=Notes) as cluster:
+
+            async def write_and_compact(node: Node) -> None:
+                await node.propose(b"x")
+                applied = node.status().last_applied
+                await node.compact()
+                assert metric(node, "stored_index") >= applied
+
+            await asyncio.gather(*map(write_and_compact, 3 * list(cluster.nodes)))
+            peers = [f"127.0.0.1:{cluster.nodes[0].bus_port}"]
+            async with Node(mode="client", peers=peers, state_machine=Notes()) as client:
+                with pytest.raises(Rejected, match="is a client"):
+                    await client.compact()
+
+    run(main())
+
+
+def test_state_with_yield_applies_each_command_once(run, tmp_path: Path) -> None:
+    may_read = threading.Event()
+
+    class Yielding(Count):
+        def snapshot(self) -> Iterator[bytes]:
+            may_read.wait(60)
+            yield b"%d" % self.value
+
+    async def main() -> None:
+        may_read.set()
+        async with Node(tmp_path, state=Yielding()) as node:
+            may_read.clear()
+            before = node.status().commit_index
+            both = asyncio.gather(node.compact(), node.state.add())
+            while node.status().commit_index == before:
+                await asyncio.sleep(0.01)
+            may_read.set()
+            await both
+            await node.abort()
+        async with Node(tmp_path, state=Yielding()) as node:
+            assert node.state.value == 1
+
+    run(main())
+
+
+def test_simulator_accepts_yield() -> None:
+    Simulation(1, 3, state_machine=Notes, command=lambda rng: rng.choice([b"a", b"b", b"clear"])).run()
+
+
+@pytest.mark.parametrize("mode", ["member", "auto"])
+def test_data_that_survives_the_crash_of_a_lone_node_gets_its_commands_once(run, tmp_path: Path, mode: Any) -> None:
+    async def main() -> None:
+        machine = Notes()
+        for _ in range(2):
+            async with Node(tmp_path, state_machine=machine, mode=mode) as node:
+                await node.propose(b"paid")
+                await node.abort()
+        assert machine.notes == [b"paid", b"paid"]
+
+    run(main())
+
+
+def test_restore_of_a_state_is_called_and_checked_after_the_first_crash(run, tmp_path: Path, caplog) -> None:
+    class Forgetful(Count):
+        def restore(self, pieces: Iterable[bytes]) -> None:
+            pass
+
+    async def main() -> None:
+        for _ in range(2):
+            async with Node(tmp_path, state=Forgetful()) as node:
+                await node.abort()
+
+    run(main())
+    assert caplog.text.count("Forgetful.restore() has left bytes unread") == 1
+
+
+async def restore_with_async(self: Notes, pieces: Iterable[bytes]) -> None:
+    Notes.restore(self, pieces)
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize(
+    ("restore", "warning"),
+    [
+        (Notes.restore, ""),
+        (lambda self, pieces: list(pieces) and self, ""),
+        (lambda self, pieces: next(pieces) + next(pieces), ""),
+        (lambda self, pieces: next(pieces), "Own.restore() has left bytes unread"),
+        (lambda self, pieces: (yield from pieces), "Own.restore() has not run"),
+        (restore_with_async, "Own.restore() has not run"),
+        (lambda self, pieces: list(pieces) and type(self)(), "Own.restore() has returned an object"),
+    ],
+)
+def test_restore_that_cannot_have_worked_gets_a_warning(caplog, restore: Any, warning: str) -> None:
+    call_restore(type("Own", (Notes,), {"restore": restore})(), iter([b"a ", b"b ", b""]))
+    assert len(caplog.messages) == bool(warning)
+    assert warning in caplog.text
+
+
+def test_restore_that_keeps_its_pieces_for_later_gets_all_of_them() -> None:
+    kept: list[Iterable[bytes]] = []
+    call_restore(type("Lazy", (), {"restore": kept.append})(), iter([b"a", b"b"]))
+    assert list(kept[0]) == [b"a", b"b"]
+
+
+def test_only_local_errors_of_sqlite_are_logged(run, tmp_path: Path, caplog) -> None:
+    class Statements(Notes):
+        def apply(self, index: int, command: bytes) -> None:
+            database.execute(command.decode())
+
+    async def main() -> None:
+        async with Node(tmp_path, state_machine=Statements()) as node:
+            for command in (b"select * from missing", b"create table t (x)"):
+                with pytest.raises(CommandFailed):
+                    await node.propose(command)
+
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute("pragma query_only = on")
+        run(main())
+    (error,) = (record for record in caplog.records if record.levelno == logging.ERROR)
+    assert "attempt to write a readonly database" in error.message
