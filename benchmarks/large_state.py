@@ -64,6 +64,7 @@ class Trial:
         group.ask_all(MEMBERS, "keep_calling")
         for numbers in batches(range(1, records), 10 * BATCH):
             self._add_records(len(numbers))
+        group.ask_all(MEMBERS, "compact")  # a timed compaction must not wait for one that the filling has caused
         missed = min(records, MISSED_WRITES)
         for _ in range(rounds):
             self._compact()

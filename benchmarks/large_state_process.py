@@ -22,7 +22,6 @@ from typing import Any
 
 import raftfast
 from cluster import HOST
-from raftfast.node.internals import engine_of
 from service_process import Process, User, user
 
 POLL_SECONDS = 0.003
@@ -159,18 +158,12 @@ class Member(Replica):
         return None
 
     async def compact(self) -> tuple[float, int]:
-        """Compacts the log, for which there is no public call. Returns the seconds, and the bytes of the state."""
-        driver = engine_of(self.node).driver
-        while True:
-            if driver.compaction.in_progress is None and not driver.states_running:
-                driver.guard(driver.compaction.start)
-                if driver.compaction.in_progress is not None:
-                    break
-            await asyncio.sleep(POLL_SECONDS)
-        before = driver.activity.last_compaction
-        while (done := driver.activity.last_compaction) is before:
-            await asyncio.sleep(POLL_SECONDS)
-        return done.seconds, done.state_bytes
+        """Compacts the log. Returns the seconds, and the bytes of the state."""
+        began = time.perf_counter()
+        await self.node.compact()
+        seconds = time.perf_counter() - began
+        newest = max(Path(self.folder).glob("app-*"), key=lambda file: int(file.name.split("-")[1]))
+        return seconds, newest.stat().st_size
 
     async def forget_others(self) -> None:
         """Removes the members that joined after the first three."""
