@@ -139,6 +139,7 @@ class Orders:
 
     - `sends` are (link, message), and `closes` are (link, reason).
     - `identified` are links whose peer has said who it is.
+    - `hurried` are the targets that are dialled again after the shortest delay.
     - `dial` are the outbound links that are wanted from now on, as node id → (host, bus port). None means no change.
     - `abandon_incoming` gives up the snapshot that was arriving, before pieces of the next one are written.
     - `install` is an order to restore the sessions and the state machine from an app state file, which is None if they
@@ -154,6 +155,7 @@ class Orders:
     sends: list[tuple[int, Message]] = field(default_factory=list)
     closes: list[tuple[int, str]] = field(default_factory=list)
     identified: list[int] = field(default_factory=list)
+    hurried: tuple[str, ...] = ()
     dial: dict[str, tuple[str, int]] | None = None
     build_snapshot: SnapshotOrder | None = None
     piece_reads: list[PieceRead] = field(default_factory=list)

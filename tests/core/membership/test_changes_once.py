@@ -238,7 +238,7 @@ def test_primary_stays_paused_until_it_knows_the_outcome() -> None:
     assert len(data.pauses) > 2
     for name in "aqr":
         world[name].disk_held = False
-    world.until(lambda: owner(world) is world["q"])
+    world.until(lambda: world["p"].member.state.owner_of(0) == world["q"].id)  # there may be an election first
     world.run(0.5)
     count = len(data.pauses)
     world.run(3.0)

@@ -6,7 +6,7 @@ import pytest
 from test_founding import begun, ids_of, is_one
 
 from raftfast.core.consensus import Standing
-from raftfast.messages import AppendEntries, Hello
+from raftfast.messages import AppendEntries, AppendEntriesAck, Hello
 from wiring import Host, Wiring
 
 TYPES = (b"NODE_JOIN", b"ADD_VOTER", b"DEL_VOTER", b"NODE_FORGET")
@@ -231,3 +231,41 @@ def test_replacement_is_not_forgotten_after_a_restart_of_all_members() -> None:
     world.start("ab")
     world.until(lambda: is_one(world) or world["c"].replaced is not None, 40.0)
     assert world["c"].replaced is None
+
+
+def test_further_member_is_invited_and_promoted_without_a_timer() -> None:
+    world = cluster_of("abc")
+    world.run(1.0)
+    host = world["z"]
+    host.given("abcz", told="z")
+    host.start()
+    world.settle()  # no time passes
+    assert changes(world) == [("NODE_JOIN", host.id), ("ADD_VOTER", host.id)]
+
+
+def test_learner_is_promoted_as_soon_as_its_late_answer_arrives() -> None:
+    world = cluster_of("abc")
+    world.run(1.0)
+    host = world["z"]
+    host.given("abcz", told="z")
+    host.start()
+    world.held = lambda sender, to, message: (
+        isinstance(message, AppendEntriesAck) and sender is host and message.success
+    )
+    world.run(0.2)
+    assert changes(world) == [("NODE_JOIN", host.id)]
+    world.release()
+    world.flow()
+    assert changes(world)[-1] == ("ADD_VOTER", host.id)
+
+
+def test_new_member_hurries_the_dials_that_announce_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = cluster_of("abc")
+    world.isolate("z")
+    host = world["z"]
+    hurried: list[str] = []
+    monkeypatch.setattr(host, "hurry_dial", hurried.append)
+    host.given("abcz")
+    host.start()
+    world.until(lambda: bool(host.member.name))
+    assert set(hurried) >= set(host.member.names.listed)

@@ -45,10 +45,14 @@ def test_leader_promotes_no_learner_while_only_old_answers_make_a_majority() -> 
     a = world["a"]
     world["c"].crash()
     world.run(2.0)
-    a.meet(world["d"])
-    world.until(lambda: world["d"].id in a.member.state.nodes)
-    world.held = lambda sender, to, message: sender.name == "b" and isinstance(message, AppendEntriesAck)
+    d = world["d"]
+    a.meet(d)
+    world.held = lambda sender, to, message: (
+        sender.name == "b" and isinstance(message, AppendEntriesAck) and d.id in a.member.state.nodes
+    )
+    world.until(lambda: d.id in a.member.state.nodes)
     world.run(0.45)
+    assert a.member.raft.is_caught_up(d.id)
     assert len(a.member.raft.voters) == 3
     world.release()
     world.until(lambda: len(a.member.raft.voters) == 4)

@@ -38,7 +38,7 @@ def steady_path(member: Member) -> Path | None:
         if member.phase is Phase.ALONE:
             return None  # a whole turn must append LEVEL before a lone node's first command
         leader = member.leader
-        usual = leader.is_idle and not leader.is_overfull and not leader.has_foreign_member
+        usual = leader.is_idle and not (leader.is_overfull or leader.has_foreign_member or leader.awaits_learner)
         return LeaderPath(member, raft.leadership) if usual else None
     outbound = links.outbound.get(raft.leader_id or "")
     inbound = links.inbound.get(raft.leader_id or "")

@@ -128,10 +128,12 @@ class Founding:
             context.knows_cluster = not context.knows_cluster
             why = "this node has heard of a cluster" if context.knows_cluster else "no cluster member was heard lately"
             for info in others:
-                links.close(info, why)
+                if info.outbound or info.node_id is not None:  # otherwise this node has not greeted yet
+                    links.close(info, why)
 
     def _greet_anew(self, why: str) -> None:
         """Closes the links with `peers`, so that new greetings replace the outdated ones."""
+        self._context.orders.hurried = self._context.names.listed
         for info in list(self._links.infos.values()):
             if info.is_named:
                 self._links.close(info, why)

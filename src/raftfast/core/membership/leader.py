@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import takewhile
 
+from raftfast.core.consensus.leading import Leadership, Progress
 from raftfast.core.context import Context
 from raftfast.core.metadata.entries import (
     MAX_TERMLESS_BYTES,
@@ -84,9 +85,11 @@ class LeaderWork:
         """Proposals that must wait, because this leader is handing over or another voter change is under way."""
         self.waiting_bytes = 0
         self._wanted_change: tuple[AddVoter | DelVoter, _ProposalRequest] | None = None
-        """The voter change that the policy chose at the last heartbeat, while it waits for its round."""
+        """The voter change that the policy has chosen, while it waits for its round."""
         self._first_beat_at = 0.0 if context.raft.leadership is None else context.raft.leadership.heartbeat_at
-        """The policy changes voters only at heartbeats, and a new leader's first tick may come earlier."""
+        """The policy changes no voter before the first heartbeat, and a new leader's first tick may come earlier."""
+        self._caught_up: Set[str] = frozenset()
+        """The learners for which `promote_early` has asked the policy. Heartbeats repeat a refused change."""
         self._beat_at = 0.0
         self.leadership = context.raft.leadership
         self._common_level = (1, 0.0)
@@ -474,11 +477,7 @@ class LeaderWork:
             self._raise_level(now)
         config = context.config
         state = context.state
-        silent_for = {peer: now - progress.silent_since for peer, progress in leadership.peers.items()}
-        learners = state.nodes.keys() - state.voters()
-        caught_up = {node_id for node_id in learners if context.raft.is_caught_up(node_id)}
-        unreached = {peer for peer in leadership.never_heard() if silent_for[peer] > config.joiner_timeout}
-        view = LeaderView(context.node_id, state.nodes, context.raft.voters, silent_for, caught_up, unreached)
+        view = self._view(leadership, now)
         live = leadership.live(now)
         for entry in failure_entries(view, live, config.node_timeout):
             node_id = entry.encode().split(b" ")[1]
@@ -488,15 +487,55 @@ class LeaderWork:
         for replica, primary in failovers(view, live, heard, context.repl_offsets):
             epoch = state.shard_epoch(primary.shard_id)
             self._changes.add_as_leader(Failover(replica.id, primary.id, primary.shard_id, epoch).encode(), now)
+        self._choose_voter_change(view, now)
+        for gone in nodes_to_forget(view, config.max_voters, config.replace_timeout):
+            forget = NodeForget(gone, state.shard_epoch(state.nodes[gone].shard_id))
+            if state.check(forget).success:
+                self._changes.add_as_leader(forget.encode(), now)
+
+    def _view(self, leadership: Leadership, now: float) -> LeaderView:
+        context = self._context
+        state = context.state
+        silent_for = {peer: now - progress.silent_since for peer, progress in leadership.peers.items()}
+        learners = state.nodes.keys() - state.voters()
+        caught_up = {node_id for node_id in learners if context.raft.is_caught_up(node_id)}
+        unreached = {peer for peer in leadership.never_heard() if silent_for[peer] > context.config.joiner_timeout}
+        return LeaderView(context.node_id, state.nodes, context.raft.voters, silent_for, caught_up, unreached)
+
+    def _choose_voter_change(self, view: LeaderView, now: float) -> None:
+        context = self._context
+        config = context.config
         is_free = not (self._waiting or context.raft.voter_change_pending) and now >= self._first_beat_at
         change = voter_entry(view, config.max_voters, config.replace_timeout) if is_free else None
         if self._wanted_change is None or self._wanted_change[0] != change:
             self._wanted_change = None if change is None else (change, _ProposalRequest(change.encode(), None))
         self._try_wanted(now)
-        for gone in nodes_to_forget(view, config.max_voters, config.replace_timeout):
-            forget = NodeForget(gone, state.shard_epoch(state.nodes[gone].shard_id))
-            if state.check(forget).success:
-                self._changes.add_as_leader(forget.encode(), now)
+
+    def _candidates(self) -> dict[str, Progress]:
+        """Returns the learners of a service that lacks voters. The start of such a member waits for its promotion."""
+        context = self._context
+        voters = context.raft.voters
+        if self.leadership is None or context.state_machine is None or len(voters) >= context.config.max_voters:
+            return {}
+        return {peer: progress for peer, progress in self.leadership.peers.items() if peer not in voters}
+
+    @property
+    def awaits_learner(self) -> bool:
+        """Whether a learner's next answer may lead to its promotion, which needs a whole turn."""
+        last_index = self._context.raft.log.last_index
+        return any(
+            progress.linked and progress.is_steady(last_index) and peer not in self._caught_up
+            for peer, progress in self._candidates().items()
+        )
+
+    def promote_early(self, now: float) -> None:
+        """Asks the policy in the turn in which a learner has caught up, and not only at the next heartbeat."""
+        context = self._context
+        caught_up = set(filter(context.raft.is_caught_up, self._candidates().keys() & context.state.nodes.keys()))
+        is_news = not caught_up <= self._caught_up
+        self._caught_up = caught_up
+        if is_news and self.leadership is not None and context.raft.accepts_proposals and context.phase.is_inside:
+            self._choose_voter_change(self._view(self.leadership, now), now)
 
     def _try_wanted(self, now: float) -> None:
         """Appends the voter change of the policy if it is due. A refused one is tried again at the next heartbeat."""

@@ -98,16 +98,18 @@ class Peers:
             address = address.invited()
         return NodeJoin(info.node_id, nodesconf.format_address(address), False)
 
-    def _invite(self, now: float) -> None:
-        """Proposes free processes that know their name as learners (PROTOCOL 8.2). The leader does so at once, others
-        later."""
+    def invite(self, info: LinkInfo, now: float) -> None:
+        """Proposes the link's peer as a learner if it is free and knows its name (PROTOCOL 8.2).
+
+        The leader does so at the greeting, other members after T.
+        """
         context = self._context
-        for info in self._links.infos.values():
-            is_due = context.raft.is_leader or now - info.opened_at > context.config.node_timeout
-            if info.founders and info.cluster == "joining" and is_due and info.node_id not in self:
-                join = self.invitation(info)
-                if join is not None and nodesconf.parse_address(join.address).name:
-                    self._changes.add_wanted(join.encode(), now)
+        if not (info.founders and info.cluster == "joining" and context.phase.is_inside) or info.node_id in self:
+            return
+        if context.raft.is_leader or now - info.opened_at > context.config.node_timeout:
+            join = self.invitation(info)
+            if join is not None and nodesconf.parse_address(join.address).name:
+                self._changes.add_wanted(join.encode(), now)
 
     # ------------------------------------------------------------------ the rest of the log
 
@@ -163,7 +165,8 @@ class Peers:
         if not self._context.phase.is_inside:
             return
         self._redial_by_name(now)
-        self._invite(now)
+        for info in self._links.infos.values():
+            self.invite(info, now)
         other_addresses: dict[str, float] = {}
         for info in list(self._links.inbound.values()):
             self.tell_forgotten(info, now)
