@@ -340,11 +340,11 @@ class Tables(State):
         begun: list[bytes] = []
         for piece in pieces:
             for at in range(0, len(piece), PIECE_BYTES):
-                lines, newline, rest = piece[at : at + PIECE_BYTES].rpartition(b"\n")
-                if newline:
-                    rows.load(b"".join([*begun, lines]), _ROWS.decode, self.clock())
+                newline = piece.rfind(b"\n", at, at + PIECE_BYTES)
+                if newline >= 0:
+                    rows.load(b"".join([*begun, memoryview(piece)[at:newline]]), _ROWS.decode, self.clock())
                     begun = []
-                begun.append(rest)
+                begun.append(piece[max(at, newline + 1) : at + PIECE_BYTES])
         if any(begun):
             raise ValueError("the snapshot ends in the middle of a line")
         return rows
