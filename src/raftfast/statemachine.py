@@ -134,6 +134,10 @@ class LeveledMachine(StateMachine):
         """Returns whether `snapshot` would return live pieces now."""
         return False
 
+    def may_read_unchecked(self) -> bool:
+        """Returns whether `read_snapshot` may get a snapshot that is still arriving, and may be damaged."""
+        return False
+
     def read_snapshot(self, pieces: Iterable[bytes]) -> Replacement:
         """Does the long part of `restore`, and leaves the state as it is. A subclass defines one of the two."""
         raise NotImplementedError

@@ -211,6 +211,10 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         pieces = pieces_of(own, compared[1], "compared_state")
         return f"{VERSION} {compared[0]}", pieces.prepend(_with_size(self.tables.snapshot()))
 
+    def may_read_unchecked(self) -> bool:
+        """Returns False if the user's state has its own `restore`, whose effects nobody could undo."""
+        return self.own is None or type(self.own).restore is State.restore
+
     def read_snapshot(self, pieces: Iterable[bytes]) -> Replacement:
         """Reads the tables and the user's own state. They replace the present ones together."""
         of_tables, of_own = split_snapshot(iter(pieces))

@@ -9,7 +9,7 @@ from typing import ClassVar
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from storage_disks import NODES, FaultyDisk, QuickDisk, facts_of, line, state_of
+from storage_disks import NODES, CountingDisk, FaultyDisk, QuickDisk, facts_of, line, state_of
 
 from raftfast.errors import SnapshotError, StorageError
 from raftfast.hot import nodesconf
@@ -291,3 +291,19 @@ def test_the_error_of_an_invalid_app_line_does_not_quote_it() -> None:
     with pytest.raises(SnapshotError) as raised:
         head.feed(HEAD + b"app secret " + b"x" * 49)
     assert str(raised.value) == "the app line is invalid"
+
+
+def test_only_the_receiver_syncs_a_snapshot_and_it_does_so_in_parts(tmp_path):
+    disk = CountingDisk()
+    storage = opened(tmp_path, disk)
+    disk.calls.clear()
+    outgoing = storage.write_outgoing(HEAD, [bytes(5 << 20)])
+    assert not {"fsync", "fsync_folder"} & set(disk.calls)
+    incoming = storage.incoming(1, outgoing.total)
+    for offset in range(0, outgoing.total, 1 << 20):
+        incoming.write(offset, outgoing.read(offset, 1 << 20))
+    assert disk.calls.count("fsync") == 1
+    incoming.finish()
+    assert disk.calls[-3:] == ["fsync", "close", "fsync_folder"]
+    outgoing.close()
+    storage.close()

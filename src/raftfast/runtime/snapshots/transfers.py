@@ -27,6 +27,7 @@ from raftfast.version import since
 
 from .backoff import result_or_error
 from .compaction import Compaction
+from .early_restore import EarlyRestore
 
 __all__ = ["SnapshotIO"]
 
@@ -51,6 +52,7 @@ class SnapshotIO:
         self._world = world
         self._compaction = compaction
         self._incoming: IncomingSnapshot | None = None
+        self._early = EarlyRestore(jobs, member)
         self._held: list[PieceWrite] = []
         """Pieces that wait for space on the disk."""
         self._in_use: list[SnapshotFile] = []
@@ -72,6 +74,7 @@ class SnapshotIO:
             self._read_piece(read)
         if orders.abandon_incoming:
             self._held.clear()
+            self._early.drop()
             self._jobs.run("pieces", self._abandon, lambda _: None)
         for write in orders.piece_writes:
             self._write_piece(write)
@@ -222,12 +225,16 @@ class SnapshotIO:
         if self._held:
             self._held.append(order)
             return
+        first = None
+        if not order.offset:
+            first = self._storage.incoming(name.last_included_index, name.total)
+            self._early.begin(first)
 
         def write() -> tuple[bytes, AppFile | None] | SnapshotError | None:
             try:
-                if not order.offset:
+                if first is not None:
                     self._abandon()
-                    self._incoming = self._storage.incoming(name.last_included_index, name.total)
+                    self._incoming = first
                 if self._incoming is None:
                     return SnapshotError("its first pieces were discarded")
                 self._incoming.write(order.offset, order.data)
@@ -242,10 +249,12 @@ class SnapshotIO:
         def done(result: tuple[bytes, AppFile | None] | SnapshotError | None) -> None:
             now = self._world.clock()
             if isinstance(result, SnapshotError):
+                self._early.drop()
                 receiver.on_refused(name, str(result))
             elif result is None:
                 receiver.on_piece_written(name, order.offset + len(order.data), now)
             elif not receiver.on_complete(name, *result) and result[1] is not None:
+                self._early.drop()
                 self._compaction.discard_app(result[1])
 
         self._jobs.run("pieces", write, done)
@@ -262,11 +271,13 @@ class SnapshotIO:
             if name.last_included_index <= member.ahead.index:
                 return Restored(member.sessions, Replacement())
             try:
-                return restore_state(self._storage, app, member.state_machine, member.config)
+                early = self._early.result_for(app)
+                return early or restore_state(self._storage, app, member.state_machine, member.config)
             except SnapshotError as error:
                 return error
 
         def done(result: Restored | SnapshotError) -> None:
+            self._early.drop()
             # From here on the app file belongs to the rewrite that stores it, so `_abandon` must not remove it.
             self._jobs.run("pieces", self._forget_incoming, lambda _: None)
             if isinstance(result, SnapshotError):

@@ -324,10 +324,12 @@ class Folder:
         cancelled: Callable[[], bool] = lambda: False,
         *,
         syncs_parts: bool = False,
+        is_temporary: bool = False,
     ) -> AppFile:
         """Writes an app state file durably under a new name. The file is held until it is stored or discarded.
 
         With `syncs_parts`, the disk never has much of the file to write, for which a sync of the log would wait.
+        A file that `is_temporary` is not synced, so the caller must not store it.
 
         **Raises** StorageError if the disk fails, and SnapshotError if `cancelled()` returns true. Exceptions of
         `pieces` pass through. In each case the file is removed, and the storage can still be used.
@@ -341,7 +343,7 @@ class Folder:
                 writer.write(piece)
                 if syncs_parts:
                     writer.sync_part()
-            return writer.finish()
+            return writer.finish(is_temporary=is_temporary)
         except BaseException:
             writer.abandon()
             raise
@@ -457,7 +459,7 @@ class AppWriter:
         self._folder = folder
         self._name = folder.hold_new(index)
         self._buffer = bytearray()
-        self._written = 0
+        self.written = 0
         self._synced = 0
         self.crc = 0
         self._fd = -1
@@ -488,36 +490,51 @@ class AppWriter:
             self._buffer.clear()
 
     def _write(self, data: bytes) -> None:
-        self._folder.before_app_write(self._written, len(data))
+        self._folder.before_app_write(self.written, len(data))
         try:
-            write_all(self._folder.disk, self._fd, data, self._written)
+            write_all(self._folder.disk, self._fd, data, self.written)
         except OSError as error:
             raise error_at(self._folder.file(self._name), error) from error
-        self._written += len(data)
+        self.written += len(data)
         self.crc = nodesconf.crc64(data, self.crc)
+
+    def read(self, offset: int) -> bytes:
+        """Returns up to 1 MiB of what was written. Any thread may call it. Raises StorageError."""
+        disk = self._folder.disk
+        path = self._folder.file(self._name)
+        try:
+            fd = disk.open(path, os.O_RDONLY)  # the writer may close its own descriptor at any time
+            try:
+                return next(read_pieces(disk, fd, offset, self.written))
+            finally:
+                disk.close(fd)
+        except OSError as error:
+            raise error_at(path, error) from error
 
     def sync_part(self) -> None:
         """Syncs the file if it has grown by a few megabytes. Raises StorageError."""
-        if self._written - self._synced >= _SYNCED_BYTES:
-            self._synced = self._written
+        if self.written - self._synced >= _SYNCED_BYTES:
+            self._synced = self.written
             try:
                 self._folder.disk.fsync(self._fd)
             except OSError as error:
                 raise error_at(self._folder.file(self._name), error) from error
 
-    def finish(self) -> AppFile:
-        """Makes the file and its name durable. Raises StorageError; the caller must then call `abandon`."""
+    def finish(self, *, is_temporary: bool = False) -> AppFile:
+        """Closes the file, and makes it durable unless it is temporary. After a StorageError, call `abandon`."""
         self.flush()
         disk = self._folder.disk
         try:
-            disk.fsync(self._fd)
+            if not is_temporary:
+                disk.fsync(self._fd)
             fd = self._fd
             self._fd = -1
             disk.close(fd)
-            disk.fsync_folder(self._folder.directory)
+            if not is_temporary:
+                disk.fsync_folder(self._folder.directory)
         except OSError as error:
             raise error_at(self._folder.file(self._name), error) from error
-        return AppFile(self._name, self._written, self.crc)
+        return AppFile(self._name, self.written, self.crc)
 
     def abandon(self) -> None:
         """Closes and removes the file, unless it has been stored or pinned. Idempotent."""

@@ -530,7 +530,7 @@ class Storage(Folder):
         self._refuse_if_unusable()
         if pieces is None:
             return SnapshotFile(self, head, None)
-        app = self.write_app(index, pieces, cancelled)
+        app = self.write_app(index, pieces, cancelled, is_temporary=True)
         try:
             return SnapshotFile(self, head, app)
         finally:

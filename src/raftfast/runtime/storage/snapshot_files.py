@@ -1,7 +1,7 @@
 """Snapshots as files: `SnapshotFile` reads one that is sent, `IncomingSnapshot` writes one that arrives (PROTOCOL 7).
 
-All calls block. Each object is for one thread at a time, except `SnapshotFile.read`. The node lines are not interpreted
-here; whoever installs a snapshot checks them.
+All calls block. Each object is for one thread at a time, except for `read` and `read_arriving`. The node lines are not
+interpreted here; whoever installs a snapshot checks them.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import threading
+from collections.abc import Callable, Iterator
 
 from raftfast.errors import SnapshotError, StorageError
 from raftfast.hot import nodesconf
@@ -21,6 +23,9 @@ __all__ = ["IncomingSnapshot", "SnapshotCheck", "SnapshotFile", "SnapshotHead", 
 
 _APP_LINE = re.compile(rb"app (0|[1-9][0-9]{0,19}) ([0-9a-f]{16})\n")
 _APP_LINE_BYTES = len("app 18446744073709551615 0123456789abcdef\n")
+
+_POLL_SECONDS = 0.05
+"""How often a reader that waits for the next piece asks whether it is cancelled."""
 
 
 def app_line(length: int, crc: int) -> bytes:
@@ -195,8 +200,10 @@ class IncomingSnapshot:
         self._folder = folder
         self._head = SnapshotHead(total)
         self._writer: AppWriter | None = None
-        self._app: AppFile | None = None
+        self.app: AppFile | None = None
+        """The checked file, after `finish`."""
         self._over = False
+        self._changed = threading.Event()
 
     def write(self, offset: int, data: bytes) -> int:
         """Writes the piece at `next_offset`, and returns the offset of the next one.
@@ -218,6 +225,8 @@ class IncomingSnapshot:
                 self._writer = AppWriter(self._folder, self.index)
             if self._writer is not None:
                 self._writer.write(app)
+                self._changed.set()
+                self._writer.sync_part()  # one long sync at the end would delay each log on this disk
         except BaseException:
             self.abandon()
             raise
@@ -238,13 +247,33 @@ class IncomingSnapshot:
                 self._head.check(0)
             else:
                 self._writer.flush()
+                self._changed.set()
                 self._head.check(self._writer.crc)
-                self._app = self._writer.finish()
+                self.app = self._writer.finish()
         except BaseException:
             self.abandon()
             raise
         self._over = True
-        return bytes(self._head.nodes), self._app
+        return bytes(self._head.nodes), self.app
+
+    def read_arriving(self, cancelled: Callable[[], bool]) -> Iterator[bytes]:
+        """Yields the app state as another thread writes it. The bytes are unchecked until `finish` has returned.
+
+        **Raises** SnapshotError if the snapshot ends without its app state, or if `cancelled()` returns true. Raises
+        StorageError if the disk fails.
+        """
+        offset = 0
+        while offset != self._head.app_length:
+            self._changed.clear()
+            if cancelled() or (self._over and self.app is None):
+                raise SnapshotError("the app state has not arrived")
+            writer = self._writer
+            if writer is None or offset == writer.written:
+                self._changed.wait(_POLL_SECONDS)
+                continue
+            piece = writer.read(offset)
+            offset += len(piece)
+            yield piece
 
     def abandon(self) -> None:
         """Discards the snapshot. The app state file is removed unless it has been stored or pinned. Idempotent."""
