@@ -50,6 +50,7 @@ def listed_names():
 
 def on_source_read(app, page, text):
     if page.startswith("docs/reference/"):
+        app.env.note_reread()  # an item on another page can take a member away from this one
         text[0] = ITEM.sub(directive_for, text[0])
     text[0] = LINK.sub(r"[`\1`](#raftfast.\1)", text[0])
     name = page.removeprefix("docs/internals/")
