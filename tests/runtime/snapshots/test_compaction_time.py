@@ -42,6 +42,29 @@ def test_log_that_is_short_in_bytes_is_compacted_once_it_took_seconds_to_apply()
     assert 2.0 <= SECONDS * write(slow_member(), 200) < 2.5
 
 
+@pytest.mark.parametrize(
+    ("waits", "expected"),
+    [([0, 0, 0, 0], 4), ([0, 8, 0, 0], 6), ([8, 8, 8, 8], 30)],
+    ids=["a free core", "a core that was taken away once", "commands that sleep"],
+)
+def test_waiting_counts_fully_only_if_it_recurs(waits: list[int], expected: int) -> None:
+    busy = 0.0
+
+    class Timed(Commands):
+        def apply(self, index: int, command: bytes) -> bytes:
+            nonlocal busy
+            busy += 0.001
+            world.now += 0.001 * (1 + int(command))
+            return b""
+
+    world = Wiring("a", machine=Timed)
+    world["a"].processor_clock = lambda: busy  # type: ignore[method-assign]
+    world.run(0.1)
+    for wait in waits:
+        world.done(world["a"].propose(b"%d" % wait))
+    assert world["a"].driver.compaction.figures().replay_seconds == pytest.approx(0.001 * expected)
+
+
 def test_start_that_has_repeated_a_slow_log_compacts_it(monkeypatch: pytest.MonkeyPatch) -> None:
     host = slow_member()
     with monkeypatch.context() as patch:

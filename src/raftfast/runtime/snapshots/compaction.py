@@ -30,6 +30,7 @@ from raftfast.statemachine import needs_pause
 
 from .activity import SnapshotActivity
 from .backoff import Backoff, delay_after, result_or_error
+from .replay_time import ReplayTime
 from .rewriter import Rewriter
 from .state_size import StateSize
 
@@ -161,10 +162,9 @@ class Compaction:
     _rewriter: Rewriter
     backoff: Backoff
     size: StateSize
+    replay: ReplayTime
 
     in_progress: Attempt | None = None
-    replay_seconds: float = 0.0
-    """How long a start would take to apply the entries after the stored state. The driver adds to it."""
     _owed: Reason | None = None
     """A compaction that was ordered or has failed. It is due whatever the figures say, and needs no new entry."""
     _wait: _Wait | None = None
@@ -184,13 +184,13 @@ class Compaction:
         """Handles what depends on the time alone."""
         if self.in_progress is not None:
             self._warn_if_stalled(self.in_progress)
-        if self._wait is not None or self.replay_seconds >= _MAX_REPLAY_SECONDS:
+        if self._wait is not None or self.replay.seconds >= _MAX_REPLAY_SECONDS:
             self.start_if_due()
 
     def on_state_replaced(self) -> None:
         """Notes that the member has installed a snapshot."""
         self.size.on_restored()
-        self.replay_seconds = 0.0
+        self.replay.seconds = 0.0
 
     def on_stopping(self) -> None:
         """Gives up a compaction that lacks committed entries, so that a stop does not wait for two."""
@@ -231,7 +231,7 @@ class Compaction:
             unapplied_bytes=unapplied_bytes,
             stored_bytes=self._storage.state_bytes,
             growth_bytes=self.size.growth(),
-            replay_seconds=self.replay_seconds,
+            replay_seconds=self.replay.seconds,
             last_seconds=last.seconds if last else 0.0,
             last_pause_seconds=last.pause_seconds if last else 0.0,
             seconds_since_last=self._world.clock() - last.ended_at if last else math.inf,
@@ -311,7 +311,7 @@ class Compaction:
             return attempt
         attempt.pause_seconds = self._world.clock() - now
         self.in_progress = attempt
-        self.replay_seconds = 0.0
+        self.replay.seconds = 0.0
         self.size.on_captured()
         self.set_log_retention()
         then = partial(self._replace_log, attempt, capture, member.raft.reset_count)
