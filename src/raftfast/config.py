@@ -67,7 +67,7 @@ class Config:
     trim_keep: int = 64
     """Number of applied entries that stay in memory when the log is trimmed.
 
-    Trimming begins at more than twice this number.
+    Trimming begins at more than twice this number. Fewer entries stay if they have more than 256 KiB on average.
     """
 
     trim_keep_time: Seconds[float] = _as_seconds(1.0)

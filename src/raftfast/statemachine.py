@@ -83,7 +83,7 @@ class StateMachine(ABC):
         `pieces` are the bytes that a `snapshot` gave, though they may be split differently. Read all of them. No
         pieces at all stand for an empty state: the node was reset. No other method runs meanwhile. The call is made in
         another thread, except for a reset. If the method raises, the snapshot is refused, and the old state must be
-        unchanged.
+        unchanged. Reading a piece raises if the disk fails or the node closes.
 
         The event loop runs meanwhile. So build the new state first, and put it in place with one assignment.
         """

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 import raftfast
+from node_cluster import meet, until
 from raftfast import CommandFailed, Node, Rejected, SnapshotError, blocking
 from raftfast.machine_calls import call_restore
 from raftfast.metrics import NodeCollector
@@ -139,6 +140,40 @@ def test_restore_of_a_state_is_called_and_checked_after_the_first_crash(run, tmp
 
     run(main())
     assert caplog.text.count("Forgetful.restore() has left bytes unread") == 1
+
+
+@pytest.mark.parametrize("folder", ["first", "second"], ids=["at the start", "during an install"])
+def test_close_does_not_wait_for_the_rest_of_a_restore(run, tmp_path: Path, folder: str) -> None:
+    began = threading.Event()
+    go_on = threading.Event()
+    sizes: list[int] = []
+
+    class Slow(Notes):
+        def restore(self, pieces: Iterable[bytes]) -> None:
+            for piece in pieces:
+                sizes.append(len(piece))
+                began.set()
+                go_on.wait(60)
+
+    async def main() -> None:
+        config = raftfast.Config(trim_keep=0, trim_keep_time=0.0)
+        async with Node(tmp_path / "first", bus_port=0, state_machine=Notes(), config=config) as first:
+            await first.propose(b"x" * 3_000_000)
+            await until(lambda: first.status().log_bytes < 1000, "the log is trimmed", lambda: [first])
+            node = Node(tmp_path / folder, bus_port=0, state_machine=Slow(), config=config)
+            await (first.close() if folder == "first" else node.start())
+            restoring = asyncio.ensure_future(node.start() if folder == "first" else meet(first, node))
+            assert await asyncio.to_thread(began.wait, 60)
+            ending = asyncio.ensure_future(node.close())
+            while not (node._engine.member.closed if folder == "second" else node._run.is_closed):
+                await asyncio.sleep(0.01)
+            go_on.set()
+            await ending
+            restoring.cancel()
+            await asyncio.gather(restoring, return_exceptions=True)
+        assert len(sizes) == 1
+
+    run(main())
 
 
 async def restore_with_async(self: Notes, pieces: Iterable[bytes]) -> None:

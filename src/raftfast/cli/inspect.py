@@ -187,7 +187,8 @@ def describe(conf: NodesConf, size_bytes: int) -> Iterator[str]:
         yield from (f"    {_member_line(node)}" for node in conf.nodes)
     else:
         slots = sum(_slot_count(node) for node in conf.nodes)
-        yield f"  nodes      {len(conf.nodes)}, {voters} of them voters; {slots} of {SLOTS} slots assigned"
+        of_them = "" if _dialect(conf) == "gossip" else f", {voters} of them voters"
+        yield f"  nodes      {len(conf.nodes)}{of_them}; {slots} of {SLOTS} slots assigned"
         yield from (f"    {_node_line(node)}" for node in conf.nodes)
     yield f"  torn tail  {f'{len(conf.torn_tail)} bytes, dropped' if conf.torn_tail else 'none'}"
     for warning in conf.warnings:

@@ -350,9 +350,8 @@ class Run:
         address = setup.place.address(setup.names)
         now = asyncio.get_running_loop().time()
         config = self._member_config(auth)
-        opening = disk_worker.submit(
-            open_member, setup.directory, address, self._machine.machine, config, self._rng, setup.names, now
-        )
+        open_folder = partial(open_member, setup.directory, address, self._machine.machine, config, self._rng)
+        opening = disk_worker.submit(open_folder, setup.names, now, lambda: self.is_closed)
         try:
             engine = self._begin(await asyncio.wrap_future(opening), disk_worker, auth)
             await self._serve(engine)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 import secrets
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from dataclasses import replace
 from typing import NamedTuple
@@ -80,6 +80,7 @@ def open_member(
     rng: random.Random,
     names: PeerNames,
     now: float,
+    is_cancelled: Callable[[], bool] = bool,
 ) -> Opened:
     """Locks and loads a folder, and restores its contents. `address` is what the node announces. Blocking.
 
@@ -88,7 +89,7 @@ def open_member(
     """
     loading = load_folder(directory, address)
     try:
-        return restore_member(loading, state_machine, config, rng, names, now)
+        return restore_member(loading, state_machine, config, rng, names, now, is_cancelled=is_cancelled)
     except BaseException:
         loading.storage.close()
         raise
@@ -132,6 +133,7 @@ def restore_member(
     names: PeerNames,
     now: float,
     client: FeedClient | None = None,
+    is_cancelled: Callable[[], bool] = bool,
 ) -> Opened:
     """Does the second half of `open_member`. `client` has used the state machine so far, and has stopped. Blocking."""
     storage, loaded, origin = loading
@@ -139,7 +141,7 @@ def restore_member(
     sessions = None
     replacement = Replacement()
     if not keeps_state and (loaded.app is not None or client is not None):
-        sessions, replacement = _restored(storage, loaded.app, state_machine, config)
+        sessions, replacement = _restored(storage, loaded.app, state_machine, config, is_cancelled)
     member = Member(origin, config, rng, new_id, state_machine, sessions, names, now=now)
     for warning in loaded.warnings:
         member.report(warning)
@@ -160,9 +162,15 @@ def _at_home(origin: Origin, address: Address) -> Origin:
     return replace(origin, identity=replace(origin.identity, address=replace(stored, ip="")))
 
 
-def _restored(storage: Storage, app: AppFile | None, state_machine: StateMachine | None, config: Config) -> Restored:
+def _restored(
+    storage: Storage,
+    app: AppFile | None,
+    state_machine: StateMachine | None,
+    config: Config,
+    is_cancelled: Callable[[], bool] = bool,
+) -> Restored:
     try:
-        return restore_state(storage, app, state_machine, config)
+        return restore_state(storage, app, state_machine, config, is_cancelled)
     except SnapshotError as error:
         if isinstance(error.__cause__, ProgramMismatch):
             raise StorageError(f"{error}; the folder {storage.directory} is sound") from None
@@ -171,14 +179,25 @@ def _restored(storage: Storage, app: AppFile | None, state_machine: StateMachine
 
 
 def restore_state(
-    storage: Storage, app: AppFile | None, state_machine: StateMachine | None, config: Config
+    storage: Storage,
+    app: AppFile | None,
+    state_machine: StateMachine | None,
+    config: Config,
+    is_cancelled: Callable[[], bool] = bool,
 ) -> Restored:
     """Reads the sessions and the state machine's state from an app state file. None stands for empty ones. Blocking.
 
     Raises SnapshotError if the file or the state machine refuses the state; the state machine is then unchanged.
-    StorageError and MemoryError pass through.
+    StorageError and MemoryError pass through. Once `is_cancelled()`, the next piece raises SnapshotError.
     """
-    return restore_pieces(None if app is None else storage.read_app(app), state_machine, config)
+
+    def read(app: AppFile) -> Iterator[bytes]:
+        for piece in storage.read_app(app):
+            if is_cancelled():
+                raise SnapshotError("the node is closing")
+            yield piece
+
+    return restore_pieces(None if app is None else read(app), state_machine, config)
 
 
 def restore_pieces(app: Iterable[bytes] | None, state_machine: StateMachine | None, config: Config) -> Restored:

@@ -404,6 +404,14 @@ def test_oversized_log_is_trimmed_even_if_a_member_needs_it(sizes: list[int], ap
         assert log.nbytes + len(b"1 APP - ") + sizes[target - 1] > limit
 
 
+def test_fewer_entries_are_kept_if_they_are_large() -> None:
+    trimming = Trimming(Config(trim_keep_time=0.0))
+    log = RaftLog()
+    log.extend([1] * 10, [b"1 APP - ".ljust(4 << 20, b"x")] * 10)
+    assert trimming.target(log, 10, lambda _: 10, 0.0) == 6
+    assert trimming.target(log, 10, lambda _: 2, 0.0) == 2  # a member needs the others
+
+
 def test_log_is_trimmed_to_the_current_size_limit() -> None:
     trimming = Trimming(Config(trim_keep=1000, max_log_bytes=100))
     log = RaftLog()

@@ -75,7 +75,7 @@ def test_transfer_survives_the_loss_of_single_messages(lost: type[Message]) -> N
     assert seen > 20
 
 
-def test_refused_snapshot_is_not_sent_again_immediately() -> None:
+def test_refused_snapshot_is_sent_again_after_growing_pauses() -> None:
     world = Wiring("abc", snapshot_piece_bytes=50, trim_keep=0, trim_keep_time=0.0, max_log_bytes=500)
     world.form("abc")
     c = world["c"]
@@ -86,8 +86,9 @@ def test_refused_snapshot_is_not_sent_again_immediately() -> None:
     c.driver.transfers._install = lambda name, app: refused(name, "its disk is full")  # type: ignore[method-assign]
     before = c.member.counters.get("snapshots_refused", 0)
     world.heal()
-    world.run(10.0)
-    assert 5 <= c.member.counters["snapshots_refused"] - before <= 41
+    world.run(31.0)
+    assert c.member.counters["snapshots_refused"] - before == 8  # pauses of 1/4, 1/2, 1, 2, 4, 8 and 8 T
+    assert sum("does not install the snapshots" in line for line in world["a"].warnings) == 1
     del c.driver.transfers._install
     world.until(lambda: c.member.raft.last_applied == world["a"].member.raft.last_applied)
 

@@ -16,6 +16,9 @@ if TYPE_CHECKING:
 
 __all__ = ["Trimming"]
 
+_MAX_BYTES_PER_KEPT_ENTRY = 256 << 10
+"""If entries are larger on average, fewer than `trim_keep` stay, so that an idle member holds little memory."""
+
 
 class Trimming:
     """Samples of when entries were applied, and the trimming limit that follows from them.
@@ -55,8 +58,11 @@ class Trimming:
             self.next_sample_at = now + config.trim_keep_time / 8
             if not self._applied_at or self._applied_at[-1][1] != last_applied:
                 self._applied_at.append((now, last_applied))
-        if last_applied - boundary > 2 * config.trim_keep:
-            target = min(last_applied - config.trim_keep, min_needed_index(now), self._applied_long_ago(boundary, now))
+        keep = config.trim_keep
+        if log.nbytes > len(log) * _MAX_BYTES_PER_KEPT_ENTRY:
+            keep = keep * len(log) * _MAX_BYTES_PER_KEPT_ENTRY // log.nbytes
+        if last_applied - boundary > 2 * keep:
+            target = min(last_applied - keep, min_needed_index(now), self._applied_long_ago(boundary, now))
             if self.stored_index >= boundary and log.nbytes <= self.stored_tail_bytes:
                 target = min(target, self.stored_index)
         if log.nbytes > self.max_bytes:

@@ -167,7 +167,8 @@ class SnapshotReceiver:
         self._clear()
         context.installing = False
         context.count("snapshots_refused")
-        context.report(f"refused the snapshot from {name.leader_id} at index {name.last_included_index}: {reason}")
+        sender = context.display_name(name.leader_id)
+        context.report(f"refused the snapshot from {sender} at index {name.last_included_index}: {reason}")
         info = self._links.infos.get(self._link)
         if info is not None:
             self._links.close(info, "its snapshot was refused")

@@ -27,6 +27,9 @@ _MAX_TAIL_FACTOR = 64
 _KEEP_FACTOR_TIMEOUTS = 4
 """Node timeouts for which a raised limit of the log outlasts the need for a snapshot. A link may be down meanwhile."""
 
+_MAX_PAUSE_TIMEOUTS = 8
+"""Node timeouts after which a refused snapshot is sent again at the latest. A mended member may wait that long."""
+
 _MIN_WINDOW_BYTES = 32 << 10
 """Bytes that may be in flight before anything is known about the link. 1 Mbit/s carries them in a quarter second."""
 
@@ -107,6 +110,8 @@ class SnapshotSender:
         """The stored state, if a link has ended after all of it was sent."""
         self._not_before: dict[str, float] = {}
         """When the next transfer to a member may start."""
+        self._pauses: dict[str, float] = {}
+        """The last pause for each member that was sent a whole snapshot, and has installed none since."""
         self._unanswered: dict[str, tuple[OutgoingSnapshot, int]] = {}
         """For each member, the oldest snapshot whose answer was lost with a link, and the factor of the log then."""
         self._tail_factor = 1
@@ -122,6 +127,7 @@ class SnapshotSender:
         """Ends all transfers, because this node no longer leads."""
         self.running.clear()
         self._not_before.clear()
+        self._pauses.clear()
         self._unanswered.clear()
 
     def reset(self) -> None:
@@ -141,6 +147,9 @@ class SnapshotSender:
         # The log may have passed it while it was written. If it was sent and refused, a longer log would not help.
         if peers and newest is not None and not newest.was_offered:
             self._lengthen_tail_after(newest, self._tail_factor)
+        if newest is not None and newest.began_at and context.state.nodes.keys().isdisjoint(newest.began_at):
+            newest.began_at.clear()
+            newest.kept_until = now  # its receivers were forgotten, so no transfer will resume
         self._snapshots.release_unused(now)
         if self._unanswered:
             self._learn_lost_answers(now)
@@ -198,9 +207,10 @@ class SnapshotSender:
     def _report_sent(self, peer: str, transfer: SnapshotTransfer) -> None:
         context = self._context
         source = transfer.source
+        self._pauses.pop(peer, None)
         context.count("snapshots_sent")
         context.event("snapshot-sent", peer)
-        began_at = source.began_at.pop(peer)
+        began_at = source.began_at.pop(peer, context.now)
         if transfer.sent == source.total:  # otherwise the member has not needed it after all
             name = context.display_name(peer)
             context.orders.snapshots_sent.append(Transfer(name, source.index, source.term, source.total, began_at))
@@ -271,7 +281,7 @@ class SnapshotSender:
         transfer = self.running.get(peer)
         if transfer is not None:
             is_sent = transfer.sent == transfer.source.total
-            self._end(peer, self._context.now + self._context.config.node_timeout / 4 if is_sent else 0.0)
+            self._end(peer, self._context.now + self._next_pause(peer) if is_sent else 0.0)
             progress = self._progress(peer)
             if is_sent and progress is not None:
                 progress.may_be_installing = True
@@ -280,6 +290,16 @@ class SnapshotSender:
                 if self._refused is transfer.source:  # a snapshot of the state in memory may fare better
                     self._snapshots.give_up(transfer.source, "a member refuses its snapshot", self._context.now)
                 self._refused = transfer.source
+
+    def _next_pause(self, peer: str) -> float:
+        """Returns how long to wait before `peer` gets a snapshot again. The pause doubles until it installs one."""
+        context = self._context
+        timeout = context.config.node_timeout
+        last = self._pauses.get(peer, timeout / 8)
+        pause = self._pauses[peer] = min(2 * last, _MAX_PAUSE_TIMEOUTS * timeout)
+        if last < timeout <= pause:
+            context.report(f"{context.display_name(peer)} does not install the snapshots that it is sent: see its log")
+        return pause
 
     # ------------------------------------------------------------------ the log after a snapshot
 
@@ -290,8 +310,10 @@ class SnapshotSender:
             progress = self._progress(peer)
             if progress is None:
                 del self._unanswered[peer]
+                self._pauses.pop(peer, None)
             elif progress.claimed_index >= snapshot.index:
                 del self._unanswered[peer]
+                self._pauses.pop(peer, None)
                 if progress.claimed_index < boundary:
                     self._lengthen_tail_after(snapshot, factor)
             elif progress.may_be_installing and progress.hold_index >= boundary:

@@ -272,7 +272,9 @@ class SnapshotIO:
                 return Restored(member.sessions, Replacement())
             try:
                 early = self._early.result_for(app)
-                return early or restore_state(self._storage, app, member.state_machine, member.config)
+                return early or restore_state(
+                    self._storage, app, member.state_machine, member.config, lambda: member.closed
+                )
             except SnapshotError as error:
                 return error
 

@@ -180,7 +180,7 @@ class Form:
         reason = str(refused)
         steps = refused.path[::-1]
         if isinstance(refused, TooDeep):
-            reason = f"{reason}, or contains itself: the limit is {MAX_DEPTH} levels"
+            reason = f"{reason}, or contains itself: the limit is {MAX_DEPTH} levels ({MAX_STORED_DEPTH} in a field)"
             steps = steps[:3]
         path = "".join(_step(step, shows_keys) for step in steps)
         root = self.shape.inner if isinstance(self.shape, OptionalShape) else self.shape
