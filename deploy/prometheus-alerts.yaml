@@ -36,6 +36,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not ready; its log says what it waits for"
+      - alert: RaftfastOverloaded
+        expr: raftfast_room_wait_seconds > 1 and raftfast_ready == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "calls on {{ $labels.instance }} wait for room; its log says how long a command takes"
       - alert: RaftfastMemberSilent
         expr: max by (job, peer) (raftfast_peer_silent_seconds) > 10
         for: 1m

@@ -80,10 +80,9 @@ class TimedOut(RaftError, TimeoutError):
 
 
 class ProposalTimeout(UnknownOutcome, TimedOut):
-    """The caller's `timeout` expired after the command, or one of several, was sent and before the answer came.
+    """The caller's `timeout` expired after the node had accepted the command, or one of several.
 
-    The command may still take effect: giving up does not undo it. In a session, do not send it again under its old
-    number.
+    The command may still take effect, unless `may_take_effect` is false: then it was not sent, and never will be.
     """
 
 

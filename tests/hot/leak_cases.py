@@ -313,9 +313,10 @@ def batch() -> Iterable[tuple[str, list[Call], int]]:
 def _batch(commands: list[bytes], waiter: Any) -> batch_c.Batch:
     intake = batch_c.Intake(_refused, 9, 1 << 30, 1 << 30)
     intake.submit(commands[0], waiter)
+    (made,) = intake.take_batches()
     for part, size in intake.cut(commands[1:]):
-        intake.enqueue(waiter, part, size, True)
-    return intake.take_batches()[0]
+        made.add((waiter, len(part)), part, size)
+    return made
 
 
 def _answered(answers: list[Any] | None) -> None:

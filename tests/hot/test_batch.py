@@ -286,8 +286,6 @@ def test_twins_agree_over_long_random_sequences_of_calls() -> None:
         source = random.Random(seed)
         limits = source.choice((1, 3, 50)), source.choice((1, 60, 4000)), source.choice((-127, 30, 200))
         twins = [intake_of(batch, *limits) for batch in TWINS]
-        for intake in twins:
-            intake.max_entry_commands = 1 + seed % 7
         held: list[list[Any]] = [[] for _ in twins]
         for _ in range(120):
             commands = [source.choice((b"", b"x", b"\n\\", b"." * 33)) for _ in range(source.randrange(9))]
@@ -297,10 +295,7 @@ def test_twins_agree_over_long_random_sequences_of_calls() -> None:
                 if kind < 4:
                     said.append([_submitted(intake, command) for command in commands])
                 elif kind < 6:
-                    parts = intake.cut(commands)
-                    for part, size in parts:
-                        intake.enqueue(Waiter(), part, size, True)
-                    said.append(parts)
+                    said.append(intake.cut(commands))
                 elif kind == 6:
                     taken = intake.take_batches()
                     batches += taken
@@ -380,14 +375,11 @@ def test_batch_exceeds_the_size_limit_only_for_a_single_command(batch: ModuleTyp
     assert [(made.count, made.nbytes) for made in taken] == [(2, 40), (1, 9), (1, 108), (1, 8)]
 
 
-@pytest.mark.parametrize(("calls", "commands", "counts"), [(1025, 1, [512, 512, 1]), (257, 16, [4096, 16])])
-def test_batch_has_limits_for_callers_and_commands(
-    batch: ModuleType, calls: int, commands: int, counts: list[int]
-) -> None:
+def test_batch_has_a_limit_for_callers(batch: ModuleType) -> None:
     intake = intake_of(batch, 5000, 1 << 20, 1 << 20)
-    for _ in range(calls):
-        intake.enqueue(Waiter(), [b""] * commands, 8 * commands, True)
-    assert [made.count for made in intake.take_batches()] == counts
+    for _ in range(1025):
+        intake.submit(b"", Waiter())
+    assert [made.count for made in intake.take_batches()] == [512, 512, 1]
 
 
 def test_cut_returns_parts_that_fit_into_an_entry_and_the_intake(batch: ModuleType) -> None:
@@ -431,23 +423,22 @@ def test_finalizer_can_submit_a_command_while_others_are_added() -> None:
     late = 0
     try:
         for _ in range(20):
-            intake = intake_of(batch, 1000, 1 << 20)
-            intake.max_entry_commands = 3
+            intake = intake_of(batch, 1000, 1 << 20, 3 * 12)
             waiters = [Waiter() for _ in range(40)]
-            mine = [[b"mine"] * (1 + number % 2) for number in range(40)]
+            mine = [b"%04d" % number for number in range(40)]
             kept = [(number, number) for number in range(3000)]  # so that no freed tuple can be reused
             Submitter(intake, 39)
             gc.set_threshold(1)
             gc.enable()
-            for waiter, commands in zip(waiters, mine, strict=True):
-                intake.enqueue(waiter, commands, 12 * len(commands), True)
+            for waiter, command in zip(waiters, mine, strict=True):
+                intake.submit(command, waiter)
             gc.disable()
             taken = intake.take_batches()
             assert all(made.count <= 3 for made in taken)
             for made in taken:
                 made.set_result(batch.unpack(b"1 " + made.entry(KEY))[3])
             assert [waiter.answer for waiter in waiters] == mine
-            late += sum(made.count for made in taken) - 60
+            late += sum(made.count for made in taken) - 40
             del kept
     finally:
         gc.set_threshold(*thresholds)
@@ -462,10 +453,10 @@ def test_finalizer_can_submit_a_command_while_others_are_added() -> None:
 def batch_of(batch: ModuleType, *counts: int) -> tuple[Any, list[Waiter]]:
     """Returns a batch with a waiter for each count. With count 0, the waiter gets a single answer without a list."""
     intake, waiters = intake_of(batch), [Waiter() for _ in counts]
+    made = batch.Batch()
     for waiter, count in zip(waiters, counts, strict=True):
         ((part, size),) = intake.cut([b"x"] * (count or 1))
-        intake.enqueue(waiter, part, size, count > 0)
-    (made,) = intake.take_batches()
+        made.add((waiter, count) if count else waiter, part, size)
     return made, waiters
 
 

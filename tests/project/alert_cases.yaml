@@ -22,6 +22,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: a}
             exp_annotations: {summary: "a does not answer; it is down, or waits for the others at its start"}
+  - name: calls wait for room
+    interval: 1m
+    input_series:
+      - {series: 'raftfast_room_wait_seconds{job="shop", instance="a"}', values: 0 0 0 5x4}
+      - {series: 'raftfast_ready{job="shop", instance="a"}', values: 1x7}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RaftfastOverloaded, exp_alerts: []}
+      - eval_time: 6m
+        alertname: RaftfastOverloaded
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, instance: a}
+            exp_annotations: {summary: "calls on a wait for room; its log says how long a command takes"}
   - name: the cluster never starts
     interval: 1m
     input_series:

@@ -246,11 +246,12 @@ async def meet(node: Node, other: Node) -> None:
 async def propose_apart(node: Node, commands: Iterable[bytes], **options: Any) -> list[bytes | None]:
     """As `propose_many`, but each command is an entry of its own: for tests that need a long log."""
     intake = node._engine.member.proposals.intake
-    most, intake.max_entry_commands = intake.max_entry_commands, 1
+    max_bytes = intake.max_entry_bytes
+    intake.max_entry_bytes = 1
     try:
         return await node.propose_many(commands, **options)
     finally:
-        intake.max_entry_commands = most
+        intake.max_entry_bytes = max_bytes
 
 
 async def until_added(node: Node, node_id: str) -> None:

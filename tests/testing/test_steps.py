@@ -135,6 +135,7 @@ def test_uncommitted_entries_are_not_copied_again_with_each_commit(monkeypatch: 
         node.slow_disk(1.0 if node is leader else 50.0)
     assert leader.member is not None
     raft = leader.member.raft
+    leader.member.proposals.pace.next_entry = lambda: 1024  # without a window, the log gets long
     writes = [simulation.propose(leader, b"r0 " + b"x" * 100) for _ in range(300)]
     for _ in range(100):
         applied = raft.last_applied

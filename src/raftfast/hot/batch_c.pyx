@@ -85,14 +85,14 @@ cdef class Batch:
 
     cdef readonly Py_ssize_t count
     cdef readonly Py_ssize_t nbytes
-    cdef list _commands
-    cdef list _waiters
+    cdef readonly list commands
+    cdef readonly list waiters
 
     def __init__(self):
         self.count = 0
         self.nbytes = 0
-        self._commands = []
-        self._waiters = []
+        self.commands = []
+        self.waiters = []
 
     def add(self, waiter, commands, Py_ssize_t size):
         """Adds commands. `size` is the sum of their `measure`.
@@ -100,20 +100,20 @@ cdef class Batch:
         `waiter` is either a future, which gets the answer of a single command, or `(future, count)`. The latter future
         gets a list of `count` answers, in which a failed command is represented by its error.
         """
-        self._commands += commands
-        self._waiters.append(waiter)
+        self.commands += commands
+        self.waiters.append(waiter)
         self.count += len(commands)
         self.nbytes += size
 
     def entry(self, bytes key not None):
         """Returns the entry with all commands, known as `key`, without a term. Call it once: it drops the commands."""
-        cdef list commands = self._commands
+        cdef list commands = self.commands
         cdef bint many = len(commands) > 1
         cdef bytes head = (b"BATCH %b " if many else b"APP %b ") % key
         cdef bytes entry
         cdef Py_ssize_t size = PyBytes_GET_SIZE(head)
         cdef char *at
-        self._commands = []
+        self.commands = []
         for command in commands:
             size += measured(command) - LENGTH_BYTES + (digits_of(PyBytes_GET_SIZE(command)) + 1 if many else 0)
         entry = PyBytes_FromStringAndSize(NULL, size)
@@ -140,7 +140,7 @@ cdef class Batch:
         if results is None:
             results = [None] * self.count
         try:
-            for waiter in self._waiters:
+            for waiter in self.waiters:
                 if type(waiter) is _Reply:
                     if (<_Reply>waiter).state == PENDING and (<_Reply>waiter).settle(results[at]):
                         woken.append(waiter)
@@ -166,7 +166,7 @@ cdef class Batch:
 
     def set_exception(self, error):
         """Fails all waiting futures with `error`. Each gets its own copy."""
-        for waiter in self._waiters:
+        for waiter in self.waiters:
             if type(waiter) is tuple:
                 waiter = (<tuple>waiter)[0]
             if not waiter.done():
@@ -209,12 +209,11 @@ cdef class Intake:
     cdef public Py_ssize_t max_count
     cdef public Py_ssize_t max_bytes
     cdef public Py_ssize_t max_entry_bytes
-    cdef public Py_ssize_t max_entry_commands
     cdef list _batches
     cdef object _refuse
     cdef object _new_future
     cdef object _loop  # creates replies without a call if it is not None
-    cdef object _wake
+    cdef readonly object wake
 
     def __init__(self, refuse, Py_ssize_t max_count, Py_ssize_t max_bytes, Py_ssize_t max_entry_bytes):
         self.count = 0
@@ -223,11 +222,10 @@ cdef class Intake:
         self.max_count = max_count
         self.max_bytes = max_bytes
         self.max_entry_bytes = max_entry_bytes
-        self.max_entry_commands = _MAX_ENTRY_COMMANDS
         self._batches = []
         self._refuse = refuse
         self._new_future = _nobody
-        self._wake = _nobody
+        self.wake = _nobody
 
     def __len__(self):
         """Returns how many batches wait to be taken out."""
@@ -237,7 +235,7 @@ cdef class Intake:
         """Sets how `submit` creates futures, and what is called for the first command after a `take_batches`."""
         self._new_future = new_future
         self._loop = (<_NewReply>new_future).loop if type(new_future) is _NewReply else None
-        self._wake = wake
+        self.wake = wake
 
     def submit(self, command, waiter=None):
         """Queues a command and returns the future for its answer: `waiter`, or a new one.
@@ -250,9 +248,9 @@ cdef class Intake:
             self._refuse(1, size)
         if waiter is None:
             waiter = self._new_future() if self._loop is None else new_reply(self._loop)
-        batch = self._batch_for(1, size)
-        batch._commands.append(command)
-        batch._waiters.append(waiter)
+        batch = self._batch_for(size)
+        batch.commands.append(command)
+        batch.waiters.append(waiter)
         batch.count += 1
         batch.nbytes += size
         return waiter
@@ -264,7 +262,7 @@ cdef class Intake:
         """
         cdef list parts = [], part = []
         cdef Py_ssize_t size, nbytes = 0
-        cdef Py_ssize_t max_count = min(self.max_entry_commands, self.max_count)
+        cdef Py_ssize_t max_count = min(_MAX_ENTRY_COMMANDS, self.max_count)
         cdef Py_ssize_t max_bytes = min(self.max_entry_bytes, self.max_bytes)
         for command in commands:
             size = measured(command)
@@ -278,34 +276,17 @@ cdef class Intake:
             parts.append((part, nbytes))
         return parts
 
-    def enqueue(self, waiter, commands, Py_ssize_t size, bint as_list=False):
-        """Queues commands for `waiter` without checking the limits. `size` is the sum of their `measure`.
-
-        The commands stay in one entry, so there must be at most `max_entry_commands`.
-        """
-        cdef Py_ssize_t count = len(commands)
-        if as_list:
-            # This must happen before a batch is chosen: creating an object may run a finalizer, which may submit a
-            # command.
-            waiter = (waiter, count)
-        self._batch_for(count, size).add(waiter, commands, size)
-
-    cdef Batch _batch_for(self, Py_ssize_t count, Py_ssize_t size):
-        """Returns the batch that `count` more commands go into, and counts them as outstanding."""
+    cdef Batch _batch_for(self, Py_ssize_t size):
+        """Returns the batch that a command of this size goes into, and counts the command as outstanding."""
         cdef Batch batch = None
         if not self._batches:
-            self._wake()
+            self.wake()
         if self._batches:
             batch = <Batch>self._batches[len(self._batches) - 1]
-        if (
-            batch is None
-            or len(batch._waiters) >= _MAX_ENTRY_CALLERS
-            or batch.count + count > self.max_entry_commands
-            or batch.nbytes + size > self.max_entry_bytes
-        ):
+        if batch is None or batch.count >= _MAX_ENTRY_CALLERS or batch.nbytes + size > self.max_entry_bytes:
             batch = Batch()
             self._batches.append(batch)
-        self.count += count
+        self.count += 1
         self.nbytes += size
         return batch
 

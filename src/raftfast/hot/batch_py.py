@@ -76,15 +76,15 @@ class Batch:
     answers, and each waiting future gets its own.
     """
 
-    __slots__ = ("_commands", "_waiters", "count", "nbytes")
+    __slots__ = ("commands", "count", "nbytes", "waiters")
 
     def __init__(self) -> None:
         self.count = 0
         """The number of commands."""
         self.nbytes = 0
         """The sum of their `measure`."""
-        self._commands: list[bytes] = []
-        self._waiters: list[Any] = []
+        self.commands: list[bytes] = []
+        self.waiters: list[Any] = []
 
     def add(self, waiter: Any, commands: Sequence[bytes], size: int) -> None:
         """Adds commands. `size` is the sum of their `measure`.
@@ -92,15 +92,15 @@ class Batch:
         `waiter` is either a future, which gets the answer of a single command, or `(future, count)`. The latter future
         gets a list of `count` answers, in which a failed command is represented by its error.
         """
-        self._commands += commands
-        self._waiters.append(waiter)
+        self.commands += commands
+        self.waiters.append(waiter)
         self.count += len(commands)
         self.nbytes += size
 
     def entry(self, key: bytes) -> bytes:
         """Returns the entry with all commands, known as `key`, without a term. Call it once: it drops the commands."""
-        commands = self._commands
-        self._commands = []
+        commands = self.commands
+        self.commands = []
         body = b"".join(commands)
         if b"\\" in body:
             body = body.replace(b"\\", b"\\\\")
@@ -119,7 +119,7 @@ class Batch:
         if results is None:
             results = [None] * self.count
         at = 0
-        for waiter in self._waiters:
+        for waiter in self.waiters:
             if type(waiter) is tuple:
                 waiter, count = waiter
                 result: Any = results[at : at + count]
@@ -136,7 +136,7 @@ class Batch:
 
     def set_exception(self, error: Exception) -> None:
         """Fails all waiting futures with `error`. Each gets its own copy."""
-        for waiter in self._waiters:
+        for waiter in self.waiters:
             if type(waiter) is tuple:
                 waiter = waiter[0]
             if not waiter.done():
@@ -156,14 +156,13 @@ class Intake:
         "_batches",
         "_new_future",
         "_refuse",
-        "_wake",
         "count",
         "is_held",
         "max_bytes",
         "max_count",
         "max_entry_bytes",
-        "max_entry_commands",
         "nbytes",
+        "wake",
     )
 
     def __init__(
@@ -175,11 +174,10 @@ class Intake:
         self.max_count = max_count
         self.max_bytes = max_bytes
         self.max_entry_bytes = max_entry_bytes
-        self.max_entry_commands = MAX_ENTRY_COMMANDS
         self._batches: list[Batch] = []
         self._refuse = refuse
         self._new_future: Callable[[], Any] = _nobody
-        self._wake: Callable[[], object] = _nobody
+        self.wake: Callable[[], object] = _nobody
 
     def __len__(self) -> int:
         """Returns how many batches wait to be taken out."""
@@ -188,7 +186,7 @@ class Intake:
     def serve(self, new_future: Callable[[], Any], wake: Callable[[], object]) -> None:
         """Sets how `submit` creates futures, and what is called for the first command after a `take_batches`."""
         self._new_future = new_future
-        self._wake = wake
+        self.wake = wake
 
     def submit(self, command: bytes, waiter: Any = None) -> Any:
         """Queues a command and returns the future for its answer: `waiter`, or a new one.
@@ -200,7 +198,14 @@ class Intake:
             self._refuse(1, size)
         if waiter is None:
             waiter = self._new_future()
-        self.enqueue(waiter, (command,), size)
+        if not self._batches:
+            self.wake()
+        batches = self._batches
+        if not batches or batches[-1].count >= MAX_ENTRY_CALLERS or batches[-1].nbytes + size > self.max_entry_bytes:
+            batches.append(Batch())
+        self.count += 1
+        self.nbytes += size
+        batches[-1].add(waiter, (command,), size)
         return waiter
 
     def cut(self, commands: Sequence[bytes]) -> list[tuple[list[bytes], int]]:
@@ -209,7 +214,7 @@ class Intake:
         Raises TypeError or EntryError if `measure` refuses one of the commands.
         """
         parts: list[tuple[list[bytes], int]] = []
-        max_count = min(self.max_entry_commands, self.max_count)
+        max_count = min(MAX_ENTRY_COMMANDS, self.max_count)
         max_bytes = min(self.max_entry_bytes, self.max_bytes)
         part: list[bytes] = []
         nbytes = 0
@@ -224,28 +229,6 @@ class Intake:
         if part:
             parts.append((part, nbytes))
         return parts
-
-    def enqueue(self, waiter: Any, commands: Sequence[bytes], size: int, as_list: bool = False) -> None:
-        """Queues commands for `waiter` without checking the limits. `size` is the sum of their `measure`.
-
-        The commands stay in one entry, so there must be at most `max_entry_commands`.
-        """
-        count = len(commands)
-        if as_list:
-            waiter = (waiter, count)
-        if not self._batches:
-            self._wake()
-        batches = self._batches
-        if (
-            not batches
-            or len(batches[-1]._waiters) >= MAX_ENTRY_CALLERS
-            or batches[-1].count + count > self.max_entry_commands
-            or batches[-1].nbytes + size > self.max_entry_bytes
-        ):
-            batches.append(Batch())
-        self.count += count
-        self.nbytes += size
-        batches[-1].add(waiter, commands, size)
 
     def take_batches(self) -> list[Batch]:
         """Removes all batches from the queue and returns them in order."""

@@ -38,7 +38,7 @@ from .process import forked
 from .process.lifespan import lifespan
 from .proposer import Proposer
 from .run import Run, Setup
-from .session import Session, gave_up
+from .session import Session
 from .settings.access import Access, Secret
 from .settings.arguments import (
     NodeOptions,
@@ -367,27 +367,17 @@ class Node(MembershipCalls, Shared[S]):
 
         Works on any member. Needs a node with `state_machine`.
 
-        - `timeout`: seconds after which to give up. Raises `ProposalTimeout` if the command may still take effect, and
-          `TimedOut` if it was never sent.
-        - `wait`: if too many commands are pending, wait for room instead of raising `Busy`.
+        - `timeout`: seconds after which to give up. Raises `TimedOut`, which is a `ProposalTimeout` unless the call
+          waited because of `max_pending`. If `may_take_effect` is false, the command was not sent and never will be.
+        - `wait`: wait for room for as long as the cluster answers. Otherwise the call raises `Busy` if too many
+          commands are pending, and `Dropped` if it can't be sent in time.
 
         Raises the same errors as `submit` and its future.
         """
-        if timeout is not None:
-            timeout = checked_timeout("timeout", timeout)
-        if wait:
-            self._machine.check_bytes()
-        future = self._proposer.enqueue([command], as_list=False)[0] if wait else self.submit(command)
-        if timeout is None:
-            return await future
-        try:
-            async with asyncio.timeout(timeout):
-                await asyncio.wait([future])  # does not cancel the future: see `give_up_waiting`
-        except TimeoutError:
-            raise gave_up(timeout, not self._member().proposals.give_up_waiting(future)) from None
-        finally:
-            future.cancel()
-        return future.result()
+        if timeout is None and not wait:
+            return await self.submit(command)
+        self._machine.check_bytes()
+        return await self._proposer.propose(command, checked_timeout("timeout", timeout), wait=wait)
 
     async def propose_many(self, commands: Iterable[bytes], *, timeout: Duration | None = None) -> list[bytes | None]:
         """Proposes several commands in order and returns their answers in the same order. Waits for room if necessary.

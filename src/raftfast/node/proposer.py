@@ -9,10 +9,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
+from raftfast.core.replication.calls import Call, error_of_many
 from raftfast.errors import Busy, CommandFailed, RaftError, StorageError
+from raftfast.hot import batch
 from raftfast.runtime.engine import Engine
 
-from .session import error_of_many, gave_up
+from .session import gave_up
 
 __all__ = ["Proposer"]
 
@@ -33,7 +35,8 @@ class Proposer:
             except StorageError as error:
                 return self.submit_despite_low_disk(command, error)
         except Busy:
-            return self.enqueue([command], as_list=False)[0]
+            waiting: asyncio.Future[bytes | None] = self._enqueue([command], as_list=False)[0].token
+            return waiting
 
     def submit_despite_low_disk(self, command: bytes, error: StorageError) -> asyncio.Future[bytes | None]:
         """Proposes a command although disks are almost full, if it may use the reserve. Raises `error` otherwise."""
@@ -41,8 +44,29 @@ class Proposer:
         if not engine.member.frees_disk_space(command):
             raise error
         future: asyncio.Future[bytes | None] = engine.loop.create_future()
-        engine.member.proposals.enqueue_despite_low_disk(future, command)
+        proposals = engine.member.proposals
+        proposals.add(Call(future, [command], batch.measure(command), False, proposals.is_submit_patient))
         return future
+
+    async def propose(self, command: bytes, timeout: float | None, *, wait: bool) -> bytes | None:
+        """Does what `Node.propose` says."""
+        call = self._enqueue([command], as_list=False)[0] if wait else self._submit_alone(command)
+        future: asyncio.Future[bytes | None] = call.token
+        if timeout is not None:
+            await _until_decided([call], timeout)
+        return await future
+
+    def _submit_alone(self, command: bytes) -> Call:
+        """Does what `Node.submit` says, but returns a call that can be withdrawn."""
+        engine = self._running()
+        call = Call(engine.loop.create_future(), [command], batch.measure(command), False, False)
+        try:
+            engine.member.proposals.check_submit(1, call.nbytes)
+        except StorageError:
+            if not engine.member.frees_disk_space(command):
+                raise
+        engine.member.proposals.add(call)
+        return call
 
     async def propose_typed(self, commands: list[bytes]) -> list[bytes | CommandFailed | None]:
         """Does what `Node.propose_many` says, but a failed command has its error in the place of its answer."""
@@ -55,41 +79,44 @@ class Proposer:
     async def _propose(
         self, commands: list[bytes], timeout: float | None, answers: Callable[[list[Any]], list[Any]]
     ) -> list[Any]:
-        futures = self.enqueue(commands, as_list=True)
-        proposals = self._running().member.proposals
-        if timeout is None and len(futures) == 1:  # nearly always; `wait` would take one more step of the event loop
-            return answers(await futures[0])
-        try:
-            async with asyncio.timeout(timeout):
-                await asyncio.wait(futures) if futures else None
-        except TimeoutError:
-            waited = [proposals.give_up_waiting(future) for future in futures]
-            raise gave_up(timeout, not all(waited)) from None
-        finally:
-            for future in futures:
-                if not future.done():
-                    future.cancel()
-                elif not future.cancelled():
-                    future.exception()
+        calls = self._enqueue(commands, as_list=True)
+        if timeout is None and len(calls) == 1:  # nearly always; `wait` would take one more step of the event loop
+            return answers(await calls[0].token)
+        await _until_decided(calls, timeout)
+        futures = [call.token for call in calls]
         try:
             return [answer for future in futures for answer in answers(future.result())]
         except RaftError as error:
             raise error_of_many(error, [future.exception() for future in futures]) from error.__cause__
 
-    def enqueue(self, commands: list[bytes], *, as_list: bool) -> list[asyncio.Future[Any]]:
+    def _enqueue(self, commands: list[bytes], *, as_list: bool) -> list[Call]:
         """Proposes commands, which wait while too much is pending.
 
-        Returns a future for each part that is proposed together. All or none.
+        Returns a call for each part that is accepted together. All or none.
         """
         engine = self._running()
         proposals = engine.member.proposals
         now = engine.loop.time()
-        futures = []
-        for part, size in proposals.intake.cut(commands):
-            future = engine.loop.create_future()
-            proposals.enqueue(future, part, size, now, as_list=as_list)
-            futures.append(future)
-        return futures
+        parts = proposals.intake.cut(commands)
+        return [
+            proposals.enqueue(engine.loop.create_future(), part, size, now, as_list=as_list) for part, size in parts
+        ]
+
+
+async def _until_decided(calls: list[Call], timeout: float | None) -> None:
+    """Waits until the futures of all calls are done. Raises the error of `gave_up` after `timeout` seconds."""
+    futures = [call.token for call in calls]
+    try:
+        async with asyncio.timeout(timeout):
+            await asyncio.wait(futures) if futures else None
+    except TimeoutError:
+        raise gave_up(timeout, calls) from None
+    finally:
+        for future in futures:
+            if not future.done():
+                future.cancel()
+            elif not future.cancelled():
+                future.exception()
 
 
 def _answers(results: list[Any]) -> list[bytes | None]:

@@ -408,6 +408,7 @@ class Run:
         engine.failed.add_done_callback(lambda _: self.subscribers.end())
         if auth is not None:
             self._keep("watch the secrets", partial(self._setup.access.watch, auth))
+        engine.member.proposals.is_submit_patient = self._machine.is_typed
         if engine.is_client and not self._machine.is_typed:
             self.submit = engine.member.proposals.intake.submit
         return engine
@@ -589,6 +590,7 @@ class Run:
             engine = self.engine
             if engine is None or engine.failed.done():
                 return
+            await engine.run_procedure(procedures.send_calls(engine.driver))
             if engine.is_client:
                 await engine.say_goodbye()
             else:

@@ -6,41 +6,34 @@ The replicated session table detects repeated commands. This module numbers them
 from __future__ import annotations
 
 import asyncio
-import copy
 import functools
 import os
 from collections.abc import Callable, Iterable
 from types import TracebackType
-from typing import Any, Self
+from typing import Self
 
-from raftfast.core.replication.proposals import ClientSession, Proposals, SessionOver
+from raftfast.core.member import Member
+from raftfast.core.metadata.session_table import CLOSING
+from raftfast.core.replication.calls import Call, error_of_many
+from raftfast.core.replication.proposals import ClientSession, SessionOver
 from raftfast.durations import Duration, checked_timeout
 from raftfast.errors import Busy, Dropped, Expired, ProposalTimeout, RaftError, TimedOut
 from raftfast.hot import batch
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.tasks import start_task
 
-__all__ = ["Session", "error_of_many", "gave_up"]
+__all__ = ["Session", "gave_up"]
 
 
-def gave_up(timeout: float | None, sent: bool) -> TimedOut:
-    """Returns the error for a proposal whose `timeout` is over.
-
-    `sent` says whether any command may still take effect.
-    """
-    if sent:
+def gave_up(timeout: float | None, calls: list[Call]) -> TimedOut:
+    """Withdraws the calls of a caller whose `timeout` is over, and returns the error for it."""
+    for call in calls:
+        call.withdraw()
+    if any(call.is_sent for call in calls):
         return ProposalTimeout(f"not decided within {timeout} seconds; it may still take effect")
+    if any(call.is_accepted for call in calls):  # a program that stays below `max_pending` may catch only this class
+        return ProposalTimeout(f"not sent within {timeout} seconds; it has no effect").once_sent(False)
     return TimedOut(f"no room within {timeout} seconds; nothing was sent")
-
-
-def error_of_many(error: RaftError, errors: list[BaseException | None]) -> RaftError:
-    """Returns the error of a call with several commands, which may take effect if one of them may.
-
-    `errors` has the error of each command, or None if it was applied.
-    """
-    if error.may_take_effect or not any(getattr(each, "may_take_effect", True) for each in errors):
-        return error
-    return copy.copy(error).once_sent(True)  # a copy, because other callers may have got the same object
 
 
 class Session:
@@ -60,11 +53,12 @@ class Session:
         """Numbers the commands."""
         self._opened = self._client
         """Names them. It is replaced if the cluster closes the session."""
+        self._was_open = False
         self._pid = os.getpid()
         self._sequence_freed = asyncio.Event()
 
     async def __aenter__(self) -> Self:
-        await self._decide(0, b"", True, set())
+        await self._decide(0, b"", True, [])
         return self
 
     async def __aexit__(
@@ -72,30 +66,29 @@ class Session:
     ) -> None:
         """Does nothing: the session can still be used afterwards.
 
-        The cluster drops unused sessions when it needs room for new ones. The next command then opens it again.
+        The node closes a session that is not used for some seconds. The next command then opens it again.
         """
 
     async def propose(self, command: bytes, *, timeout: Duration | None = None, wait: bool = False) -> bytes | None:
         """Proposes a command and returns the state machine's answer. Sends the command again until it is decided.
 
-        - `timeout`: seconds after which to give up. Raises `ProposalTimeout` if the command may still take effect, and
-          `TimedOut` if it was never sent.
+        - `timeout`: seconds after which to give up, as in `Node.propose`.
         - `wait`: if too many commands are pending in the session or node, wait for room instead of raising `Busy`.
 
         Raises UnknownOutcome if the cluster has dropped the session, and the command may have been applied before.
         """
         batch.measure(command)
-        sent: set[int] = set()
+        copies: list[Call] = []
         timeout = checked_timeout("timeout", timeout)
         try:
             async with asyncio.timeout(timeout):
                 sequence = await self._take_sequence(wait)
                 try:
-                    return await self._decide(sequence, command, wait, sent)
+                    return await self._decide(sequence, command, wait, copies)
                 finally:
                     self._free_sequence(sequence)
         except TimeoutError:
-            raise gave_up(timeout, bool(sent)) from None
+            raise gave_up(timeout, copies) from None
 
     async def propose_many(self, commands: Iterable[bytes], *, timeout: Duration | None = None) -> list[bytes | None]:
         """Proposes several commands at the same time and returns their answers in order. Waits for room if necessary.
@@ -107,18 +100,18 @@ class Session:
         for command in commands:
             batch.measure(command)
         calls: list[asyncio.Task[bytes | None]] = []
-        sent: set[int] = set()
+        copies: list[Call] = []
         timeout = checked_timeout("timeout", timeout)
         try:
             async with asyncio.timeout(timeout):
                 for command in commands:
                     sequence = await self._take_sequence(wait=True)
-                    call = start_task(self._decide(sequence, command, True, sent))
+                    call = start_task(self._decide(sequence, command, True, copies))
                     call.add_done_callback(functools.partial(self._on_call_ended, sequence))
                     calls.append(call)
                 await asyncio.gather(*calls, return_exceptions=True)
         except TimeoutError:
-            raise gave_up(timeout, bool(sent)) from None
+            raise gave_up(timeout, copies) from None
         finally:
             for call in calls:
                 call.cancel()
@@ -149,45 +142,63 @@ class Session:
         self._free_sequence(sequence)
         _ = call.cancelled() or call.exception()
 
-    def _open_again(self, engine: Engine) -> None:
+    def _rename(self, member: Member) -> None:
         self._pid = os.getpid()
-        self._opened = ClientSession(engine.member.new_session_id())
-        engine.member.proposals.add_session(self._opened, 0, b"", None, engine.loop.time())
+        self._opened = ClientSession(member.new_session_id())
+        self._was_open = False
 
-    async def _decide(self, sequence: int, command: bytes, wait: bool, sent: set[int]) -> bytes | None:
-        """Sends a command until it is decided. `sent` collects the numbers of commands that may be in a log."""
+    def _is_over(self, member: Member) -> bool:
+        """Returns whether a new command needs another name."""
+        if self._pid != os.getpid():  # the parent goes on with the same numbers
+            return True
+        is_closed = self._was_open and self._opened.client_id not in member.sessions
+        return is_closed or bool(member.proposals.pending.with_key(self._opened.key(CLOSING)))
+
+    def _open_if_new(self, member: Member, now: float) -> None:
+        self._was_open = self._was_open or self._opened.client_id in member.sessions
+        if not (self._was_open or member.proposals.pending.with_key(self._opened.key(0))):
+            member.proposals.add_session(self._opened, 0, b"", None, now)
+
+    async def _decide(self, sequence: int, command: bytes, wait: bool, copies: list[Call]) -> bytes | None:
+        """Sends a command until it is decided. `copies` collects the calls that carry it."""
         size = batch.measure(command)
         earlier = False  # whether an earlier copy may be in a log and still take effect
         opened = self._opened
+        call: Call | None = None
+
+        def add(member: Member, future: asyncio.Future[bytes | None], now: float) -> None:
+            nonlocal opened, call
+            if not earlier:  # a second copy must have the same identity
+                if self._is_over(member):
+                    self._rename(member)
+                opened = self._opened
+            if sequence:
+                self._open_if_new(member, now)
+            call = member.proposals.add_session(opened, sequence, command, future, now)
+            if call is not None:
+                copies.append(call)
+
         while True:
             try:
                 engine = self._running()
-                if self._pid != os.getpid():  # the parent goes on with the same numbers
-                    self._open_again(engine)
-                opened = opened if earlier else self._opened  # a second copy must have the same identity
-                proposals = engine.member.proposals
+                member = engine.member
                 future: asyncio.Future[bytes | None] = engine.loop.create_future()
-
-                def add(
-                    now: float, proposals: Proposals = proposals, opened: ClientSession = opened, future: Any = future
-                ) -> None:
-                    proposals.add_session(opened, sequence, command, future, now)
-                    sent.add(sequence)
-
-                now = engine.loop.time()
-                proposals.admit(future, 1, size, add, now, wait=wait or earlier)
+                adding = functools.partial(add, member, future)
+                member.proposals.admit(future, 1, size, adding, engine.loop.time(), wait=wait or earlier)
                 engine.schedule()
-                return await future
+                answer = await future
+                self._was_open = self._was_open or opened is self._opened
+                return answer
             except SessionOver:
                 if earlier:
                     raise
                 if opened is self._opened:
-                    self._open_again(self._running())
+                    self._rename(self._running().member)
             except Expired:
                 earlier = True  # sending it again is safe: it has the same number
             except Dropped:
-                if not earlier:
-                    sent.discard(sequence)
+                if call is not None and call in copies and not call.is_sent:  # an outage may take any time
+                    copies.remove(call)
             except RaftError as error:
                 error.may_take_effect = error.may_take_effect or earlier
                 raise

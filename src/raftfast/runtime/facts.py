@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
 from functools import cached_property
 
 from raftfast.config import Config
@@ -75,7 +76,7 @@ class NodeFacts:
 
     def disruptions(self) -> int:
         """Returns how often a command of this node has waited for room, has failed, or has overtaken an earlier one."""
-        return self._member.proposals.pending.disruptions
+        return self._member.proposals.disruptions
 
     def has_more_undecided(self, count: int, disruptions: int) -> bool:
         """Returns False only if at most `count` commands of this node are undecided.
@@ -84,14 +85,15 @@ class NodeFacts:
         failed since then is no longer outstanding, but it may still take effect.
         """
         proposals = self._member.proposals
-        return proposals.intake.count > count or proposals.pending.disruptions != disruptions
+        return proposals.intake.count > count or proposals.disruptions != disruptions
 
     def open_entries(self) -> set[bytes]:
-        """Returns the identities of this node's entries whose outcome is open. Empty until all of them were sent."""
-        proposals = self._member.proposals
-        if proposals.has_unsent or proposals.has_backlog:
-            return set()
-        return {proposal.key for proposal in proposals.pending}
+        """Returns the identities of this node's entries whose outcome is open. Empty until all renewals were sent."""
+        return self._member.proposals.open_keys()
+
+    def overtaking(self) -> AbstractContextManager[None]:
+        """Returns a block whose commands leave before those that wait for room. The block must not wait."""
+        return self._member.proposals.overtaking(self.clock())
 
     def will_apply(self, keys: set[bytes]) -> bool:
         """Returns True only if entries with all these identities are committed and take effect."""

@@ -26,6 +26,9 @@ _START_TIMEOUTS = 2
 _PROGRESS_PAUSE = 5.0
 """Seconds between two `not ready` lines at most while they show progress."""
 
+_OVERLOAD_TIMEOUTS = 2
+"""Node timeouts for which calls may wait for room without a warning."""
+
 _CHANGES = {
     "member-joined": "{} is a member",
     "member-forgotten": "{} was forgotten",
@@ -65,6 +68,7 @@ class NodeLog:
         self._ready_at = self._said_at = now
         """When the node was last ready or started, and when its readiness was last logged or confirmed."""
         self._pause = _FIRST_PAUSE
+        self._overload_silent_until = now
         self._ordinary_until = now + _START_TIMEOUTS * member.config.node_timeout
         """Until then, a node that has not been ready yet is only starting."""
         self._reason = ""
@@ -158,9 +162,20 @@ class NodeLog:
             self._log(WARNING, f"{who}; forget nodes that are gone for good: their votes still count")
         self._left_over = left_over
 
+    def _log_overload(self, now: float) -> None:
+        """Warns once a minute while calls wait for room."""
+        proposals = self._member.proposals
+        seconds = now - proposals.overloaded_since
+        if seconds >= _OVERLOAD_TIMEOUTS * self._member.config.node_timeout and now >= self._overload_silent_until:
+            self._overload_silent_until = now + _SILENCE
+            waits = f"{proposals.intake.count} commands are pending, and calls wait {proposals.longest_wait(now):.1f} s"
+            cost = f"a command takes {1000 * proposals.pace.command_seconds:.3f} ms to apply"
+            self._log(WARNING, f"overloaded for {seconds:.0f} s: {waits} for room; {cost}")
+
     def tick(self, now: float) -> None:
         """Logs the readiness of the node, and the repeated lines whose time is over."""
         self._log_readiness(now)
+        self._log_overload(now)
         for what, counted in list(self._counted.items()):
             if now >= counted.until:
                 del self._counted[what]

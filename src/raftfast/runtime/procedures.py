@@ -13,10 +13,21 @@ from raftfast.core.member import Capture, FeedClient
 from raftfast.errors import Dropped, Rejected, SnapshotError, StorageError, describe
 
 from .driver import Driver
+from .ready import is_ready
 from .snapshots.compaction import Reason
 from .storage import SnapshotFile
 
-__all__ = ["Procedure", "compact", "end", "lend_snapshot", "reset", "settle", "start", "transfer_leadership"]
+__all__ = [
+    "Procedure",
+    "compact",
+    "end",
+    "lend_snapshot",
+    "reset",
+    "send_calls",
+    "settle",
+    "start",
+    "transfer_leadership",
+]
 
 _Result = TypeVar("_Result")
 Procedure = Generator[None, None, _Result]
@@ -77,6 +88,14 @@ def _hand_over(driver: Driver) -> Procedure[None]:
             except (Rejected, Dropped):
                 return
             driver.schedule()
+        yield
+
+
+def send_calls(driver: Driver) -> Procedure[None]:
+    """Lets the commands that wait for room leave, because their callers need not await them. Gives up after T."""
+    member = driver.member
+    deadline = driver.world.clock() + member.config.node_timeout
+    while member.proposals.has_unsent and is_ready(member) and driver.world.clock() < deadline and not member.closed:
         yield
 
 

@@ -39,33 +39,28 @@ def test_an_entry_without_effect_leaves_the_voters_as_they_are(entry: bytes) -> 
 
 
 @pytest.mark.parametrize(
-    ("entries", "milliseconds", "busy", "most"),
+    ("commands", "milliseconds", "busy", "most"),
     [
-        (20, 2, 2, 16),
-        (1, 1, 1, 16),
-        (1, 2, 2, 8),
-        (1, 6, 6, 4),
-        (20, 20, 20, 4),
-        pytest.param(1, 20, 1, 16, id="the process waited for a core"),
-        pytest.param(1, 101, 1, 4, id="apply slept for longer than a heartbeat"),
+        pytest.param(100, 4, 4, 125, id="5 ms of processor time"),
+        pytest.param(8, 9, 9, 4, id="slow commands"),
+        pytest.param(10, 0.1, 0.1, 40, id="four times what was measured"),
+        pytest.param(100, 21, 1, 95, id="the process waited for a core"),
+        pytest.param(1, 101, 1, 1, id="apply slept for longer than a heartbeat"),
     ],
 )
-def test_entries_get_more_commands_if_each_entry_is_applied_quickly(
-    entries: int, milliseconds: int, busy: int, most: int
-) -> None:
-    """Under load there is always more to apply, so a turn takes its 2 ms even if the entries are short. Only the time
-    for each entry shows that they can be longer again after a slow moment."""
+def test_entries_are_sized_by_the_time_of_a_command(commands: int, milliseconds: float, busy: float, most: int) -> None:
     world = Wiring("a")
     host = world["a"]
     member = host.member
-    member.proposals.intake.max_entry_commands = 8
+    member.proposals.pace.on_answered(1, 0.0)
 
     def run(now: float, is_time_up: object) -> bool:
-        member.raft.last_applied += entries
+        member.raft.last_applied += 1
+        member.applier.command_count = commands
         world.now += milliseconds / 1000
         host.processor_clock = lambda: busy / 1000  # type: ignore[method-assign]
         return True
 
     member.applier.run = run  # type: ignore[method-assign]
     assert host.driver._apply(world.now)
-    assert member.proposals.intake.max_entry_commands == most
+    assert member.proposals.pace.next_entry() == most

@@ -663,6 +663,8 @@ def test_uncommitted_log_does_not_grow_without_limit() -> None:
     """PROTOCOL 6.6: proposals expire and callers propose again, while the disk of the only voter hangs."""
     world = Wiring("ab", max_voters=1, max_log_bytes=1000, max_pending_bytes=5 * 80)
     leader, other = world["a"], world["b"]
+    for host in (leader, other):  # the proposers of older releases have no window
+        host.member.proposals.pace.next_entry = lambda: 1024  # type: ignore[method-assign]
     asked = leader.meet(other)
     world.until(lambda: asked.ok and other.member.raft.standing is Standing.MEMBER)
     assert leader.member.raft.voters == {leader.id}

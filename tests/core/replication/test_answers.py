@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from lone_member import alone, new_id
+from lone_member import alone
 from raftfast import Config, Node
 from raftfast.errors import Busy, Expired, NodeClosed, RaftError, Rejected
 from raftfast.hot import batch, nodesconf
@@ -48,7 +48,8 @@ class Script:
         self.loop = asyncio.get_running_loop()
         self.room = asyncio.Event()
         self.room.set()
-        self.member = SimpleNamespace(proposals=self)
+        self.member = SimpleNamespace(proposals=self, sessions={"a" * 40})
+        self.pending = SimpleNamespace(with_key=lambda key: ())
         self.sequences: list[int] = []
         self.waited: list[bool] = []
         self.sizes: list[int] = []
@@ -138,7 +139,7 @@ def test_forgotten_node_reports_that_sent_commands_may_take_effect() -> None:
     sent, not_sent = ChangeRequest(), ChangeRequest()
     member.proposals.intake.submit(b"sent", sent)
     member.take_orders(0.0)
-    member.proposals.complete(f"{new_id()}:0".encode(), None, None)
+    member.proposals.complete(member.proposals.outstanding()[0].key, None, None)
     member.proposals.intake.submit(b"not sent", not_sent)
     member.lifecycle.on_forgotten(0.0)
     for token, _, error in member.answers:

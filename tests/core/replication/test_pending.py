@@ -7,9 +7,12 @@ from typing import Any
 
 import pytest
 
+from raftfast.config import Config
 from raftfast.core.histogram import BOUNDS, Histogram
 from raftfast.core.metadata.session_table import Duplicate, EntryStatus, SessionTable
+from raftfast.core.replication.pace import Pace
 from raftfast.core.replication.pending import ClientSession, PendingProposals, Proposal
+from raftfast.core.replication.proposals import Proposals
 from raftfast.hot import batch
 
 ID = "a" * 40
@@ -42,11 +45,11 @@ def test_proposal_of_a_single_entry_counts_as_one_command() -> None:
     assert proposal.client is None
 
 
-def pending_of(window: int = 4) -> tuple[Any, Any, list[Any]]:
+def pending_of() -> tuple[Any, Any, list[Any]]:
     """Returns a table, its intake, and the answers that it gives."""
     answers: list[Any] = []
     intake = batch.Intake(lambda *size: None, 100, 1 << 20, 1 << 20)
-    return PendingProposals(intake, answers.append, window, lambda: 5.0), intake, answers
+    return PendingProposals(intake, answers.append, Pace(Config())), intake, answers
 
 
 def test_pending_proposals_keep_their_order() -> None:
@@ -88,20 +91,23 @@ def test_proposal_that_overtakes_an_open_one_is_a_disruption() -> None:
 
 
 def test_waiting_commands_are_proposed_while_a_client_has_room() -> None:
-    table, intake, answers = pending_of(window=2)
+    answers: list[Any] = []
+    proposals = Proposals(Config(node_timeout=2, session_window=2), str, answers.append, lambda: None)
+    table = proposals.pending
+    intake = proposals.intake
     futures = [object(), object()]
-    assert table.take_next(7, 1.0) is None
+    assert proposals.take_next(7, 1.0) is None
     intake.submit(b"x", futures[0])
-    assert table.take_next(7, 1.0) is None  # there is no client
+    assert proposals.take_next(7, 1.0) is None  # there is no client
     client = ClientSession(ID)
     table.clients.append(client)
-    assert table.take_next(7, 1.0) == b"APP " + client.key(1) + b" x"
+    assert proposals.take_next(7, 1.0) == b"APP " + client.key(1) + b" x"
     (proposal,) = table
-    assert (proposal.sent_term, proposal.sent_count, proposal.deadline, proposal.taken_at) == (7, 1, 6.0, 1.0)
+    assert (proposal.sent_term, proposal.sent_count, proposal.deadline, proposal.taken_at) == (7, 1, 7.0, 1.0)
     intake.submit(b"y", futures[1])
-    assert table.take_next(7, 1.0) is not None
+    assert proposals.take_next(7, 1.0) is not None
     intake.submit(b"z", futures[1])
-    assert table.take_next(7, 1.0) is None  # the client has no room
+    assert proposals.take_next(7, 1.0) is None  # the client has no room
     assert len(intake) == 1
     table.succeed(client.key(1), [b"done"], 1.003)
     table.succeed(client.key(1), [b"done"], 1.003)

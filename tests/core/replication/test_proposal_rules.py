@@ -40,6 +40,9 @@ class Table:
         self.proposals.intake.serve(Token, lambda: None)
         self.now = 0.0
 
+    def ignore_pace(self) -> None:
+        self.proposals.pace.next_entry = lambda: 1024  # type: ignore[method-assign]
+
     def refuse(self) -> None:
         if self.reason is not None:
             raise self.reason
@@ -113,6 +116,7 @@ def test_entry_that_is_applied_before_it_is_sent_again_is_not_sent_again() -> No
 def test_entry_exceeds_max_append_bytes_only_for_a_single_command(most: int) -> None:
     """Nodes with slow links set it. A longer frame would take longer than the timeout, and cause endless elections."""
     table = Table(max_append_bytes=most)
+    table.ignore_pace()
     commands = [b"\n" * (number % 40) for number in range(200)]
     table.submit(*commands)
     table.wait(*commands[:2])
@@ -166,21 +170,16 @@ def test_new_commands_do_not_overtake_callers_that_wait_for_room() -> None:
     assert (late.result, later.result) == ([b"4", b"5"], [b"6"])
 
 
-@pytest.mark.parametrize("how", ["cancelled", "timed out"])
-def test_caller_that_gave_up_waiting_does_not_block_the_next_one(how: str) -> None:
+def test_caller_that_gave_up_waiting_does_not_block_the_next_one() -> None:
     table = Table(max_pending=2)
     table.submit(b"1", b"2")
     first, second = table.wait(b"3") + table.wait(b"4")
-    if how == "cancelled":
-        first.given_up = True
-    else:
-        assert table.proposals.give_up_waiting(first)
-        assert not table.proposals.give_up_waiting(first)
+    first.given_up = True
     table.decide(*table.leaving())
     assert table.proposals.admit_waiting(table.now)
     assert bodies(table.leaving()) == [[b"4"]]
     assert not first.answered
-    assert not table.proposals.give_up_waiting(second)  # it is on its way
+    assert second not in table.proposals.waiting
 
 
 def test_waiting_callers_get_the_reason_if_commands_are_refused() -> None:
@@ -220,7 +219,7 @@ def test_proposals_of_all_kinds_are_sent_in_the_order_of_the_calls() -> None:
     table.proposals.add_session(client, 0, b"", Token(), table.now)
     table.submit(b"4")
     table.proposals.add_session(client, 1, b"own", Token(), table.now)
-    assert bodies(table.leaving()) == [[], [b"1", b"2", b"3"], [], [b"4"], [b"own"]]
+    assert bodies(table.leaving()) == [[], [], [b"1", b"2", b"3", b"4"], [b"own"]]
 
 
 def test_commands_that_were_never_sent_fail_as_without_effect() -> None:
@@ -336,6 +335,7 @@ def test_each_caller_is_answered_once_and_the_counts_return_to_zero() -> None:
         proposals = life.table.proposals
         open_ones = proposals.outstanding()
         assert {proposal for proposal in proposals.unsent if proposal.is_open} <= set(open_ones)
+        life.table.ignore_pace()
         life.leave()  # this packs all accepted commands into entries
         open_ones = proposals.outstanding()
         assert proposals.intake.count == sum(proposal.count for proposal in open_ones)

@@ -112,6 +112,7 @@ def test_long_uncommitted_log_is_not_copied_with_each_commit(run, tmp_path: Path
         async with cluster_of(tmp_path, 2, max_append_bytes=1, max_inflight=1, rewrite_min_bytes=1000) as cluster:
             leader, (follower,) = await cluster.leader(), await cluster.followers()
             engine, raft = leader._engine, leader._engine.member.raft
+            engine.member.proposals.pace.next_entry = lambda: 1  # without a window, the log gets long
             CountingDisk.written = 0
             monkeypatch.setattr(GatedDisk, "counted", f"{leader.directory}/nodes.conf")
             monkeypatch.setattr(GatedDisk, "gated", f"{follower.directory}/nodes.conf")

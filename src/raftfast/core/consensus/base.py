@@ -92,7 +92,8 @@ class RaftState:
         self.has_room: Callable[[Sequence[bytes]], bool] = lambda lines: True
         """Returns whether the disk has space for these lines from the leader."""
         self.left_out: Sequence[bytes] = ()
-        """The next lines of this term's leader, if the disk had no space for them."""
+        """The next lines of this term's leader, if memory or disk had no room for them."""
+        self._full_until = 0.0
         self._rng = rng
         self._voters = VoterHistory(voters)
         self._durability = Durability(log.last_index, hard_state)

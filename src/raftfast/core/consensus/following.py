@@ -5,7 +5,7 @@ Every change that another node makes to our log is in this file. A leader's own 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from raftfast.errors import InvariantViolation
 from raftfast.messages import AppendEntries, AppendEntriesAck, Role
@@ -177,7 +177,7 @@ class FollowerRules(Elections):
         if not self.accept_leader(sender, message.leader_id, message.term, self.now, link, message.round):
             return
         self.awaits_snapshot = not (prev or count or message.leader_commit)
-        if self.left_out and self.has_room(self.left_out):
+        if self.left_out and self._can_take(self.left_out):
             self.left_out = ()  # they may come again by the steady path, which does not look at them
         if self.left_out and prev > self.log.last_index:
             # After a refusal, the leader would send the same entries again at once. So this node looks slow instead.
@@ -198,7 +198,7 @@ class FollowerRules(Elections):
                 self._refuse_append(message, self.log.hint(prev, message.prev_log_term), link)
                 return
             if count:
-                self.left_out = () if self.has_room(message.lines) else message.lines
+                self.left_out = () if self._can_take(message.lines) else message.lines
                 if self.left_out:
                     end = prev
                 else:
@@ -207,6 +207,15 @@ class FollowerRules(Elections):
             self._check_boundary(message, message.terms[-1] if count else message.prev_log_term)
         self._on_log_match(end, message.leader_commit)
         self._schedule_ack(sender, link, has_new)
+
+    def _can_take(self, lines: Sequence[bytes]) -> bool:
+        """Returns whether memory and disk have room for these lines from the leader (PROTOCOL 6.7, 6.8)."""
+        if self.last_applied == self.commit_index:  # only more entries can let this node apply and trim
+            return self.has_room(lines)
+        if self.now >= self._full_until and self.last_applied == self.log.boundary_index and self.is_overfull(0):
+            # The leader sends its whole window again after each stop, so a stop lasts for a while.
+            self._full_until = self.now + self.config.node_timeout / 2
+        return self.now >= self._full_until and self.has_room(lines)
 
     def _check_boundary(self, message: AppendEntries, sent_term: int) -> None:
         if sent_term != self.log.boundary_term:

@@ -49,6 +49,10 @@ class Lag:
         """The time and the commit index of the last sample, if there is one."""
         return self._samples[-1] if self._samples else None
 
+    def committed_by(self, moment: float) -> int:
+        """Returns an index that was committed by `moment`, which must be less than T ago."""
+        return max((index for at, index in self._samples if at <= moment), default=self.overdue_index)
+
     def keeps_up(self, last_applied: int, now: float) -> bool:
         """Returns whether a node that has applied `last_applied` is at most T behind."""
         if last_applied < self.overdue_index:

@@ -614,6 +614,11 @@ class Leadership:
         invited = {peer: each for peer, each in self.peers.items() if each.begun_after >= self.first_index}
         return [peer for peer, progress in invited.items() if progress.heard_at is None]
 
+    def able_to_commit(self, number: int, index: int) -> set[str]:
+        """Returns this leader, and the members that have answered this round and have the log up to `index`."""
+        answering = {peer for peer, each in self.peers.items() if each.acked_round >= number and not each.lost_log}
+        return {peer for peer in answering if self.peers[peer].match_index >= index} | {self._node_id}
+
     def all_have(self, index: int) -> bool:
         """Returns whether every member is linked and has the log up to `index` on disk."""
         return all(progress.match_index >= index and progress.linked for progress in self.peers.values())

@@ -44,6 +44,8 @@ class Applier:
     """Long work that the last entry has left. The driver runs it in a pause. See `LeveledMachine.defer`."""
     entry_index: int = 0
     """The log index of the entry whose commands are being applied."""
+    command_count: int = 0
+    """How many commands the last `run` has applied, if it has applied entries."""
     _callback_index: int = sys.maxsize
     """The index after which to call `_callback`."""
     _callback: Callable[[], object] = int
@@ -77,6 +79,7 @@ class Applier:
             return False
         proposals = self._proposals
         proposals.now = now
+        self.command_count = 0
         sessions = context.sessions
         apply = None if context.state_machine is None else context.state_machine.apply
         first = raft.last_applied + 1
@@ -116,6 +119,7 @@ class Applier:
                 continue
             if sequence == CLOSING and context.state.level >= since.CLOSED_SESSIONS:
                 sessions.close(client_id or "")
+                proposals.on_session_closed(client_id or "")
                 proposals.complete(key, None, None)
                 continue
             self.entry_index = index
@@ -125,6 +129,7 @@ class Applier:
                 self._not_applied(key, outcome, sessions.is_closed_for_good(client_id or "", index))
                 more_may_follow = True  # commands may have moved to a new session, and later ones must wait behind them
             elif client_id is not None:
+                self.command_count += len(commands)
                 proposals.pending.succeed(key, outcome, now)
                 if len(commands) == hot_batch.MAX_ENTRY_CALLERS and context.answers:
                     break  # these callers run first, so their next entry is stored while the other callers run
@@ -140,7 +145,8 @@ class Applier:
             more_may_follow = True
         if self._barriers.confirmed_reads:
             self._barriers.serve(last, raft.commit_index)
-        if proposals.waiting and proposals.admit_waiting(now):  # answers make room for waiting callers
+        if proposals.has_backlog:  # answers make room for waiting callers
+            proposals.admit_waiting(now)
             more_may_follow = True
         if raft.log.boundary_index != boundary and raft.leadership is not None:
             more_may_follow = True  # a member whose next entry was trimmed may need a snapshot now

@@ -116,6 +116,9 @@ class FeedClient(Member):
         is_excused = self.pause.kept_up and self.pause.excuses(now)
         return self._lag.keeps_up(self.raft.commit_index if is_excused else self.raft.last_applied, now)
 
+    def _is_far_behind(self, now: float) -> bool:
+        return self.raft.last_applied < min(self.raft.commit_index, self._lag.committed) and not self.keeps_up(now)
+
     def waits_for(self, now: float) -> str:
         """Returns why the client is not ready, as text for people. Empty if it is ready."""
         source = self.upstreams.serving
@@ -160,6 +163,8 @@ class FeedClient(Member):
             if source.serves:
                 self._history.on_served()
             self._offered_level = offer.level
+            if offer.has_lag_notice:
+                self.proposals.pace.on_lag_notice(self.now)
             if offer.snapshot_bytes:
                 self._arriving = self._arriving._replace(total=offer.snapshot_bytes)
             self.raft.copy_leader(offer.term, offer.leader_id)
@@ -314,8 +319,8 @@ class FeedClient(Member):
     def tick(self, now: float) -> None:
         self.set_time(now)
         self.upstreams.close_silent(now)
+        self._tick_proposals(now)
         if not self.pause_holds_calls:
-            self.proposals.expire(now)
             self.barriers.expire(now)
 
     # ------------------------------------------------------------------ output
@@ -373,9 +378,9 @@ class FeedClient(Member):
 
     def _send_requests(self, link: int, now: float) -> None:
         sends = self.orders.sends
-        if self.proposals.has_unsent:
+        if self.proposals.has_unsent and not self._is_far_behind(now):
             sends += [(link, m.Propose(entry)) for entry in self.proposals.take_unsent(0, now)]
-            self.orders.busy |= self.proposals.has_unsent
+            self.orders.busy |= self.proposals.has_sendable
         if self.barriers.may_ask(now):
             sends.append((link, self.ask_for_reads()))
 

@@ -46,7 +46,6 @@ class LeaderPath:
         self._term = raft.current_term
         self._writes = raft.writes
         self._voters = raft.voters
-        self._pending = member.proposals.pending
         self._member = member
         self._barriers = member.barriers
         self._reads = leadership.reads
@@ -92,7 +91,7 @@ class LeaderPath:
             return NO_ORDERS
         if self.is_joining:
             return self.append((), now) if self._may_append_joined() else None
-        entry = None if proposals.unsent else self._pending.take_next(self._term, now)
+        entry = proposals.take_next(self._term, now)
         return self.on_batches(now) if entry is None else self.append((entry,), now)
 
     def append(self, entries: Sequence[bytes], now: float) -> PathOrders:
@@ -101,7 +100,7 @@ class LeaderPath:
         raft.now = now
         if self.is_joining:
             entries = self._take_joined(now) + list(entries)
-        if not entries:  # they were answered meanwhile, by an earlier copy
+        if not entries:  # they wait for room, or an earlier copy was answered meanwhile
             return None, []
         message = self._leadership.replicate(entries, raft.commit_index)
         first = self._writes.issued_index + 1
@@ -149,13 +148,11 @@ class LeaderPath:
         return (None, []) if self._leadership.newest_awaited <= before else self.notices()
 
     def on_batches(self, now: float) -> PathOrders | None:
-        """Sends the entries of clients, and commands that need a new session."""
+        """Sends the entries of clients, and commands that need a new session or several entries."""
         proposals = self._proposals
         if not proposals.has_unsent:
             return NO_ORDERS
-        if len(proposals.intake) > 1:
-            return None
-        if len(proposals.unsent) + len(proposals.intake) > 1 and proposals.intake.nbytes > self._max_bytes:
+        if len(proposals.intake) > 1 or proposals.intake.nbytes > self._max_bytes:
             return None
         return self.append(proposals.take_unsent(self._raft.current_term, now), now)
 

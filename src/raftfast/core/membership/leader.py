@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from itertools import takewhile
 
 from raftfast.core.consensus.leading import Leadership, Progress
+from raftfast.core.consensus.voters import is_majority
 from raftfast.core.context import Context
 from raftfast.core.metadata.entries import (
     MAX_TERMLESS_BYTES,
@@ -54,6 +55,9 @@ class _ProposalRequest:
     """If set, the entry is not appended if this leader has appended an equal one after that index."""
     round: int | None = None
     """For a voter change: the round that a majority of the new voters must answer, once it was asked for."""
+    last_index: int = 0
+    """The end of the log when that round began. The same majority must store it by the `deadline`."""
+    deadline: float = 0.0
 
 
 class LeaderWork:
@@ -394,7 +398,8 @@ class LeaderWork:
         """Returns whether a majority of the new voters has answered a round that began after the request.
 
         An answer within T is not enough: that voter may have lost its folder since. Then the change could never be
-        committed, and no other node could be elected. **(stricter, PROTOCOL 8)**
+        committed, and no other node could be elected. Nor is an answer enough without the log, because a voter with a
+        full disk answers too. Raises Rejected if too few voters store the log. **(stricter, PROTOCOL 8)**
         """
         raft = self._context.raft
         leadership = raft.leadership
@@ -402,8 +407,13 @@ class LeaderWork:
             return False
         if request.round is None:
             request.round = leadership.round + 1
+            request.last_index = raft.log.last_index
+            request.deadline = now + 2 * self._context.config.node_timeout
             raft.barrier(0, now)  # starts a round; number 0 belongs to no read
-        return leadership.is_answered(request.round, voters)
+        able = leadership.able_to_commit(request.round, request.last_index)
+        if now > request.deadline and not is_majority(voters, able):
+            raise Rejected("no majority of the new voters keeps up with this leader")
+        return is_majority(voters, able)
 
     def may_still_hear(self, node_id: str | None, now: float) -> bool:
         """Returns whether this leader is too new to judge: it may still hear from the node in question or from a

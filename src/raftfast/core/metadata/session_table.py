@@ -1,13 +1,14 @@
 """The session table, which makes commands take effect exactly once.
 
 It records which entries of each client were applied and what their commands returned. Only applied entries change it,
-in the order of the log, so it is equal on every member (PROTOCOL 6.3). Sessions are not closed by time, and this file
-does not know what a command does.
+in the order of the log, so it is equal on every member (PROTOCOL 6.3). This file knows neither the time,
+nor what a command does.
 """
 
 from __future__ import annotations
 
 import enum
+import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -16,7 +17,17 @@ from typing import Any, Final
 from raftfast.hot import batch as hot_batch
 from raftfast.version import since
 
-__all__ = ["CLOSING", "MAX_WINDOW", "Duplicate", "EntryStatus", "SessionRecord", "SessionTable", "stamped_id"]
+__all__ = [
+    "CLOSING",
+    "MAX_WINDOW",
+    "Duplicate",
+    "EntryStatus",
+    "SessionRecord",
+    "SessionTable",
+    "owner_of",
+    "owner_tag",
+    "stamped_id",
+]
 
 MAX_WINDOW: Final = 1 << 20
 
@@ -24,14 +35,28 @@ CLOSING: Final = (1 << 64) - 1
 """The sequence number of the entry that closes a session."""
 
 _STAMP_DIGITS: Final = 16
+_OWNER_DIGITS: Final = 8
 
 _run = hot_batch.run
 _pack_results = hot_batch.pack_results
 
 
-def stamped_id(random_id: str, commit_index: int) -> str:
-    """Returns the id for a new session. It begins with the last index that its process knows to be committed."""
-    return f"{commit_index:0{_STAMP_DIGITS}x}{random_id[_STAMP_DIGITS:]}"
+def stamped_id(random_id: str, commit_index: int, owner: str = "") -> str:
+    """Returns the id for a new session.
+
+    It begins with the last index that its process knows to be committed, and the `owner_tag` of its node.
+    """
+    return f"{commit_index:0{_STAMP_DIGITS}x}{owner}{random_id[_STAMP_DIGITS + len(owner) :]}"
+
+
+def owner_tag(node_id: str) -> str:
+    """Returns the digits by which a node knows its sessions, also after a crash."""
+    return f"{zlib.crc32(node_id.encode()):0{_OWNER_DIGITS}x}"
+
+
+def owner_of(client_id: str) -> str:
+    """Returns the `owner_tag` in the id of a session. The ids of older releases have random digits there."""
+    return client_id[_STAMP_DIGITS : _STAMP_DIGITS + _OWNER_DIGITS]
 
 
 def _stamp_of(client_id: str, index: int) -> int:

@@ -26,7 +26,14 @@ BYE = 7
 WINDOW_BYTES = 1 << 20
 """A member sends no more entries or pieces while a client has not acknowledged this many bytes."""
 
-_ADDED_FIELDS = {"level": since.CLIENTS, "committed": 0, "age": 0.0, "node_timeout": 0.0, "snapshot_bytes": 0}
+_ADDED_FIELDS = {
+    "level": since.CLIENTS,
+    "committed": 0,
+    "age": 0.0,
+    "node_timeout": 0.0,
+    "snapshot_bytes": 0,
+    "has_lag_notice": False,
+}
 """The fields that older releases do not send, with the values that they have there."""
 
 
@@ -71,6 +78,7 @@ class FeedOffer(NamedTuple):
     - `committed`: the last commit index that it has learned from its leader, `age` seconds ago.
     - `node_timeout`: its T.
     - `snapshot_bytes`: the size of the snapshot that it is sending to this client, or 0.
+    - `has_lag_notice`: whether a member needs time to catch up (PROTOCOL 6.8).
     """
 
     node_id: str
@@ -86,6 +94,7 @@ class FeedOffer(NamedTuple):
     age: float = 0.0
     node_timeout: float = 0.0
     snapshot_bytes: int = 0
+    has_lag_notice: bool = False
 
     def encode(self) -> Module:
         return module(OFFER, json.dumps(self._asdict()).encode())
@@ -98,7 +107,7 @@ class FeedOffer(NamedTuple):
             *_fields(
                 data, node_id=str, cluster_id=optional, waits_for=str, term=int, leader_id=optional, applied=int,
                 limits=list, level=int, stamps=optional, committed=int, age=float | int, node_timeout=float | int,
-                snapshot_bytes=int,
+                snapshot_bytes=int, has_lag_notice=bool,
             )
         )  # fmt: skip
 

@@ -5,11 +5,15 @@ A proposal is an entry with its identity. `proposals.py` decides when it is sent
 
 from __future__ import annotations
 
+import math
+from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from raftfast.core.histogram import Histogram
 from raftfast.hot import batch as hot_batch
+
+from .pace import Pace
 
 __all__ = ["ClientSession", "PendingProposals", "Proposal"]
 
@@ -52,13 +56,9 @@ class ClientSession:
     def propose(self, batch: hot_batch.Batch, now: float, deadline: float) -> Proposal:
         """Returns the proposal of a batch, under the next number. That freezes the bytes of the batch."""
         sequence = self.take_sequence()
-        key = self.key(sequence)
-        proposal = Proposal(key, batch.entry(key), batch, deadline)
-        proposal.nbytes = batch.nbytes
-        proposal.count = batch.count
+        proposal = Proposal.of_batch(self.key(sequence), batch, now, deadline)
         proposal.client = self
         proposal.sequence = sequence
-        proposal.taken_at = now
         return proposal
 
 
@@ -75,6 +75,10 @@ class Proposal:
         self.nbytes = len(entry)
         self.count = 1
         """The number of commands, as `max_pending` counts them."""
+        self.paced = 0
+        """The number of commands that count against this node's window."""
+        self.is_patient = False
+        """Whether it outlasts its deadline while the entries before it are being answered."""
         self.client: ClientSession | None = None
         """The session of this process that `sequence` belongs to; None for a user's session or a cluster entry."""
         self.sequence = 0
@@ -85,36 +89,40 @@ class Proposal:
         self.sent_count = 0
         self.is_open = True
         """Whether its caller still waits. A proposal that is no longer open may yet take effect."""
+        self._busy_at = 0.0
         self._place = 0
         """How many proposals were added to its table before it."""
+
+    @classmethod
+    def of_batch(cls, key: bytes, batch: hot_batch.Batch, now: float, deadline: float) -> Proposal:
+        """Returns the proposal of a batch. That freezes the bytes of the batch."""
+        proposal = cls(key, batch.entry(key), batch, deadline)
+        proposal.nbytes = batch.nbytes
+        proposal.count = proposal.paced = batch.count
+        proposal.taken_at = now
+        return proposal
 
 
 class PendingProposals:
     """The proposals whose outcome is open, in the order in which they were made. Several may have the same key."""
 
-    def __init__(
-        self,
-        intake: hot_batch.Intake,
-        answer: Callable[[tuple[Any, Any, None]], object],
-        window: int,
-        timeout: Callable[[], float],
-    ):
-        """`answer` gets (token, result, None) for each proposal that succeeds.
-
-        `window` limits the span of a client's outstanding numbers. A new proposal expires after `timeout()` seconds.
-        """
+    def __init__(self, intake: hot_batch.Intake, answer: Callable[[tuple[Any, Any, None]], object], pace: Pace) -> None:
+        """`answer` gets (token, result, None) for each proposal that succeeds."""
         self.clients: list[ClientSession] = []
         """The open sessions of this process."""
         self.times = Histogram()
         """How long batches of commands took until they were committed."""
         self.disruptions = 0
-        """How often a command of this node has waited for room, has failed, or has ended before an earlier one."""
+        """How often a command of this node has failed, or has ended before an earlier one."""
+        self.answered_at = -math.inf
+        """When a proposal last succeeded."""
+        self.oldest_answered_at = -math.inf
+        """When a proposal last succeeded that had no open one before it."""
         self._ended = 0
         self._intake = intake
         self._answer = answer
-        self._window = window
-        self._timeout = timeout
-        self._open: dict[Proposal, None] = {}
+        self._pace = pace
+        self._open: OrderedDict[Proposal, None] = OrderedDict()
         self._by_key: dict[bytes, list[Proposal]] = {}
 
     def __iter__(self) -> Iterator[Proposal]:
@@ -123,24 +131,10 @@ class PendingProposals:
     def add(self, proposal: Proposal) -> None:
         """Adds an open proposal."""
         proposal._place = self._ended + len(self._open)
+        proposal._busy_at = self._pace.busy_clock
         self._open[proposal] = None
+        self._pace.in_flight += proposal.paced
         self._by_key.setdefault(proposal.key, []).append(proposal)
-
-    def take_next(self, term: int, now: float) -> bytes | None:
-        """Returns the entry of all waiting commands, as sent in `term`.
-
-        Returns None, and changes nothing, if they need several entries or another client.
-        """
-        if len(self._intake) != 1 or not self.clients:
-            return None
-        client = self.clients[0]
-        if not client.has_window(self._window):
-            return None
-        proposal = client.propose(self._intake.take_batches()[0], now, now + self._timeout())
-        proposal.sent_term = term
-        proposal.sent_count = 1
-        self.add(proposal)
-        return proposal.entry
 
     def end(self, proposal: Proposal) -> None:
         """Ends a proposal, because it is decided or given up. Raises KeyError if it is not in the table."""
@@ -153,6 +147,7 @@ class PendingProposals:
         if not same:
             del self._by_key[proposal.key]
         proposal.is_open = False
+        self._pace.in_flight -= proposal.paced
         self._intake.count -= proposal.count
         self._intake.nbytes -= proposal.nbytes
         if proposal.client is not None:
@@ -164,6 +159,10 @@ class PendingProposals:
         if same is None:
             return
         proposal = same[0]
+        self.answered_at = now
+        if proposal is next(iter(self._open)):
+            self.oldest_answered_at = now
+        self._pace.on_answered(proposal.paced, proposal._busy_at)
         self.end(proposal)
         if proposal.taken_at:
             self.times.add(now - proposal.taken_at)

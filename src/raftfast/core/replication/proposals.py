@@ -1,30 +1,33 @@
 """This node's commands: each proposal gets an identity, is sent, is sent again if necessary, and is answered.
 
-Commands enter through `intake`, which joins them into batches. Here a batch is one proposal, and so is a command of a
-user's session. Work per command is done in `hot/batch`, never in this file. Cluster entries are in `cluster_changes`.
+`admission` has the calls until `pace` lets them leave. They are then joined into batches. Here a batch is one proposal,
+and so is a command of a user's session. Cluster entries are in `cluster_changes`.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+import math
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
+from itertools import chain, takewhile
 from typing import Any
 
 from raftfast.config import Config
 from raftfast.core.metadata.session_table import CLOSING, Duplicate, EntryStatus
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.orders import Answer
-from raftfast.errors import Busy, Dropped, Expired, RaftError, Rejected, StorageError, UnknownOutcome
+from raftfast.errors import Dropped, Expired, RaftError, Rejected, StorageError, UnknownOutcome
 from raftfast.hot import batch as hot_batch
 from raftfast.messages import Reject
 
+from .admission import MAX_BATCH_BYTES, Admission
+from .calls import Call, CallQueue, Submitted
+from .pace import Pace
 from .pending import ClientSession, PendingProposals, Proposal
 
-__all__ = ["NO_SPACE", "ClientSession", "Proposal", "Proposals", "SessionOver"]
+__all__ = ["NO_LEADER", "NO_SPACE", "ClientSession", "Proposal", "Proposals", "SessionOver"]
 
-_MAX_ENTRY_BYTES = (1 << 20) - 128
-"""The maximum size of one entry's commands, unless it has only one: an entry cannot be split."""
+NO_LEADER = "no leader was found in time"
 
 NO_SPACE = "the leader refused the proposal: its disk is nearly full, or those of too many voters are"
 """The text of the error after a REJECT with the reason `full`."""
@@ -34,13 +37,13 @@ class SessionOver(UnknownOutcome):
     """The session of a command is closed for good. No copy that this proposal has sent was or will be applied."""
 
 
-class Proposals:
+class Proposals(Admission):
     """All outstanding commands of this node.
 
     Invariants:
     1. open proposals in `unsent` are outstanding, in the order in which they are sent;
     2. `intake` counts the commands and bytes of everything outstanding, including its own batches and `changes`;
-    3. entries are sent in the order of the calls.
+    3. entries are sent in the order of the calls, except those of `overtaking`.
     """
 
     def __init__(
@@ -51,74 +54,126 @@ class Proposals:
         refuse: Callable[[], None],
     ) -> None:
         """`answer` is called once for each token. `refuse` raises an error while commands are not accepted."""
-        self._config = config
+        super().__init__(config, answer, refuse)
         self._new_id = new_id
-        self._answer = answer
-        self._refuse = refuse
-        self.low_disk_reason = ""
-        """Why this node's own disk is short of space; empty if there is enough."""
-        self.is_disk_full = False
-        """Whether most of its reserve is used up too."""
-        self.refusal = ""
-        """Why this node, as the leader, refuses commands for lack of disk space; empty if it does not."""
-        self.count_refusal: Callable[[], None] = lambda: None
-        self._apart_until = 0.0
-        """Until when calls get entries of their own, because a leader had no space for one. 0 once that is over."""
         self.now = 0.0
         """The time at which entries were last applied."""
-        self.waiting: OrderedDict[Any, tuple[int, int, Callable[[float], object]]] = OrderedDict()
-        """Callers that wait for room."""
         self._sent_in = (0, "")
-        self._batches: deque[hot_batch.Batch] = deque()
         self.unsent: list[Proposal] = []
-        self.intake = hot_batch.Intake(
-            self._check_submit,
-            config.max_pending,
-            config.max_pending_bytes,
-            min(_MAX_ENTRY_BYTES, config.max_append_bytes - 128),
-        )
-        self.intake.is_held = True
-        self.pending = PendingProposals(self.intake, answer, config.session_window, lambda: config.proposal_timeout)
+        self.pace = Pace(config)
+        self.pending = PendingProposals(self.intake, answer, self.pace)
+        self.overloaded_since = math.inf
+        """Since when calls have waited for room although the cluster answers."""
+        self.on_opening: Callable[[float], None] = lambda now: None
+        """Called with the time when this process opens a session for its batches."""
 
     @property
     def has_unsent(self) -> bool:
-        return bool(self.unsent or self._batches) or len(self.intake) > 0
+        return bool(self.unsent or self._new or self._queue.calls or self._urgent.calls) or len(self.intake) > 0
 
     @property
     def has_backlog(self) -> bool:
         """Whether something older than the newest commands is waiting to be sent."""
-        return bool(self.unsent or self._batches or self.waiting)
+        return bool(self.unsent or self._queue.calls or self._urgent.calls or self.waiting)
+
+    @property
+    def has_sendable(self) -> bool:
+        """Whether something older than the newest commands need not wait for room."""
+        return bool(self.unsent or self._urgent.calls or (self._queue.calls and self.pace.next_entry()))
+
+    @property
+    def disruptions(self) -> int:
+        """How often a command of this node has waited for `max_pending`, has failed, or has ended out of order."""
+        return self.pending.disruptions + self._waits + self._queue.dropped
 
     # ------------------------------------------------------------------ the path of a batch of commands
 
+    def take_next(self, term: int, now: float) -> bytes | None:
+        """Returns the entry of the newest commands, as sent in `term`. This is the usual case of `take_unsent`.
+
+        Returns None if other commands wait, or if the newest ones need several entries or another session.
+        """
+        clients = self.pending.clients
+        if len(self.intake) + len(self._new) != 1 or self.unsent or self._queue.calls or self._urgent.calls:
+            return None
+        if not (clients and clients[0].has_window(self._config.session_window)):
+            return None
+        max_count = self.pace.next_entry()
+        if self._new:
+            call = self._new[0]
+            if call.key or len(call.commands) > max_count or call.token.done():
+                return None
+            batch = hot_batch.Batch()
+            self._new.pop(0).move_to(batch, max_count)
+            is_patient = call.is_patient
+        else:
+            batch = self.intake.take_batches()[0]
+            is_patient = self.is_submit_patient
+            if batch.count > max_count:
+                self._new.append(Submitted(batch, is_patient))
+                return None
+        proposal = clients[0].propose(batch, now, now + self._config.proposal_timeout)
+        proposal.is_patient = is_patient
+        proposal.sent_term = term
+        proposal.sent_count = 1
+        self.pending.add(proposal)
+        return proposal.entry
+
     def take_unsent(self, term: int, now: float) -> list[bytes]:
         """Returns the entries to send now, in `term`. Their size is limited, so that a turn stays short."""
-        self._pack(now, _MAX_ENTRY_BYTES)
-        leaving = self.unsent
-        self.unsent = []
+        if (entry := self.take_next(term, now)) is not None:
+            return [entry]
+        self._gather(self._queue, now)
         entries = []
         nbytes = 0
-        for at, proposal in enumerate(leaving):
-            if nbytes > _MAX_ENTRY_BYTES:
-                self.unsent = leaving[at:]
-                break
+        taken = 0
+        while nbytes <= MAX_BATCH_BYTES and (taken < len(self.unsent) or self._pack_next(now)):
+            proposal = self.unsent[taken]
+            taken += 1
             if proposal.is_open:
                 proposal.sent_term = term
                 proposal.sent_count += 1
                 entries.append(proposal.entry)
                 nbytes += len(proposal.entry)
+        del self.unsent[:taken]
         return entries
 
-    def _pack(self, now: float, max_bytes: float = float("inf")) -> None:
-        """Turns the batches into proposals, which freezes their bytes.
+    def _pack_next(self, now: float) -> bool:
+        """Turns the next calls into a proposal, which freezes their bytes. Returns False if none may leave."""
+        if (first := self._urgent.first(now)) is not None:
+            proposal = self._pack(self._urgent, first, hot_batch.MAX_ENTRY_CALLERS, now)
+            proposal.paced = 0  # otherwise renewals could fill a narrow window for good
+        elif (max_count := self.pace.next_entry()) and (first := self._queue.first(now)) is not None:
+            proposal = self._pack(self._queue, first, max_count, now)
+        else:
+            return False
+        self._append(proposal)
+        return True
 
-        It stops after `max_bytes`, because each batch is copied and a turn should stay short.
-        """
-        self._batches += self.intake.take_batches()
-        while self._batches and max_bytes > 0:
-            batch = self._batches.popleft()
-            max_bytes -= batch.nbytes
-            self._append(self._client(now).propose(batch, now, now + self._config.proposal_timeout))
+    def _pack(self, queue: CallQueue, first: Call, max_count: int, now: float) -> Proposal:
+        """Returns the proposal of the first call in the queue, and of those behind it that can share its entry."""
+        batch = hot_batch.Batch()
+        deadline = self._deadline_of(first)
+        is_patient = first.is_patient
+        queue.move(first, batch, max_count)
+        if first.key:
+            return Proposal.of_batch(first.key, batch, now, deadline)
+        while batch.count < max_count and not self.keeps_calls_apart and (call := queue.first(now)) is not None:
+            if call.key or batch.nbytes + call.nbytes > self.intake.max_entry_bytes:
+                break
+            if len(batch.waiters) + call.callers > hot_batch.MAX_ENTRY_CALLERS:
+                break
+            if abs(self._deadline_of(call) - deadline) > self._config.heartbeat_interval:
+                break  # an entry expires as a whole
+            is_patient = is_patient and call.is_patient
+            queue.move(call, batch, max_count)
+        proposal = self._client(now).propose(batch, now, deadline)
+        proposal.is_patient = is_patient
+        return proposal
+
+    def _deadline_of(self, call: Call) -> float:
+        since = max(call.began_at, self.pending.answered_at) if call.is_patient else call.began_at
+        return since + self._config.proposal_timeout
 
     def _client(self, now: float) -> ClientSession:
         """Returns a client of this process with room for one more entry, and opens a new one if necessary."""
@@ -130,6 +185,7 @@ class Proposals:
         opening = self._opening(client, None, now)
         opening.client = client
         self._count_and_append(opening)
+        self.on_opening(now)
         return client
 
     def _opening(self, client: ClientSession, token: Any, now: float) -> Proposal:
@@ -160,131 +216,46 @@ class Proposals:
         if proposal.token is not None:
             self._answer((proposal.token, None, error))
 
-    # ------------------------------------------------------------------ room
-
-    def refuse_for_space(self, why: str) -> None:
-        """Sets `refusal`."""
-        self.refusal = why
-        self.intake.is_held = True
-
-    @property
-    def keeps_calls_apart(self) -> bool:
-        """Whether each call gets an entry of its own.
-
-        A leader that lacks space refuses an entry as a whole. So a renewal of a lock must not share one with a write.
-        """
-        return bool(self.refusal or self._apart_until)
-
-    def _check_submit(self, count: int, nbytes: int) -> None:
-        """Does `_check_admission` for `intake.submit`, whose caller learns at once that this leader has no space."""
-        self._check_admission(count, nbytes)
-        if self.refusal:
-            self.count_refusal()
-            raise StorageError(self.refusal)
-
-    def _check_admission(self, count: int, nbytes: int) -> None:
-        """Accepts the given number of commands and bytes, or raises the error that refuses them."""
-        self._refuse()
-        if self.waiting:
-            raise Busy(f"{len(self.waiting)} callers are already waiting for room")
-        self.check_capacity(count, nbytes)
-        self.intake.is_held = self.keeps_calls_apart
-        self._begin_call()
-
-    def _begin_call(self) -> None:
-        if self.keeps_calls_apart:
-            self._batches += self.intake.take_batches()
-
-    def check_capacity(self, count: int, nbytes: int) -> None:
-        """Raises Busy if this many more commands and bytes would exceed the limits."""
-        intake = self.intake
-        if intake.count and count > intake.max_count - intake.count:
-            raise Busy(f"{intake.count} proposals are pending")
-        if intake.count and nbytes > intake.max_bytes - intake.nbytes:
-            raise Busy(f"{intake.nbytes} bytes of proposals are pending")
-
-    def admit(
-        self, token: Any, count: int, nbytes: int, add: Callable[[float], object], now: float, *, wait: bool
-    ) -> None:
-        """Calls `add(now)` if there is room for the commands, or later if `wait` is true.
-
-        Waiting callers are served in the order of these calls. A `token` that is done by then is skipped. If commands
-        are refused for another reason meanwhile, `token` is answered with that error. Raises the error that refuses
-        commands, and Busy if `wait` is false.
-        """
-        try:
-            self._check_admission(count, nbytes)
-        except Busy:
-            if not wait:
-                raise
-            self.waiting[token] = (count, nbytes, add)
-            self.pending.disruptions += 1
-            self.intake.is_held = True  # later callers queue behind those that wait
-        else:
-            add(now)
-
-    def give_up_waiting(self, token: Any) -> bool:
-        """Stops waiting for room. Returns whether `token` was still waiting: then nothing of it was or will be sent."""
-        return self.waiting.pop(token, None) is not None
-
-    def admit_waiting(self, now: float) -> bool:
-        """Accepts as many waiting callers as there is room for. Returns whether there were any."""
-        before = len(self.waiting)
-        while self.waiting:
-            token, (count, nbytes, add) = next(iter(self.waiting.items()))
-            if not token.done():
-                try:
-                    self._refuse()
-                    self.check_capacity(count, nbytes)
-                except Busy:
-                    break
-                except RaftError as error:
-                    self._answer((token, None, error))
-                else:
-                    self._begin_call()
-                    add(now)
-            del self.waiting[token]
-        return len(self.waiting) < before
-
-    def enqueue_despite_low_disk(self, token: Any, command: bytes) -> None:
-        """Accepts a command that may use the reserve, after `intake.submit` has refused it with StorageError."""
-        self.intake.enqueue(token, (command,), hot_batch.measure(command))
-
-    def enqueue(self, token: Any, commands: list[bytes], size: int, now: float, *, as_list: bool) -> None:
-        """Accepts one part of the commands from `intake.cut` when there is room. Raises the error that refuses them,
-        except Busy."""
-        intake = self.intake
-        self.admit(token, len(commands), size, lambda _: intake.enqueue(token, commands, size, as_list), now, wait=True)
-
     # ------------------------------------------------------------------ new proposals
 
-    def add_session(self, client: ClientSession, sequence: int, command: bytes, token: Any, now: float) -> None:
+    def add_session(self, client: ClientSession, sequence: int, command: bytes, token: Any, now: float) -> Call | None:
         """Adds a command of a user's session, or its opening (sequence 0, no bytes), as an entry of its own.
 
-        The same sequence stands for the same command. The caller must make sure that there is room; see `admit`. Raises
-        EntryError.
+        Returns the call of a command. The same sequence stands for the same command. The caller must make sure that
+        there is room; see `admit`. Raises EntryError.
         """
-        if sequence:
-            batch = hot_batch.Batch()
-            batch.add(token, (command,), hot_batch.measure(command))
-            key = client.key(sequence)
-            self._add(self._single_proposal(key, batch.entry(key), batch, now), now)
-        else:
-            self._add(self._opening(client, token, now), now)
+        if not sequence:
+            self._count_and_append(self._opening(client, token, now))
+            return None
+        call = Call(token, [command], hot_batch.measure(command), False, True)
+        call.key = client.key(sequence)
+        self.add(call)
+        return call
 
     def add_forwarded(self, key: bytes, entry: bytes, token: Any, now: float) -> None:
-        """Adds a client's entry, which counts as one command. The caller must make sure that there is room."""
-        self._add(self._single_proposal(key, entry, token, now), now)
+        """Adds a client's entry, which counts as one command. The caller must make sure that there is room.
+
+        The client has its own pace, so the entry does not wait behind the calls of this node.
+        """
+        self._count_and_append(self._single_proposal(key, entry, token, now))
 
     def close_session(self, client_id: str, now: float) -> None:
-        """Adds the entry that closes a session. Needs level 3."""
+        """Adds the entry that closes a session. It takes no room from the callers. Needs level 3."""
         key = ClientSession(client_id).key(CLOSING)
-        self._add(self._single_proposal(key, b"APP %b -" % key, None, now), now)
+        closing = self._single_proposal(key, b"APP %b -" % key, None, now)
+        closing.count = closing.nbytes = 0
+        self._append(closing)
 
-    def _add(self, proposal: Proposal, now: float) -> None:
-        """Adds a proposal after everything that was accepted earlier."""
-        self._pack(now)
-        self._count_and_append(proposal)
+    def on_session_closed(self, client_id: str) -> None:
+        """Stops using an idle session that was closed. If it has open entries, `on_session_over` follows."""
+        self.pending.clients = [
+            each for each in self.pending.clients if each.outstanding or each.client_id != client_id
+        ]
+
+    def used_sessions(self) -> set[bytes]:
+        """Returns the ids of all sessions that have other outstanding entries than their opening."""
+        keys = chain((each.key for each in self.pending), (call.key for call in chain(self._queue, self._new)))
+        return {key.partition(b":")[0] for key in keys if key and not key.endswith(b":0")}
 
     def _count_and_append(self, proposal: Proposal) -> None:
         self.intake.count += proposal.count
@@ -326,13 +297,20 @@ class Proposals:
 
     def take_over(self, former: Proposals, now: float) -> None:
         """Continues the proposals of the client that this process was, in their sessions."""
-        for token, (_, _, add) in former.waiting.items():
+        for token, waiting in former.waiting.items():
             if not token.done():
-                add(now)
+                waiting.add(now)
         former.waiting.clear()
-        former._pack(now)
+        former._gather(former._queue, now)
+        for queue, continued in ((self._urgent, former._urgent), (self._queue, former._queue)):
+            self.intake.count += continued.count
+            self.intake.nbytes += continued.nbytes
+            for call in continued:
+                queue.append(call)
+        self.is_submit_patient = former.is_submit_patient
         self.pending.clients = former.pending.clients
-        self.pending.disruptions += former.pending.disruptions + 1
+        self.pending.answered_at = former.pending.answered_at
+        self.pending.disruptions += former.disruptions + 1
         for proposal in former.pending:
             self._count_and_append(proposal)
 
@@ -354,6 +332,10 @@ class Proposals:
     def outstanding(self) -> list[Proposal]:
         """Returns all outstanding proposals that have an identity, in order."""
         return list(self.pending)
+
+    def open_keys(self) -> set[bytes]:
+        """Returns the keys of `outstanding`. Empty until all of them, and all overtaking commands, were sent."""
+        return set() if self.unsent or self._urgent.calls else {proposal.key for proposal in self.pending}
 
     def on_refused(self, entry: bytes, error: RaftError) -> None:
         """Handles a refusal by a leader. An entry that was sent twice may still be in the log (PROTOCOL 6.4)."""
@@ -389,51 +371,64 @@ class Proposals:
             elif proposal.sent_count and look is EntryStatus.TOO_OLD:
                 self._fail(proposal, UnknownOutcome("the session no longer knows whether the command was applied"))
 
-    def expire(self, now: float) -> None:
-        """Gives up proposals that are too old. Their outcome is unknown, unless they were never sent.
+    def expire(self, now: float, last_index: int = 0, why_unsent: str = NO_LEADER) -> None:
+        """Gives up calls and proposals that are too old. Their outcome is unknown, unless they were never sent.
+
+        `last_index` is the end of this node's log. `why_unsent` tells the callers why nothing is answered.
 
         The opening of a session stays while other entries of that session are outstanding, because they have no effect
         without it. This includes the sessions of clients whose entries this node forwards.
         """
-        self._pack(now, _MAX_ENTRY_BYTES)
         if now >= self._apart_until:
             self._apart_until = 0.0
-        needed_openings = cache(self._needed_openings)  # only computed if there is an opening
-        late = []
-        for proposal in self.pending:
-            if proposal.key.endswith(b":0") and proposal.key in needed_openings():
-                continue
-            if proposal.deadline > now:
-                break
-            late.append(proposal)
+        used_sessions = cache(self.used_sessions)  # only computed if there is an opening
+        # If later entries are answered and an earlier one is not, that one is lost.
+        is_advancing = now < self.pending.oldest_answered_at + self._config.proposal_timeout
+        late = [
+            proposal
+            for proposal in self.pending
+            if proposal.deadline <= now
+            and not (proposal.is_patient and is_advancing)
+            and not (proposal.key.endswith(b":0") and proposal.key[:-2] in used_sessions())
+        ]
         for proposal in late:
             if proposal.sent_count:
+                self.pace.on_expired(proposal.paced, last_index)
                 self._fail(proposal, Expired("the proposal was not decided in time"))
             else:
-                self._fail(proposal, Dropped("no leader was found in time; the command was never sent"))
+                self._fail(proposal, _dropped(why_unsent))
+        if late:
+            self.unsent = [proposal for proposal in self.unsent if proposal.is_open]
+        self._expire_calls(now, why_unsent)
 
-    def _needed_openings(self) -> set[bytes]:
-        """Returns the keys of the openings of all sessions that have other outstanding entries."""
-        keys = (proposal.key.partition(b":") for proposal in self.pending)
-        return {client_id + b":0" for client_id, _, sequence in keys if sequence != b"0"}
+    def _expire_calls(self, now: float, why_unsent: str) -> None:
+        config = self._config
+        self._gather(self._queue, now)
+        self._sweep(now)
+        began_by = now - config.proposal_timeout
+        if self.pending.answered_at <= began_by:
+            self.fail_unsent(partial(_dropped, why_unsent), began_by)
+        is_answered = now < self.pending.answered_at + config.node_timeout
+        is_overloaded = is_answered and self.longest_wait(now) > config.heartbeat_interval
+        self.overloaded_since = min(self.overloaded_since, now) if is_overloaded else math.inf
+        if now >= self.overloaded_since + config.node_timeout:
+            why_unsent = "the cluster is overloaded"
+            began_by += config.node_timeout  # a command that leaves at the last moment would get an unknown outcome
+        for call in list(takewhile(lambda call: call.began_at <= began_by, self._queue.impatient)):
+            self._queue.fail(call, _dropped(why_unsent))
 
     def fail_all(self, error: Callable[[bool], Exception]) -> None:
         """Fails everything, because the node is closed or reset. `error(sent)` creates the error for one proposal."""
         self.intake.is_held = True
-        self._batches += self.intake.take_batches()
-        for batch in self._batches:
-            self.intake.count -= batch.count
-            self.intake.nbytes -= batch.nbytes
-            self._answer((batch, None, error(False)))
-        self._batches.clear()
-        waiting = self.waiting
-        self.waiting = OrderedDict()
-        for token in waiting:
-            self._answer((token, None, error(False)))
+        self.fail_unsent(partial(error, False), math.inf)
         self.unsent = []
         for proposal in list(self.pending):
             self._fail(proposal, error(proposal.sent_count > 0))
         self.pending.clients = []
+
+
+def _dropped(reason: str) -> Dropped:
+    return Dropped(f"{reason}; the command was never sent")
 
 
 def _key_of(entry: bytes) -> bytes:
@@ -445,4 +440,6 @@ def _in_other_session(old: Proposal, client: ClientSession) -> Proposal:
     *_, commands = hot_batch.unpack(b"0 " + old.entry) or ([],)
     batch = hot_batch.Batch()
     batch.add((old.token, old.count), commands, old.nbytes)
-    return client.propose(batch, old.taken_at, old.deadline)
+    proposal = client.propose(batch, old.taken_at, old.deadline)
+    proposal.is_patient = old.is_patient
+    return proposal

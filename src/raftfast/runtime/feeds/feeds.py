@@ -195,6 +195,7 @@ class Feeds:
             age=now - learned_at,
             node_timeout=config.node_timeout,
             snapshot_bytes=0 if stream.snapshot is None else stream.snapshot.total,
+            has_lag_notice=member.proposals.pace.is_noticed(now) or member.falls_behind(now),
         )
 
     def _refusal(self) -> str:

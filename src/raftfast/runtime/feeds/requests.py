@@ -86,23 +86,28 @@ class Requests:
         key, client_id, sequence, _ = unpacked
         proposals = self._member.proposals
         self._note_session(caller, client_id or "")
-        request = _Request(caller, lambda _: None, partial(_reject, caller.link, b"APP " + key))
+        reject = partial(_reject, caller.link, b"APP " + key)
+        nbytes = len(entry)
 
         def add(now: float) -> None:
-            caller.waiting_bytes -= len(entry)
-            proposals.add_forwarded(key, entry, request, now)
+            caller.waiting_bytes -= nbytes
+            proposals.add_forwarded(key, entry, _Request(caller, lambda _: None, reject), now)
 
-        caller.waiting_bytes += len(entry)
+        def refuse(error: Exception) -> None:
+            caller.waiting_bytes -= nbytes
+            reject(error)
+
+        is_next = not caller.waiting_bytes
+        caller.waiting_bytes += nbytes
         if caller.proposed_at is None:
             caller.proposed_at = now
         try:
-            if not sequence:
+            if not sequence or (is_next and proposals.may_overtake(nbytes)):
                 add(now)
             else:
-                proposals.admit(request, 1, len(entry), add, now, wait=True)
+                proposals.admit(_Request(caller, lambda _: None, refuse), 1, nbytes, add, now, wait=True)
         except RaftError as error:
-            caller.waiting_bytes -= len(entry)
-            request.set_exception(error)
+            refuse(error)
         if proposals.waiting:
             self._driver.schedule()
         else:

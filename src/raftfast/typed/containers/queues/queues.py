@@ -21,7 +21,7 @@ from raftfast.typed.containers.background import job_loops
 from raftfast.typed.containers.background.work import BackgroundWork
 from raftfast.typed.containers.base import TableAccess, Typed
 from raftfast.typed.containers.job_puts import checked_key, require_handles
-from raftfast.typed.containers.leases import Held
+from raftfast.typed.containers.leases import Held, submit_renewal
 from raftfast.typed.containers.tables.job_moves import lease_text
 from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.typed.containers.tables.retries import FIRST, LAST, MAX_PAUSE, PAUSE, RetryPolicy
@@ -409,15 +409,16 @@ class Job(Held, Generic[T]):
         return LeaseLost(f"a job of the queue {self._workers.queue!r} {why}: another worker may do it too")
 
     async def _propose_renewal(self) -> bool:
-        return await self._write_lease(self._policy.pause_after(self._counted), self._ttl)
+        writes = self._lease_writes(self._policy.pause_after(self._counted), self._ttl)
+        answer: bytes = await submit_renewal(self._access, b"write_all", writes)
+        return answer.startswith(b"[null,")
 
-    async def _write_lease(self, pause: str, ttl: float) -> bool:
-        """Restarts the lease, and sets the pause that follows its end. Returns False if the job was lost."""
+    def _lease_writes(self, pause: str, ttl: float) -> list[Write]:
+        """Returns the writes that restart the lease unless the job was lost, and set the pause that follows its end."""
         names = self._workers.names
         key = self._offer.key
         text = "" if self._workers.released else lease_text(pause, self._offer.fetch.ticket)
-        writes: list[Write] = [(names.taken, {key: self.token}, {}, 0.0), (names.held, {}, {key: text}, ttl)]
-        return (await self._access.tables.write_all(writes))[0] is None
+        return [(names.taken, {key: self.token}, {}, 0.0), (names.held, {}, {key: text}, ttl)]
 
     def _end_lease(self) -> None:
         """Makes `check` raise, and ends the renewals."""
@@ -439,8 +440,9 @@ class Job(Held, Generic[T]):
         self._end_lease()
         with suppress(NodeClosed):
             self._hold_until(0.0, self._access.running())
-        shorten = partial(self._write_lease, self._pause_if_stopped, min(self._ttl, _CLOSING_TTL))
-        self._access.tables.errands.start("give back a job", shorten)
+        tables = self._access.tables
+        shorten = partial(self._lease_writes, self._pause_if_stopped, min(self._ttl, _CLOSING_TTL))
+        tables.errands.start("give back a job", lambda: tables.write_all(shorten()))
 
     async def finish(self, error: BaseException | None = None) -> None:
         """Removes the job for good, or ends the attempt if the work raised `error`.

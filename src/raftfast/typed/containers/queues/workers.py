@@ -11,10 +11,11 @@ from itertools import islice, takewhile
 from typing import Protocol, TypeAlias, runtime_checkable
 from weakref import WeakKeyDictionary
 
-from raftfast.errors import NodeClosed, RaftError
+from raftfast.errors import Dropped, NodeClosed, RaftError, Rejected, StorageError, UnknownOutcome
 from raftfast.runtime.background import Failures
 from raftfast.runtime.tasks import start_task
 from raftfast.typed.containers.base import TableAccess
+from raftfast.typed.containers.leases import submit_renewal
 from raftfast.typed.containers.tables.job_moves import names_of
 from raftfast.typed.containers.tables.retries import RetryPolicy
 from raftfast.typed.containers.tables.watchers import Watcher
@@ -242,6 +243,8 @@ class Workers(Watcher):
                 offers = [Offer(fetch, *job) for job in await released.claim(jobs, fetch.policy and fetch.policy.ttl)]
             else:
                 offers = await fetch.run(len(waiters), received)
+            if offers and fetch.policy is not None and self._loop.time() - began > fetch.policy.ttl / 3:
+                await self._renew_fetched(fetch, offers)
         except Exception as error:
             self._on_fetch_failed(fetch, len(waiters), received, error)
             _fail(waiters, error)
@@ -265,6 +268,17 @@ class Workers(Watcher):
             self.give_back(offers[served:])
         if self._waiting:
             self._schedule()
+
+    async def _renew_fetched(self, fetch: Fetch, offers: list[Offer]) -> None:
+        """Renews the leases of a fetch that has waited for room. A worker counts a lease from the call."""
+        names = self.names
+        with suppress(Dropped, UnknownOutcome, Rejected, StorageError, NodeClosed):  # the jobs keep the earlier time
+            sent = self.access.running().lease_clock()
+            answers = await asyncio.gather(
+                *(submit_renewal(self.access, b"renew", names.held, job.key) for job in offers)
+            )
+            if set(answers) == {b"true"} and all(self._tables.rev(names.taken, job.key) == job.token for job in offers):
+                fetch.sent = sent
 
     def _on_fetch_failed(self, fetch: Fetch, count: int, received: list[str], error: Exception) -> None:
         if received:

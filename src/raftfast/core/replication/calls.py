@@ -1,0 +1,234 @@
+"""The calls of this node whose commands are in no entry yet, and the queue in which they wait (PROTOCOL 6.8).
+
+An entry is made only when it can be sent. So it has the size that fits then, and no command that was given up.
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from raftfast.core.orders import Answer
+from raftfast.errors import RaftError
+from raftfast.hot import batch as hot_batch
+
+__all__ = ["Call", "CallQueue", "Submitted", "error_of_many"]
+
+
+def error_of_many(error: RaftError, errors: Iterable[BaseException | None]) -> RaftError:
+    """Returns the error of a call with several commands, which may take effect if one of them may.
+
+    `errors` has the error of each command, or None if it was applied.
+    """
+    if error.may_take_effect or not any(getattr(each, "may_take_effect", True) for each in errors):
+        return error
+    return copy.copy(error).once_sent(True)  # a copy, because other callers may have got the same object
+
+
+class Call:
+    """The unsent commands of one caller. Their bytes fit into one entry."""
+
+    key = b""
+    """The identity of a command of a user's session, which is an entry of its own."""
+    began_at = math.inf
+    is_accepted = False
+    """Whether `max_pending` has had room for it."""
+    is_sent = False
+    """Whether one of its commands is in an entry."""
+    _is_withdrawn = False
+    _parts: _Parts | None = None
+
+    def __init__(self, token: Any, commands: list[bytes], nbytes: int, as_list: bool, is_patient: bool) -> None:
+        """`token` gets the answer, or with `as_list` a list of them. `nbytes` is the sum of the commands' `measure`.
+
+        A call that `is_patient` waits for as long as the cluster answers this node. Others end within 3 T.
+        """
+        self.token = token
+        self.commands = commands
+        self.nbytes = nbytes
+        self.is_patient = is_patient
+        self._as_list = as_list
+
+    @property
+    def callers(self) -> int:
+        return 1
+
+    def withdraw(self) -> None:
+        """Cancels the caller's future. No further command of this call is sent."""
+        self._is_withdrawn = True
+        self.token.cancel()
+
+    def drop_given_up(self, now: float) -> None:
+        """Drops the commands for which nobody waits. A cancelled call that need not wait is still sent."""
+        if (self._is_withdrawn or self.began_at < now) and self.token.done():
+            self._take(len(self.commands))
+
+    def move_to(self, batch: hot_batch.Batch, count: int) -> None:
+        """Moves the first `count` commands to the batch, or all if there are fewer."""
+        self.is_sent = True
+        commands, nbytes = self._take(count)
+        waiter = self._waiter(len(commands))
+        batch.add((waiter, len(commands)) if self._as_list else waiter, commands, nbytes)
+
+    def give_up(self) -> Any:
+        """Drops all commands, and returns the token that must get their error."""
+        return self._waiter(len(self._take(len(self.commands))[0]))
+
+    def _take(self, count: int) -> tuple[list[bytes], int]:
+        taken = self.commands
+        self.commands = taken[count:]
+        nbytes = self.nbytes
+        if self.commands:
+            taken = taken[:count]
+            nbytes = sum(map(hot_batch.measure, taken))
+        self.nbytes -= nbytes
+        return taken, nbytes
+
+    def _waiter(self, count: int) -> Any:
+        """Returns the token for the `count` commands that were just taken."""
+        if self._parts is None:
+            if not self.commands:
+                return self.token
+            self._parts = _Parts(self.token, count + len(self.commands))
+        return _Part(self._parts, len(self._parts.results) - len(self.commands) - count, count)
+
+
+class Submitted(Call):
+    """The commands that `Intake.submit` has joined. Each has its own future."""
+
+    def __init__(self, batch: hot_batch.Batch, is_patient: bool) -> None:
+        super().__init__(None, batch.commands, batch.nbytes, False, is_patient)
+        self._waiters = batch.waiters
+
+    @property
+    def callers(self) -> int:
+        return len(self._waiters)
+
+    def drop_given_up(self, now: float) -> None:
+        if self.began_at < now and any(waiter.done() for waiter in self._waiters):
+            self.commands = [
+                each for each, waiter in zip(self.commands, self._waiters, strict=True) if not waiter.done()
+            ]
+            self._waiters = [waiter for waiter in self._waiters if not waiter.done()]
+            self.nbytes = sum(map(hot_batch.measure, self.commands))
+
+    def move_to(self, batch: hot_batch.Batch, count: int) -> None:
+        first, *others = self._waiters[:count]
+        del self._waiters[:count]
+        batch.add(first, *self._take(count))
+        batch.waiters.extend(others)
+
+    def give_up(self) -> Any:
+        batch = hot_batch.Batch()
+        self.move_to(batch, len(self.commands))
+        return batch
+
+
+class _Parts:
+    """Collects the outcomes of a list that travels in several entries, and answers its caller after the last one."""
+
+    def __init__(self, token: Any, count: int) -> None:
+        self.token = token
+        self.results: list[Any] = [None] * count
+        self._undecided = count
+        self._errors: dict[int, RaftError | None] = {}
+
+    def on_decided(self, first: int, count: int, error: RaftError | None) -> None:
+        self._errors[first] = error
+        self._undecided -= count
+        if self._undecided:
+            return
+        errors = [each for _, each in sorted(self._errors.items()) if each is not None]
+        if errors:
+            self.token.set_exception(error_of_many(errors[0], self._errors.values()))
+        else:
+            self.token.set_result(self.results)
+
+
+class _Part:
+    """Stands for the commands of a list that share one entry, in the place of a future."""
+
+    def __init__(self, parts: _Parts, first: int, count: int) -> None:
+        self._parts = parts
+        self._first = first
+        self._count = count
+        self.done = parts.token.done
+
+    def set_result(self, results: list[Any]) -> None:
+        self._parts.results[self._first : self._first + self._count] = results
+        self._parts.on_decided(self._first, self._count, None)
+
+    def set_exception(self, error: RaftError) -> None:
+        self._parts.on_decided(self._first, self._count, error)
+
+
+class CallQueue:
+    """Calls in the order in which they were made. `intake` counts their commands as outstanding."""
+
+    def __init__(self, intake: hot_batch.Intake, answer: Callable[[Answer], object]) -> None:
+        self._intake = intake
+        self._answer = answer
+        self.calls: OrderedDict[Call, None] = OrderedDict()
+        self.impatient: OrderedDict[Call, None] = OrderedDict()
+        """Those of the calls that are not patient."""
+        self.count = 0
+        self.nbytes = 0
+        self.dropped = 0
+        """How often commands have ended here, without being sent."""
+
+    def __iter__(self) -> Iterator[Call]:
+        return iter(self.calls)
+
+    def append(self, call: Call) -> None:
+        self.calls[call] = None
+        if not call.is_patient:
+            self.impatient[call] = None
+        self.count += len(call.commands)
+        self.nbytes += call.nbytes
+
+    def first(self, now: float) -> Call | None:
+        """Returns the oldest call for which somebody waits, and drops those before it."""
+        while self.calls:
+            call = next(iter(self.calls))
+            self.drop_given_up(call, now)
+            if call.commands:
+                return call
+        return None
+
+    def move(self, call: Call, batch: hot_batch.Batch, max_count: int) -> None:
+        """Moves commands of the call to the batch, until that has `max_count`."""
+        count = len(call.commands)
+        nbytes = call.nbytes
+        call.move_to(batch, max_count - batch.count)
+        self._remove(call, count - len(call.commands), nbytes - call.nbytes)
+
+    def drop_given_up(self, call: Call, now: float) -> None:
+        """Drops the commands of the call for which nobody waits."""
+        count = len(call.commands)
+        nbytes = call.nbytes
+        call.drop_given_up(now)
+        if len(call.commands) < count:
+            self._end(call, count - len(call.commands), nbytes - call.nbytes)
+
+    def fail(self, call: Call, error: Exception) -> None:
+        """Drops the commands of the call, and answers them with `error`."""
+        count = len(call.commands)
+        nbytes = call.nbytes
+        self._answer((call.give_up(), None, error))
+        self._end(call, count, nbytes)
+
+    def _end(self, call: Call, count: int, nbytes: int) -> None:
+        self.dropped += 1
+        self._intake.count -= count
+        self._intake.nbytes -= nbytes
+        self._remove(call, count, nbytes)
+
+    def _remove(self, call: Call, count: int, nbytes: int) -> None:
+        self.count -= count
+        self.nbytes -= nbytes
+        if not call.commands:
+            del self.calls[call]
+            self.impatient.pop(call, None)

@@ -1,0 +1,231 @@
+"""More calls than the cluster can apply, members that don't keep up, and unused sessions (PROTOCOL 6.3, 6.8)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftfast.core.metadata.entries import DelVoter
+from raftfast.core.replication.proposals import ClientSession
+from raftfast.errors import Dropped, Expired, Rejected, StorageError
+from raftfast.hot import batch
+from wiring import Commands, Host, Token, Wiring
+
+
+def cluster(**knobs: Any) -> Wiring:
+    world = Wiring("abc", **knobs)
+    world.form("abc")
+    world.done(world["a"].propose(b"first"))
+    return world
+
+
+def wait(host: Host, *commands: bytes) -> Token:
+    """Proposes a list that waits for room."""
+    token = Token()
+    size = sum(map(batch.measure, commands))
+    host.member.proposals.enqueue(token, list(commands), size, host.wiring.now, as_list=True)
+    return token
+
+
+def slow_node(**knobs: Any) -> Host:
+    """Returns a lone node whose commands take T / 100 of virtual time."""
+
+    class Slow(Commands):
+        def apply(self, index: int, command: bytes) -> bytes:
+            world.now += 0.01
+            return super().apply(index, command)
+
+    world = Wiring("a", machine=Slow, **knobs)
+    world["a"].is_time_up = lambda began: world.now > began  # type: ignore[method-assign]
+    return world["a"]
+
+
+def work(host: Host, until: Token) -> None:
+    """Runs a slow node and its timer until a call is answered."""
+    for _ in range(5000):
+        if until.answered:
+            return
+        if host.wiring.now >= host.wakes_at:
+            host.driver.tick()
+        host.turn()
+        host.do_jobs()
+    raise AssertionError("the call is never answered")
+
+
+def stop_applying(host: Host) -> None:
+    host.member.applier.run = lambda now, is_time_up: False  # type: ignore[method-assign]
+
+
+def test_submitted_commands_are_answered_or_dropped_within_three_timeouts() -> None:
+    host = slow_node()
+    began = host.wiring.now
+    tokens = [host.propose(b"%d" % number) for number in range(1000)]
+    for token in tokens:
+        work(host, token)
+    assert host.wiring.now - began < 3
+    count = sum(token.ok for token in tokens)
+    assert count > 190
+    assert host.machine.applied == [b"%d" % number for number in range(count)]
+    assert all(isinstance(token.error, Dropped) and "overloaded" in str(token.error) for token in tokens[count:])
+
+
+@pytest.mark.parametrize("max_pending", [100_000, 300])
+def test_lists_wait_for_as_long_as_the_cluster_answers(max_pending: int) -> None:
+    host = slow_node(max_pending=max_pending)
+    tokens = [wait(host, *[b"x"] * 250) for _ in range(4)]
+    work(host, tokens[-1])
+    assert [answer for token in tokens for answer in token.result] == [b"%d" % (each + 1) for each in range(1000)]
+    (warning,) = host.warnings
+    assert warning.startswith("overloaded for 2 s")
+    assert "a command takes 10.000 ms" in warning
+
+
+def test_renewals_reads_and_clients_do_not_wait_behind_unsent_commands() -> None:
+    host = slow_node(max_pending=1000)
+    proposals = host.member.proposals
+    wait(host, *[b"x"] * 1000)
+    wait(host, b"y")
+    with proposals.overtaking(host.wiring.now):
+        renewal = host.propose(b"renewal")
+    work(host, renewal)
+    work(host, host.barrier())
+    assert renewal.ok
+    assert proposals.may_overtake(100)
+    assert len(host.machine.applied) < 50
+
+
+def test_calls_that_are_given_up_while_they_wait_are_never_sent() -> None:
+    host = slow_node()
+    wait(host, *[b"x"] * 30)
+    tokens = [host.propose(b"no"), host.propose(b"yes"), wait(host, b"no"), wait(host, b"last")]
+    host.turn()
+    tokens[0].given_up = tokens[2].given_up = True
+    work(host, tokens[3])
+    assert host.machine.applied[30:] == [b"yes", b"last"]
+    assert host.member.proposals.intake.count == host.member.proposals.intake.nbytes == 0
+
+
+def test_all_calls_end_after_three_timeouts_without_a_majority_and_leave_nothing() -> None:
+    world = cluster(max_pending=5)
+    host = world["c"]
+    world.held = lambda sender, to, message: True
+    world.until(lambda: host.member.leader_link is None)
+    host.member.proposals.add_forwarded(b"key", b"APP key x", None, world.now)
+    tokens = [wait(host, b"x") for _ in range(50)]
+    world.run(2.9)
+    assert not any(token.answered for token in tokens)
+    world.run(0.3)
+    assert all(isinstance(token.error, Dropped) for token in tokens)
+    assert not host.member.proposals.has_backlog
+    assert host.member.proposals.intake.nbytes == 0
+
+
+def test_expired_commands_count_while_they_are_in_the_log() -> None:
+    world = Wiring("a")
+    host = world["a"]
+    host.disk_held = True
+    first = wait(host, *[b"x"] * 100)
+    world.run(3.2)
+    assert isinstance(first.error, Expired)
+    second = wait(host, b"y")
+    world.run(3.2)
+    assert isinstance(second.error, Dropped)
+    host.disk_held = False
+    world.done(host.propose(b"z"))
+
+
+def test_follower_that_does_not_apply_takes_no_more_than_it_can_hold() -> None:
+    world = cluster(max_log_bytes=10_000, max_append_bytes=2000)
+    leader = world["a"]
+    slow = world["c"]
+    stop_applying(slow)
+    noticed = []
+    for _ in range(100):
+        world.done(leader.propose(b"x" * 1000))
+        world.run(0.02)
+        noticed.append(leader.member.proposals.pace.is_noticed(world.now))
+        assert slow.member.raft.log.nbytes < 15_000
+    assert any(noticed)
+    assert not noticed[-1]
+    del slow.member.applier.run
+    world.until(lambda: slow.machine.applied == leader.machine.applied)
+
+
+def test_member_that_is_far_behind_sends_no_command() -> None:
+    world = cluster()
+    stop_applying(world["c"])
+    world.done(world["a"].propose(b"x"))
+    world.run(1.5)
+    token = world["c"].propose(b"late")
+    world.run(3.3)
+    assert isinstance(token.error, Dropped)
+    assert "too far behind" in str(token.error)
+    assert b"late" not in world["a"].machine.applied
+
+
+def with_full_follower() -> Wiring:
+    world = cluster()
+    world["c"].member.raft.has_room = lambda lines: False
+    world["c"].driver.disk.space.shortage = "/data: 0 bytes are free"
+    world["c"].driver.disk.update_limits()
+    world.done(world["a"].propose(b"x"))
+    return world
+
+
+def test_calls_of_a_follower_without_space_name_its_disk() -> None:
+    world = with_full_follower()
+    token = world["c"].propose(b"late")
+    world.settle()
+    assert isinstance(token.error, StorageError)
+    assert "/data" in str(token.error)
+    assert not token.error.may_take_effect
+    assert b"late" not in world["a"].machine.applied
+
+
+def test_change_of_voters_counts_only_members_that_store_the_log() -> None:
+    world = with_full_follower()
+    token = world["a"].entry(DelVoter(world["b"].id))
+    world.until(lambda: token.answered)
+    assert isinstance(token.error, Rejected)
+    assert len(world["a"].member.raft.voters) == 3
+    world.done(world["a"].entry(DelVoter(world["c"].id)))
+
+
+@pytest.mark.parametrize("proposes_again", [True, False])
+def test_member_closes_the_session_of_a_run_that_was_killed(proposes_again: bool) -> None:
+    world = cluster()
+    host = world["c"]
+    sessions = world["a"].member.sessions
+    world.done(host.propose(b"x"))
+    kept, old = sessions
+    host.crash()
+    host.start()
+    world.run(0.8)
+    if proposes_again:
+        world.done(host.propose(b"y"))
+    else:
+        world.run(4)
+    assert old not in sessions
+    assert kept in sessions
+
+
+def test_leader_closes_an_unused_session_of_no_member_and_ignores_its_late_entries() -> None:
+    world = cluster()
+    leader = world["a"]
+    client = ClientSession("c" * 40)
+
+    def send() -> None:
+        leader.member.proposals.add_session(client, 0, b"", None, world.now)
+        leader.member.proposals.add_session(client, 1, b"once", Token(), world.now)
+
+    world.done(world["b"].propose(b"x"))
+    kept = set(leader.member.sessions)
+    send()
+    world.run(39)
+    assert client.client_id in leader.member.sessions
+    world.run(4)
+    send()
+    world.run(1)
+    assert set(leader.member.sessions) == kept
+    assert leader.machine.applied.count(b"once") == 1

@@ -1,0 +1,87 @@
+"""The public calls of a node whose window is full (PROTOCOL 6.8)."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from raftfast import Config, Node, ProposalTimeout
+from raftfast.metrics import NodeCollector
+from raftfast.node.internals import engine_of
+from wiring import Commands
+
+CALLS = {
+    "propose": lambda node: node.propose(b"late", timeout=0.02),
+    "propose with wait": lambda node: node.propose(b"late", timeout=0.02, wait=True),
+    "propose_many": lambda node: node.propose_many([b"late"] * 5000, timeout=0.02),
+    "a session": lambda node: node.session().propose(b"late", timeout=0.02),
+    "a list in a session": lambda node: node.session().propose_many([b"late"] * 1100, timeout=0.02),
+}
+
+
+def without_room(node: Node[Any]) -> AbstractContextManager[object]:
+    return mock.patch.object(engine_of(node).member.proposals.pace, "next_entry", return_value=0)
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_call_that_times_out_unsent_has_no_effect(tmp_path: Path, name: str) -> None:
+    async def run() -> None:
+        machine = Commands()
+        async with Node(tmp_path, state_machine=machine) as node:
+            with without_room(node), pytest.raises(ProposalTimeout) as raised:
+                await CALLS[name](node)
+            assert not raised.value.may_take_effect
+            await node.propose(b"next")
+            assert machine.applied == [b"next"]
+            assert node.status().pending == 0
+
+    asyncio.run(run())
+
+
+def test_stop_sends_the_commands_that_nobody_awaits(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with Node(tmp_path, state_machine=Commands(), config=Config(node_timeout=10)) as node:
+            futures = [node.submit(b"x") for _ in range(1000)]
+        assert [future.result() for future in futures] == [b"%d" % (each + 1) for each in range(1000)]
+
+    asyncio.run(run())
+
+
+def test_session_opens_at_its_first_call_and_again_after_it_was_closed(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with Node(tmp_path, state_machine=Commands(), config=Config(node_timeout=0.1)) as node:
+            session = node.session()
+            assert await session.propose_many([b"x", b"y"]) == [b"1", b"2"]
+            await asyncio.wait_for(node.wait_for(lambda: not len(engine_of(node).member.sessions)), 30)
+            assert await session.propose_many([b"x", b"y"]) == [b"3", b"4"]
+
+    asyncio.run(run())
+
+
+@pytest.mark.slow
+def test_locks_and_jobs_outlast_a_wait_that_is_longer_than_their_time_to_live(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with Node(tmp_path) as node:
+            jobs = node.queue("jobs", int)
+            await jobs.put(1)
+            await jobs.put(2)
+
+            async def take_next() -> tuple[int, int]:
+                async with jobs.take(ttl=1.5) as job:
+                    await asyncio.sleep(0.01)
+                return job.item, job.attempt
+
+            async with node.lock("lock", ttl=1.5), jobs.take(ttl=1.5):
+                with without_room(node):
+                    taking = asyncio.create_task(take_next())
+                    await asyncio.sleep(2)
+                    metrics = {each.name: each for each in NodeCollector(node).collect()}
+                    assert metrics["raftfast_room_wait_seconds"].samples[0].value > 0
+                assert await taking == (2, 1)
+
+    asyncio.run(run())
