@@ -75,7 +75,22 @@ blocked = []
 asyncio.run(main())
 """
 
+PERIODIC = """
+configure()
+async def main():
+    results = asyncio.Queue()
+    async with raftfast.Node(sys.argv[1] + "/node") as node:
+
+        @node.every(0.1)
+        async def report():
+            results.put_nowait(await asyncio.gather(sync_to_async(query)(0), return_exceptions=True))
+
+        print([await results.get() for _ in range(4)].count([None]))
+asyncio.run(main())
+"""
+
 PROGRAMS = {
+    "periodic": PERIODIC,
     "thread": IN_A_THREAD.format(setup="configure()", query="query(job.item)"),
     "only imported": IN_A_THREAD.format(setup="", query=""),
     "idle thread": IN_A_THREAD.format(setup="configure(is_idle=True, CONN_MAX_AGE=None)", query="query(job.item)"),

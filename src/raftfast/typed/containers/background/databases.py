@@ -71,8 +71,9 @@ class ConnectionCheck:
         self._due_at = -math.inf
         self._task: asyncio.Task[None] | None = None
 
-    def is_due(self) -> bool:
-        return _django_db() is not None and time.monotonic() >= self._due_at
+    def is_due(self, work_is_periodic: bool) -> bool:
+        """A periodic run always gets a check, because it is not repeated if it fails."""
+        return _django_db() is not None and (work_is_periodic or time.monotonic() >= self._due_at)
 
     def run(self) -> None:
         """Checks the connections of this thread. One inside a transaction stays, so that its user gets the error."""

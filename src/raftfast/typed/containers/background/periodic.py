@@ -60,7 +60,9 @@ def every(
 
         called = name or name_of(function)
         task = _Periodic(called, lock_named(f"every {called}"), schedule, arguments)
-        background.add(Work(task.title, task.step, function, in_thread), "give one of them another name=")
+        background.add(
+            Work(task.title, task.step, function, in_thread, is_periodic=True), "give one of them another name="
+        )
         background.periodic_names.add(task.name)
         return function
 

@@ -62,6 +62,7 @@ class Work:
     function: Callable[..., Any]
     in_thread: bool
     concurrency: int = 1
+    is_periodic: bool = False
 
 
 def name_of(function: Callable[..., Any]) -> str:
@@ -212,7 +213,7 @@ class Runner:
             error = await asyncio.wrap_future(self._call_in_thread(args))
             return None if error is None else as_exception(error)
         try:
-            if self._connections.is_due():
+            if self._connections.is_due(self.work.is_periodic):
                 await self._connections.enqueue()
             await work.function(*args)
         except BaseException as raised:
@@ -264,7 +265,7 @@ class Runner:
 
     def _call_plainly(self, args: tuple[Any, ...]) -> None:
         drop_old_connections()
-        if self._connections.is_due():
+        if self._connections.is_due(self.work.is_periodic):
             self._connections.run()
         try:
             result = self.work.function(*args)
