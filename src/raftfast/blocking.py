@@ -627,10 +627,13 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
 
     def _refuse_green_fork(self) -> None:
         if self._thread.running:
-            raise ConfigError(
-                "after gevent's patch_all(), the master's node would run on in each worker of gunicorn: "
+            text = (
+                "after gevent's patch_all(), the master's node runs on in each worker of gunicorn: "
                 "drop --preload, or start the node in the hook post_worker_init"
             )
+            if self._inner.mode != "client":
+                raise ConfigError(text)
+            _warn_once(text)  # the copies of a client only log errors, and its workers serve
 
     def _on_fork_in_master(self, max_requests: int) -> None:
         """Ends the background work of gunicorn's master, which a program that starts gunicorn itself has begun."""

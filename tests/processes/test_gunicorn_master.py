@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from servers import PATIENCE, Server
 
+from raftfast import Config, blocking
 from raftfast.cli.node_process import HOST, unused_ports
 
 APPLICATION = """
@@ -133,3 +134,16 @@ def test_patched_master_may_use_a_node_that_it_closes_before_the_fork(tmp_path: 
         assert server.ask("GET", "/") == "ok"
         server.wait_for("exit code 1 in a worker")
         assert "Traceback" not in server.log()
+
+
+def test_client_in_a_greenlet_only_warns_because_its_workers_serve(tmp_path: Path) -> None:
+    (tmp_path / "app.py").write_text(PATCHED)
+    peer = f"{HOST}:{unused_ports(1)[0]}"
+    command = f"gunicorn --preload --worker-class gevent --bind {HOST}:{{port}} app"
+    with (
+        blocking.Node(tmp_path / "member", peers=[peer], listen=peer, config=Config(node_timeout=5)),
+        Server(tmp_path, command, RAFTFAST_MODE="client", RAFTFAST_PEERS=peer, RAFTFAST_NODE_TIMEOUT="5") as server,
+    ):
+        server.wait_for("Booting worker")
+        assert "drop --preload" in server.log()
+        assert server.ask("GET", "/") == "ok"
