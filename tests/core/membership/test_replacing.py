@@ -244,13 +244,15 @@ def test_further_member_is_invited_and_promoted_without_a_timer() -> None:
 
 
 def test_learner_is_promoted_as_soon_as_its_late_answer_arrives() -> None:
-    world = cluster_of("abc")
+    """The learner has acknowledged earlier entries, so the steady path could take that answer."""
+    world = cluster_of("abc", max_append_bytes=200)
     world.run(1.0)
+    before = world.leader.member.raft.log.last_index
     host = world["z"]
     host.given("abcz", told="z")
     host.start()
     world.held = lambda sender, to, message: (
-        isinstance(message, AppendEntriesAck) and sender is host and message.success
+        isinstance(message, AppendEntriesAck) and sender is host and message.index > before
     )
     world.run(0.2)
     assert changes(world) == [("NODE_JOIN", host.id)]
