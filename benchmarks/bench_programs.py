@@ -24,6 +24,7 @@ import raftfast
 import redis_port
 import responses
 import services
+import sqlite_state
 import steps
 
 
@@ -154,3 +155,7 @@ def test_fixed_rate_has_a_row_for_each_rate() -> None:
     assert median != "nan"
     _, *rows = fixed_rate.compaction(100, rounds=1, margin=0.02, rates=[300])
     assert [(row[0], row[-1]) for row in rows] == [("300", "0")]
+
+
+def test_sqlite_state_has_a_row_for_each_step() -> None:
+    assert len(list(sqlite_state.measure(200))) == 7
