@@ -15,7 +15,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK=1 RAFTFAST_CFLAGS='-O1 -g0'
 work=$(mktemp -d)
 trap 'rm -rf "$work" >/dev/null 2>&1 &' EXIT  # can take 20 seconds
 
-versions=(3.14 3.13 3.12 3.11)
+versions=(3.15 3.14 3.13 3.12 3.11)
 tests=(-n auto --dist loadgroup tests -m '' "$@")
 newest=
 if [ "${1:-}" = --newest ]; then
@@ -38,6 +38,12 @@ interpreter() {
     echo "$work/python/bin/python"
 }
 
+# If lupa has no wheel for a new Python, pip compiles several versions of Lua. These settings shorten that, and keep the
+# unoptimized result out of pip's cache.
+install_lupa() {
+  LUPA_NO_LUAJIT=true CFLAGS='-O0 -g0' .venv/bin/python -m pip install --quiet --no-cache-dir lupa
+}
+
 # Has && everywhere, because `set -e` has no effect in a function that `if` calls. The copy keeps `build/cython`: its C
 # files suit all versions.
 run() {
@@ -48,6 +54,7 @@ run() {
     cd "$tree" &&
     "$2" -m venv .venv &&
     .venv/bin/python -m pip install --quiet cython setuptools &&
+    install_lupa &&
     .venv/bin/python -m pip install --quiet --no-build-isolation --editable '.[test]' &&
     .venv/bin/python -c 'import raftfast, sys; sys.exit(not raftfast.COMPILED)' &&
     .venv/bin/python -m pytest -q "${tests[@]}" </dev/null &&

@@ -21,7 +21,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -32,3 +32,38 @@ jobs:
       - name: Install what some tests use, which needs root here
         run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends redis-tools libraft-dev libuv1-dev
       - run: bash .ci/run
+
+  arm:
+    name: Arm, compiled
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - run: python -m pip install '.[test]'
+      - run: python -c 'import raftfast; assert raftfast.COMPILED'
+      - name: Check that the tests will use the vector code of the checksum
+        run: grep -qw pmull /proc/cpuinfo
+      - run: raftfast demo
+      - run: pytest -q -n auto
+      - run: pytest -q -n auto -m slow tests/hot
+
+  macos:
+    name: macOS, pure
+    runs-on: macos-15
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - run: python -m pip install '.[test]'
+      - run: raftfast demo
+      - run: pytest -qq -n auto --collect-only
+      - run: pytest -q -n auto tests/core tests/typed

@@ -309,6 +309,7 @@ def test_thread_with_a_link_ends_when_its_writer_is_deleted(tmp_path):
 
 
 @needs_thread
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_forked_child_can_exit_while_a_link_is_offloaded(offloaded):
     for _ in range(5):
         offloaded.leader.sendall(wire.encode(commands()))

@@ -360,11 +360,22 @@ def test_command_line_without_click_says_what_to_install(tmp_path):
     assert done.stderr == "raftfast: click is not installed; run: pip install click rich\n"
 
 
-@pytest.mark.parametrize("name", [".ci/run", "tools/sanitize.sh", "tools/pythons.sh", "fuzz/run.sh"])
+@pytest.mark.parametrize(
+    "name", [".ci/run", "fuzz/run.sh", *sorted(f"tools/{p.name}" for p in ROOT.glob("tools/*.sh"))]
+)
 def test_script_has_valid_syntax_and_is_executable(name):
     script = ROOT / name
     assert os.access(script, os.X_OK)
     assert subprocess.run(["bash", "-n", str(script)], capture_output=True).returncode == 0
+
+
+def test_each_python_of_the_classifiers_gets_wheels_and_is_tested():
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    versions = re.findall(r"Python :: (3\.\d+)", " ".join(settings["project"]["classifiers"]))
+    assert settings["tool"]["cibuildwheel"]["build"].split() == [f"cp{each.replace('.', '')}-*" for each in versions]
+    assert f"versions=({' '.join(reversed(versions))})" in (ROOT / "tools/pythons.sh").read_text(encoding="utf-8")
+    if (workflow := ROOT / ".github/workflows/ci.yml").exists():  # an sdist has no workflows
+        assert f"python: {json.dumps(versions)}" in workflow.read_text(encoding="utf-8")
 
 
 def test_the_readme_has_the_two_commands_that_ci_runs():

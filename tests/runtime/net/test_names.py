@@ -106,6 +106,7 @@ asyncio.run(main())
     assert (done.stdout, done.stderr) == ("given up\n", "")
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_forked_process_does_not_wait_for_look_ups_of_its_parent(answers: threading.Event) -> None:
     async def main() -> None:
         waiting = asyncio.ensure_future(names.look_up(GONE))
