@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from platforms import linux_only
 from raftfast.cli.node_process import ProcessFailed, poll, serve_command, unused_ports
 from served_node import ServedNode
 
@@ -69,6 +70,7 @@ def test_node_that_ignores_sigterm_fails_to_stop_but_can_be_killed(make):
         os.kill(pid, 0)
 
 
+@linux_only
 def test_paused_node_can_be_resumed_and_killed(make):
     node = make()
     node.wait_ready(within=FOREVER)
@@ -114,6 +116,7 @@ def test_serve_command_uses_this_python_and_ignores_the_current_folder():
     ]
 
 
+@linux_only
 def test_unused_ports_stay_reserved_while_nobody_listens():
     """Otherwise another test could take the port of a killed node, which could then not start again."""
     ports = unused_ports(20)

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 import uvloop
 
+from platforms import linux_only
 from raftfast.errors import InvariantViolation
 from twins import IMPLEMENTATIONS, load_twin
 
@@ -120,6 +121,7 @@ def test_the_compiled_thread_needs_no_gil(file):
 # Errors.
 
 
+@linux_only
 def test_failed_write_returns_a_negative_errno(writer, file, tmp_path):
     with open(tmp_path / "closed", "wb") as closed:
         gone = closed.fileno()
@@ -222,6 +224,7 @@ def test_thread_of_a_deleted_writer_ends_after_its_write(disk, file, data):
         os.fstat(fd)
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_forked_child_cannot_use_the_writer_or_take_its_result(writer, file):
     writer.write(file.fileno(), 0, b"x")
     select.select([writer], [], [])

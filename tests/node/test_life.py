@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import gc
 import itertools
 import operator
@@ -20,6 +19,7 @@ import pytest
 
 from loop_turns import turns
 from node_cluster import CONFIG, HOST, PATIENCE, Journal, cluster_of, error_of
+from platforms import open_files
 from raftfast import Event, Node, NodeClosed, StorageError
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.wait_uncancelled import wait_uncancelled
@@ -55,11 +55,7 @@ def turns_until_over() -> Iterator[int]:
 
 def opened_in(folder: Path) -> list[str]:
     """The files of a folder that this process has open."""
-    names = []
-    for fd in os.listdir("/proc/self/fd"):
-        with contextlib.suppress(FileNotFoundError):  # the descriptor of the listing itself
-            names.append(os.readlink(f"/proc/self/fd/{fd}"))
-    return [name for name in names if name.startswith(str(folder.resolve()))]
+    return [name for name in open_files() if name.startswith(str(folder.resolve()))]
 
 
 # ---------------------------------------------------------------------- starts and ends that are cancelled

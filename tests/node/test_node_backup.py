@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from pathlib import Path
 from types import SimpleNamespace
@@ -11,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from node_cluster import PATIENCE, Cluster, Journal, cluster_of, error_of, kill, propose_apart, running
+from platforms import open_files
 from raftfast import Node, NodeClosed, StorageError
 from raftfast.core.metadata.snapshot_format import split_sessions
 from raftfast.core.orders import SnapshotOrder
@@ -140,12 +140,7 @@ def test_backup_that_cannot_be_written_raises_error_and_node_goes_on(run, tmp_pa
 
 def kept(folder: Path) -> tuple[list[str], list[str]]:
     """The app state files in a folder, and those that this process has open."""
-    opened = []
-    for fd in os.listdir("/proc/self/fd"):
-        try:
-            opened.append(os.readlink(f"/proc/self/fd/{fd}"))
-        except FileNotFoundError:  # the descriptor of the listing itself
-            continue
+    opened = open_files()
     apps = sorted(path.name for path in folder.glob("app-*"))
     return apps, sorted(name for name in opened if name.startswith(f"{folder.resolve()}/app-"))
 

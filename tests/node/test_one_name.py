@@ -7,9 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from platforms import linux_only
 from raftfast import Node
 from raftfast.cli.node_process import unused_ports
 from raftfast.runtime.net import dialer, listener, names
+
+pytestmark = linux_only  # the loopback of macOS has only one IPv4 address
 
 IPS = ["127.0.0.1", "127.0.0.2"]
 

@@ -10,6 +10,7 @@ from pathlib import Path
 import trustme
 from real_cluster import PATIENCE
 
+from platforms import linux_only
 from raftfast.cli import client_port, run
 from raftfast.cli.node_process import HOST, poll
 from raftfast.cli.resp_client import RespClient
@@ -19,6 +20,7 @@ DESCRIPTORS = 256
 FULL = b"-ERR max number of clients reached\r\n"
 
 
+@linux_only
 def test_idle_clients_leave_the_node_enough_descriptors(tmp_path: Path) -> None:
     """Without descriptors for links, log and snapshots, the node would end at its next snapshot."""
     config = tmp_path / "config.toml"
@@ -46,6 +48,7 @@ def test_idle_clients_leave_the_node_enough_descriptors(tmp_path: Path) -> None:
         assert node.stop(within=PATIENCE) == 0
 
 
+@linux_only
 def test_serve_raises_the_descriptor_limit_for_max_clients(tmp_path: Path) -> None:
     """Many systems allow 1,024 at first."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)

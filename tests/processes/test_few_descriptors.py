@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from real_cluster import NODE_TIMEOUT_MS, PATIENCE, applied, boundary, snapshots_installed
 
+from platforms import linux_only
 from raftfast.cli.node_process import poll
 from served_node import ServedNode
 
@@ -46,6 +47,7 @@ def often(tmp_path: Path) -> list[str]:
     return ["--config", str(config)]
 
 
+@linux_only
 def test_node_without_free_descriptors_still_stores_its_state(
     tmp_path: Path, often: list[str], idle: ExitStack
 ) -> None:
@@ -67,6 +69,7 @@ def test_node_without_free_descriptors_still_stores_its_state(
         assert node.stop(within=PATIENCE) == 0
 
 
+@linux_only
 def test_members_without_free_descriptors_bring_a_restarted_one_up_to_date(
     cluster, often: list[str], idle: ExitStack
 ) -> None:

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 from real_cluster import PATIENCE
 
+from platforms import linux_only
 from raftfast.cli.node_process import HOST, poll
 from raftfast.cli.resp_client import ReplyError
 from raftfast.runtime.storage import inspect
@@ -114,6 +115,7 @@ def test_deletions_are_accepted_on_a_nearly_full_disk_and_free_space(small_disk:
         assert node.stop(within=PATIENCE) == 0
 
 
+@linux_only
 def test_node_whose_file_may_not_grow_ends_with_code_3(tmp_path: Path) -> None:
     with node_in(tmp_path, reserve=0) as node:
         node.start()

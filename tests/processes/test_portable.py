@@ -1,4 +1,4 @@
-"""The pure package runs without the names that only Linux has. This is no test on a Mac."""
+"""The pure package and its tests run without the names that only Linux has. This is not a test on a Mac."""
 
 from __future__ import annotations
 
@@ -11,30 +11,14 @@ from pathlib import Path
 import pytest
 from real_cluster import PATIENCE
 
+from platforms import linux_only
 from raftfast import portable
 from raftfast.cli.node_process import HOST, NodeProcess
 from raftfast.cli.resp_client import ReplyError, RespClient
 
-LIKE_MACOS = """
-import fcntl, os, pathlib, select, socket, time
+pytestmark = linux_only
 
-socket.TCP_KEEPALIVE = socket.TCP_KEEPIDLE
-del socket.TCP_KEEPIDLE, time.CLOCK_BOOTTIME, select.epoll
-for name in ("eventfd", "eventfd_read", "eventfd_write", "fdatasync", "pipe2", "pidfd_open", "memfd_create",
-             "posix_fallocate", "posix_fadvise", "sched_getaffinity", "getrandom", "O_TMPFILE", "O_DIRECT"):
-    vars(os).pop(name, None)
-
-fcntl.F_FULLFSYNC = -1
-fcntl.synced = []
-def control(fd, command, *others, real=fcntl.fcntl):
-    return fcntl.synced.append(fd) if command == fcntl.F_FULLFSYNC else real(fd, command, *others)
-fcntl.fcntl = control
-
-def without_proc(real):
-    return lambda path, *args, **kwargs: real(str(path).replace("/proc/", "/no-proc/"), *args, **kwargs)
-pathlib.Path.exists = without_proc(os.path.exists)
-pathlib.Path.open = without_proc(open)
-"""
+ROOT = Path(__file__).parents[2]
 
 SERVICE = """
 import asyncio, fcntl, raftfast
@@ -53,11 +37,24 @@ asyncio.run(main())
 
 
 @pytest.fixture
-def like_macos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def like_macos(monkeypatch: pytest.MonkeyPatch) -> None:
     """Changes the Python of each process that the test starts."""
-    (tmp_path / "sitecustomize.py").write_text(LIKE_MACOS)
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
-    monkeypatch.setenv("RAFTFAST_NO_EXTENSIONS", "1")
+    monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests/support/like_macos"), prepend=os.pathsep)
+
+
+def run_pytest(*arguments: str) -> None:
+    variables = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "RAFTFAST_"))}
+    command = [sys.executable, "-m", "pytest", "-qq", "-p", "no:cacheprovider", *arguments]
+    done = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_command_of_the_readme_collects_all_tests(like_macos: None) -> None:
+    run_pytest("-n", "auto", "--collect-only")
+
+
+def test_tests_of_twins_and_of_open_files_pass(like_macos: None) -> None:
+    run_pytest("tests/hot/test_disk.py", "tests/node/test_node_backup.py", "tests/runtime/test_descriptors.py")
 
 
 def test_cluster_takes_a_lock_and_syncs_the_drive(like_macos: None, tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from real_cluster import PATIENCE
 
+from platforms import linux_only
 from raftfast.cli.node_process import HOST, poll, serve_command, unused_ports
 from raftfast.cli.resp_client import RespClient
 
@@ -61,6 +62,7 @@ def started(pipe: Pipe, tmp_path: Path) -> Iterator[tuple[subprocess.Popen[bytes
         process.kill()
 
 
+@linux_only
 def test_node_whose_output_nobody_reads_works_and_can_be_stopped(
     pipe: Pipe, started: tuple[subprocess.Popen[bytes], int, int]
 ) -> None:
@@ -77,6 +79,7 @@ def test_node_whose_output_nobody_reads_works_and_can_be_stopped(
     assert process.wait(PATIENCE) == 0
 
 
+@linux_only
 def test_failed_start_ends_though_nobody_reads_its_output(pipe: Pipe, tmp_path: Path) -> None:
     (port,) = unused_ports(1)
     pipe.fill()

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from real_cluster import PATIENCE
 
+from platforms import linux_only
 from raftfast.cli.node_process import HOST, unused_ports
 
 
@@ -349,6 +350,7 @@ asyncio.run(main())
 """
 
 
+@linux_only
 def test_sigterm_ends_process_1_if_a_start_up_hook_entered_the_node(tmp_path: Path) -> None:
     as_process_1 = ["unshare", "--user", "--pid", "--fork"]
     if subprocess.run([*as_process_1, "true"], capture_output=True, check=False).returncode:

@@ -79,12 +79,12 @@ def test_other_errors_are_raised_and_use_up_no_descriptor() -> None:
 @pytest.mark.parametrize("holders", [1, 2])
 def test_last_holder_releases_the_reserve(holders: int) -> None:
     runs(f"""
-        before = len(os.listdir("/proc/self/fd"))
+        before = len(os.listdir("/dev/fd"))
         for _ in range({holders}):
             descriptors.hold()
-        assert len(os.listdir("/proc/self/fd")) == before + 16
+        assert len(os.listdir("/dev/fd")) == before + 16
         for left in reversed(range({holders})):
-            assert len(os.listdir("/proc/self/fd")) == before + 16
+            assert len(os.listdir("/dev/fd")) == before + 16
             descriptors.release()
-        assert len(os.listdir("/proc/self/fd")) == before
+        assert len(os.listdir("/dev/fd")) == before
     """)

@@ -6,22 +6,17 @@ the event, and the test would fail.
 
 from __future__ import annotations
 
-import os
 import threading
 from collections.abc import Iterator
 
 import pytest
 
 from node_fixtures import use_python_writer
+from platforms import path_of
 from raftfast import Node
 from raftfast.runtime.storage import Disk
 
-__all__ = ["Hang", "hanging", "path_of"]
-
-
-def path_of(target: str | int) -> str:
-    """Returns the path of the file that a disk call is for: `target` is a path or a descriptor."""
-    return target if isinstance(target, str) else os.readlink(f"/proc/self/fd/{target}")
+__all__ = ["Hang", "hanging"]
 
 
 class Hang:

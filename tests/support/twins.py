@@ -1,7 +1,7 @@
 """Selects the twins of the modules for this test run: compiled (`c`) and pure (`py`).
 
-RAFTFAST_PURE_TESTS=1 selects only `py`, for the CI job that has no compiler. The choice does not depend on what is
-built: if a selected compiled twin can't be imported, that is an error and not a skipped test.
+RAFTFAST_PURE_TESTS=1 selects only `py`. So does macOS, which has no compiled modules. The choice does not depend on
+what is built: if a selected compiled twin can't be imported, that is an error and not a skipped test.
 """
 
 from __future__ import annotations
@@ -10,9 +10,11 @@ import importlib
 import os
 from types import ModuleType
 
+from platforms import IS_LINUX
+
 __all__ = ["IMPLEMENTATIONS", "load_twin"]
 
-IMPLEMENTATIONS = ("py",) if os.environ.get("RAFTFAST_PURE_TESTS", "") not in ("", "0") else ("c", "py")
+IMPLEMENTATIONS = ("c", "py") if IS_LINUX and os.environ.get("RAFTFAST_PURE_TESTS", "") in ("", "0") else ("py",)
 
 _PACKAGES = {"codec": "typed.values", "dispatch": "typed.state"}
 """The packages of the twins that are not in `hot`."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 from collections import Counter
 from contextlib import suppress
@@ -11,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from hanging_disk import path_of
 from node_cluster import CONFIG, PATIENCE, Journal, cluster_of, propose_apart
+from platforms import path_of
 from raftfast import Node, StateMachine
 from raftfast.hot import PythonWriter, Writer
 from raftfast.runtime.storage import Disk, folder
@@ -163,10 +164,9 @@ def test_more_entries_share_a_sync_if_the_load_grows(run, tmp_path: Path, monkey
 
 def is_last_descriptor(fd: int) -> bool:
     """Returns whether no other descriptor of this process has the same file open."""
-    path = path_of(fd)
-    for each in Path("/proc/self/fd").iterdir():
-        with suppress(FileNotFoundError):  # another thread may close it at any moment
-            if each.name != str(fd) and path_of(int(each.name)) == path:
+    for other in map(int, os.listdir("/dev/fd")):
+        with suppress(OSError):  # another thread may close it at any moment
+            if other != fd and os.path.sameopenfile(other, fd):
                 return False
     return True
 
@@ -183,7 +183,7 @@ def test_large_state_is_synced_in_parts_and_no_append_waits_while_old_files_are_
             syncs[path_of(fd)] += 1
 
         def close(self, fd: int) -> None:
-            if path_of(fd).endswith("(deleted)") and self.size(fd) > 4 << 20 and is_last_descriptor(fd):
+            if os.fstat(fd).st_nlink == 0 and self.size(fd) > 4 << 20 and is_last_descriptor(fd):
                 freeing.set()
                 assert may_free.wait(PATIENCE)
             super().close(fd)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from node_cluster import CONFIG, error_of, tables_in_use, until
+from platforms import IS_LINUX
 from raftfast import Lease, LeaseLost, Node, NodeClosed, State
 from raftfast.errors import Expired
 from raftfast.runtime.storage import Disk
@@ -100,8 +101,9 @@ def test_lease_check_fails_at_once_after_the_machine_slept(run, tmp_path: Path) 
             engine.lease_clock = lambda: awake() + 60
             with pytest.raises(LeaseLost):
                 lease.check()
-            before = time.clock_gettime(time.CLOCK_BOOTTIME)
-            assert before <= awake() <= time.clock_gettime(time.CLOCK_BOOTTIME)
+            clock = time.CLOCK_BOOTTIME if IS_LINUX else time.CLOCK_MONOTONIC
+            before = time.clock_gettime(clock)
+            assert before <= awake() <= time.clock_gettime(clock)
 
     run(main())
 

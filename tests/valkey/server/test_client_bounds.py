@@ -13,6 +13,7 @@ from server_site import Raw, ServerSite, record, run
 
 from client_cluster import until
 from loop_turns import turns
+from raftfast import portable
 from raftfast.errors import ClusterReset
 from raftfast.messages import Publish
 from raftfast.runtime.net import accepting
@@ -243,7 +244,7 @@ def test_client_connections_use_tcp_keepalive():
         await (await site.connect()).ask(b"PING\r\n", b"+PONG\r\n")
         (served,) = site.port._connections
         sock = served._transport.get_extra_info("socket")
-        options = (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
+        options = (portable.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
         assert [sock.getsockopt(socket.IPPROTO_TCP, each) for each in options] == [300, 100, 3]
 
