@@ -18,7 +18,7 @@ _log = logging.getLogger("raftfast.node")
 _MAX_FROZEN_BYTES = 4 << 20
 """How much of a generator is read into memory. A larger state goes straight to its reader, and the pause lasts."""
 
-_MUTABLE_COLLECTIONS = (list, deque, set, type({}.keys()), type({}.values()))
+_MUTABLE_COLLECTIONS: tuple[type, ...] = (list, deque, set, type({}.keys()), type({}.values()))
 
 
 class Pieces:
