@@ -42,6 +42,11 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
         "--changes", action="store_true", help="check the calls that change slots, shards and members, on delayed links"
     )
     parser.add_argument("--clients", action="store_true", help="add clients, take-overs of folders, and restores")
+    parser.add_argument(
+        "--overload",
+        action="store_true",
+        help="check only peaks of load, lagging voters and what restarts leave behind",
+    )
     parser.add_argument("--trace", type=int, default=60, help="trace lines to print for each failure")
     return parser.parse_args(arguments)
 
@@ -59,6 +64,8 @@ def main(arguments: list[str] | None = None) -> int:
         os.environ["RAFTFAST_SIM_CHANGES"] = "1"
     if options.clients:
         os.environ["RAFTFAST_SIM_CLIENTS"] = "1"
+    if options.overload:
+        os.environ["RAFTFAST_SIM_OVERLOAD"] = "1"
     sizes = [int(size) for size in options.nodes.split(",")]
     if options.seed is not None:
         outcomes = [run_seed((options.seed, size, 1_000_000)) for size in sizes]

@@ -31,6 +31,7 @@ class Faults:
     - `power_cut`: a machine, or all of them, loses power in the middle of its next write.
     - `pause`: a process does not run for a while.
     - `starve`: a process gets little processor time for a while.
+    - `overload`: commands are slow for a while, on one node or on all, and a burst of them exceeds the capacity.
     - `partition`: the nodes are split into two groups.
     - `one_way`: messages get through in one direction only.
     - `cut`: a link breaks.
@@ -81,6 +82,7 @@ class Faults:
     starve: float = 0.0
     power_cut: float = 0.0
     large_state: float = 0.0
+    overload: float = 0.0
 
     @classmethod
     def kinds(cls) -> tuple[str, ...]:
@@ -95,7 +97,10 @@ CALM = Faults()
 
 def draw_faults(rng: Random) -> Faults:
     """Draws some of the faults, each with a random rate. Runs differ more if each has only some of them."""
-    chosen = {name: rng.choice((0.02, 0.05, 0.1, 0.3)) for name in Faults.kinds() if rng.random() < 0.45}
+    kinds = [name for name in Faults.kinds() if name != "overload"]
+    chosen = {name: rng.choice((0.02, 0.05, 0.1, 0.3)) for name in kinds if rng.random() < 0.45}
+    # Bursts cost processor time, so they are rarer. They take nothing from `rng`: tests rely on what a seed draws.
+    chosen["overload"] = Random(repr(chosen)).choice((0.0, 0.0, 0.0, 0.1))
     faults = replace(CALM, **chosen)
     return replace(
         faults,

@@ -335,9 +335,9 @@ class Checks:
             raise BrokenInvariant(f"a call of node {node.number} expired while the node paused applying")
 
     def check_ready(self, node: SimulatedNode, member: Member) -> None:
-        """Checks what `ready` says now. Nobody can ask a process that does not run."""
+        """Checks what `ready` says at the end of a step. Nobody can ask a process that does not run."""
         truth = self.cluster_truth_of(node)
-        if truth is not None and node.paused_until <= node.simulation.timeline.now:
+        if truth is not None and node.paused_until <= max(node.simulation.timeline.now, node.applying_until):
             self.readiness.check(node, member, truth.committed_in)
 
     def _check_phase(self, node: SimulatedNode, member: Member) -> None:
@@ -596,6 +596,7 @@ class MachineWatch(Watch):
     def applied(self, index: int, command: bytes, digest: bytes, result: bytes) -> bool:
         """Checks a command that the machine has applied. Returns whether to compare its state, too."""
         node = self._node
+        node.on_command_applied()
         truth = self._checks.cluster_truth_of(self._node)
         if truth is None:
             raise BrokenInvariant(f"node {node.number} applied command {index}, but is in no cluster")

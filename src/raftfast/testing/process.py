@@ -41,6 +41,9 @@ __all__ = ["SimulatedNode"]
 _TIME_SLICE = 0.002
 """Seconds for which a starved process runs before it can lose the processor again."""
 
+_MAX_STEP = 0.002
+"""Seconds after which a turn stops applying, as in a real node."""
+
 
 @dataclass(slots=True)
 class _DialTarget:
@@ -147,6 +150,10 @@ class SimulatedNode:
         self.starved_until = 0.0
         self._starved_wait = 0.0
         self._preempted_until = 0.0
+        self.command_seconds = 0.0
+        """The virtual time that applying one command takes. The process does nothing else meanwhile."""
+        self.applying_until = 0.0
+        self._busy_seconds = 0.0
         self.disk_stalled_until = 0.0
         self.disk_slowness = 1.0
         self.restart_after: float | None = None
@@ -246,8 +253,8 @@ class SimulatedNode:
         return self._offset + self._rate * (now if now > self._preempted_until else self._preempted_until)
 
     def processor_clock(self) -> float:
-        """Returns 0, because simulated work takes no processor time."""
-        return 0.0
+        """Returns the time that commands have taken. Other simulated work takes none."""
+        return self._busy_seconds
 
     def time_of(self, at: float) -> float:
         """Returns the virtual time at which the node's clock will show `at`, if its rate does not change."""
@@ -386,6 +393,14 @@ class SimulatedNode:
             self._preempted_until = now + self._starved_wait * self._rng.random()
             self._pause_until(self._preempted_until)
 
+    def on_command_applied(self) -> None:
+        """Lets `command_seconds` pass. The rest of the turn sees the later time."""
+        if self.command_seconds:
+            self._busy_seconds += self.command_seconds
+            self._preempted_until = max(self._preempted_until, self._timeline.now) + self.command_seconds
+            self.applying_until = self._preempted_until
+            self._pause_until(self._preempted_until)
+
     def _pause_until(self, when: float) -> None:
         self.paused_until = max(self.paused_until, when)
         self._timeline.at(self.paused_until, self._resume)
@@ -402,7 +417,9 @@ class SimulatedNode:
         self._held = []
         for call, args in held:
             call(*args)
-        if self._held_timer is not None:
+        if self._held_timer is not None and self.command_seconds:  # one long turn after another must not starve it
+            self.submit(self._tick_if_due)
+        elif self._held_timer is not None:
             late = self._rng.choice((0.0, 1e-9))
             self._timeline.at(self._timeline.now + late, self._on_timer, self.life, self._held_timer)
 
@@ -473,6 +490,7 @@ class SimulatedNode:
     def recover(self) -> None:
         """Ends the pause and all troubles of the processor, the disk and the clock."""
         self.starved_until = 0.0
+        self.command_seconds = 0.0
         self.paused_until = 0.0
         # A process that has lost the processor has read its clock already. It must not run before that time.
         self._pause_until(max(self._preempted_until, self._timeline.now))
@@ -580,6 +598,12 @@ class SimulatedNode:
         self._held_timer = None
         self.driver.tick()
 
+    def _tick_if_due(self) -> None:
+        if self._held_timer is not None and self.clock() >= self._wake_at:
+            self._timer += 1
+            self._held_timer = None
+            self.driver.tick()
+
     def run(self, worker: Worker, work: Callable[[], Any], done: Done) -> None:
         self._workers[worker].put(work, done)
 
@@ -613,7 +637,7 @@ class SimulatedNode:
         return taken, begun
 
     def is_time_up(self, began: float) -> bool:
-        return self.simulation.is_over()
+        return (self.command_seconds > 0 and self.clock() - began > _MAX_STEP) or self.simulation.is_over()
 
     is_over = is_time_up  # the name that releases 0.1 to 0.3 have exported
 

@@ -11,9 +11,13 @@ from typing import NamedTuple
 from .scenarios.administrators import Administrators
 from .scenarios.callers import Callers
 from .scenarios.client_runs import ClientSimulation
+from .scenarios.overload import Overload
 from .simulation import Simulation, SimulationFailure, drawn_machine
 
 __all__ = ["Outcome", "run_seed"]
+
+_OVERLOAD_EVERY = 20
+"""One in this many seeds also gets a run of `Overload`, whatever the flags are."""
 
 
 class Outcome(NamedTuple):
@@ -29,8 +33,12 @@ class Outcome(NamedTuple):
 def run_seed(task: tuple[int, int, int]) -> Outcome:
     """Runs one simulation. `task` is (seed, number of nodes, trace lines to keep)."""
     seed, nodes, keep = task
-    run: Simulation | Callers | Administrators
-    if os.environ.get("RAFTFAST_SIM_LOCKS"):
+    run: Simulation | Callers | Administrators | Overload
+    simulation: Simulation
+    if os.environ.get("RAFTFAST_SIM_OVERLOAD"):
+        run = Overload(seed, nodes, keep=keep)
+        simulation = run.simulation
+    elif os.environ.get("RAFTFAST_SIM_LOCKS"):
         run = Callers(seed, nodes, keep=keep)
         simulation = run.simulation
     elif os.environ.get("RAFTFAST_SIM_CHANGES"):
@@ -46,6 +54,8 @@ def run_seed(task: tuple[int, int, int]) -> Outcome:
     failure = ""
     try:
         run.run()
+        if seed % _OVERLOAD_EVERY == _OVERLOAD_EVERY - 1 and not isinstance(run, Overload):
+            Overload(seed, nodes, keep=keep).run()
     except SimulationFailure as error:
         failure = str(error)
     return Outcome(seed, nodes, simulation.network.messages, simulation.trace.checksum, failure)

@@ -20,6 +20,9 @@ __all__ = ["Storm"]
 
 _MAX_NODES = 9
 
+_BURST = 50
+"""The number of commands that one process gets at once in an overload."""
+
 _BYTES_PER_TIMEOUT = (2000, 5000, 20_000, 100_000)
 """Bytes that a slow link carries in a node timeout. The commands and states of a run are small, so these are too."""
 
@@ -113,6 +116,27 @@ class Storm:
 
     def _starve(self, node: SimulatedNode) -> None:
         node.starve(self._time(1.0, 8.0), self._time(0.01, 0.4))
+
+    def _overload(self, node: SimulatedNode) -> None:
+        simulation = self.simulation
+        rng = simulation.rng
+        if simulation.new_machine is None:
+            return
+        is_alone = rng.random() < 0.5
+        seconds = self._time(0.1, 0.5) if is_alone else self._time(0.02, 0.1)
+        end = simulation.timeline.now + self._time(2.0, 12.0)
+        for slow in [node] if is_alone else simulation.nodes:
+            slow.note("overload", f"{seconds:.3f} for each command")
+            slow.command_seconds = seconds
+            simulation.timeline.at(end, setattr, slow, "command_seconds", 0.0)
+        simulation.timeline.at(simulation.timeline.now + self._time(0.0, 2.0), self._burst)
+
+    def _burst(self) -> None:
+        workload = self.simulation.workload
+        if self.is_active and (callers := workload.callers()):
+            node = self.simulation.rng.choice(callers)
+            for _ in range(_BURST):
+                workload.propose(node, workload.new_command())
 
     def _compact(self, node: SimulatedNode) -> None:
         node.now(node.compact)

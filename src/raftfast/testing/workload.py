@@ -8,6 +8,7 @@ that of the one committed log. This is stricter than linearizability, but cheap 
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, cast
@@ -452,7 +453,7 @@ class Workload:
         if isinstance(operation, Operation):
             session = operation.session
             if state == "never" and operation.command:
-                self._never.append(operation)
+                self._never.append(copy(operation))  # so that a check can see whether a node holds the original
             if session is not None:
                 session.client.done(operation.sequence)
                 if state != "done" and session in self._sessions:

@@ -5,6 +5,7 @@
 | `--locks` | `callers` | `service`, `guarded_data`, `job_callers`, `queue_model` |
 | `--changes` | `administrators` | `change_history` |
 | `--clients` | `client_runs` | `client_readiness`, `restores` |
+| `--overload` | `overload` | `service` |
 
-The first two run their tasks on `loop`, an event loop in virtual time.
+Services and administrators run their tasks on `loop`, an event loop in virtual time.
 """

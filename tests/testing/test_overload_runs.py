@@ -1,0 +1,87 @@
+"""Overload in the simulator: commands take time, and each check fails if the rule that it guards is taken out."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from raftfast import Config
+from raftfast.core.consensus.following import FollowerRules
+from raftfast.core.consensus.leading import Leadership
+from raftfast.core.member import Member
+from raftfast.core.replication.pace import Pace
+from raftfast.core.replication.proposals import Proposals
+from raftfast.core.replication.unused_sessions import UnusedSessions
+from raftfast.testing import CALM, Faults, Simulation, SimulationFailure
+from raftfast.testing.scenarios.overload import Overload
+
+
+def test_commands_take_virtual_time_and_timers_run_between_them() -> None:
+    simulation = Simulation(1, config=Config(node_timeout=1.0), faults=CALM)
+    simulation.form()
+    leader = simulation.leader()
+    leader.command_seconds = 0.3
+    follower = next(node for node in simulation.nodes if node is not leader)
+    for number in range(20):
+        simulation.propose(follower, b"r%d x" % number)
+        simulation.run_for(0.01)
+    simulation.run_for(4.0)
+    assert 10 <= len(leader.state_machine.values) <= 15
+    assert simulation.leader() is leader
+
+
+def test_fault_slows_commands_and_the_cluster_recovers() -> None:
+    simulation = Simulation(1, faults=Faults(overload=1.0))
+    simulation.run(6.0)
+    assert max(node.processor_clock() for node in simulation.nodes) > 1.0
+
+
+@pytest.mark.slow
+@pytest.mark.raft_seeds(1)
+def test_cluster_passes_all_checks(raft_seed: int) -> None:
+    Overload(raft_seed).run()
+
+
+def _counts_all_that_answer(self: Leadership, number: int, _: int, real: Any = Leadership.able_to_commit) -> set[str]:
+    return real(self, number, 0)
+
+
+def _keeps_ended(self: Proposals, proposal: Any, error: Exception, real: Any = Proposals._fail) -> None:
+    vars(self).setdefault("kept", []).append(proposal)
+    real(self, proposal, error)
+
+
+def _ignores_disk(self: Member, now: float, real: Any = Member._send_proposals) -> None:
+    with patch.object(self.proposals, "low_disk_reason", ""):
+        real(self, now)
+
+
+BROKEN = {
+    "no window": (Pace, "next_entry", lambda _: 1, "peak", "under load"),
+    "no window before a change": (Pace, "next_entry", lambda _: 1, "change_in_peak", "a change under load"),
+    "no timing": (Pace, "_fitting", lambda *_: 1024, "peak", "load"),
+    "renewals queue": (Proposals, "overtaking", lambda *_: nullcontext(), "peak", "its lock"),
+    "takes all": (FollowerRules, "_can_take", lambda raft, lines: raft.has_room(lines), "slow_voter", "bytes of log"),
+    "sends while behind": (Member, "_is_far_behind", lambda *_: False, "voter_far_behind", "holds up a lock"),
+    "sends while full": (Member, "_send_proposals", _ignores_disk, "full_voter", "holds up a lock|call ends as"),
+    "counts a full voter": (Leadership, "able_to_commit", _counts_all_that_answer, "full_voter", "after a change"),
+    "keeps ended calls": (Proposals, "_fail", _keeps_ended, "outage", "calls that have ended"),
+    "closes no session": (UnusedSessions, "_close", lambda *_: None, "restarts", "sessions stay open"),
+}
+
+
+@pytest.mark.parametrize("rule", BROKEN)
+def test_simulator_detects_a_broken_rule(monkeypatch: pytest.MonkeyPatch, rule: str) -> None:
+    where, name, broken, check, reason = BROKEN[rule]
+
+    def run_some() -> None:
+        for seed in range(5):
+            run = Overload(seed)
+            run.run(getattr(run, f"check_{check}"))
+
+    monkeypatch.setattr(where, name, broken)
+    with pytest.raises(SimulationFailure, match=reason):
+        run_some()
