@@ -85,3 +85,45 @@ def test_locks_and_jobs_outlast_a_wait_that_is_longer_than_their_time_to_live(tm
                 assert await taking == (2, 1)
 
     asyncio.run(run())
+
+
+def test_keys_expire_while_calls_wait_for_room(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with Node(tmp_path) as node:
+            cache = node.dict("cache", int)
+            await cache.set("key", 1, ttl=0.05)
+            with without_room(node):
+                await asyncio.wait_for(node.wait_for(lambda: "key" not in cache), 10)
+
+    asyncio.run(run())
+
+
+def test_lock_that_has_waited_for_room_begins_with_a_fresh_lease(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with Node(tmp_path) as node:
+            with mock.patch.object(engine_of(node), "lease_clock", return_value=0.0) as clock:
+                with without_room(node):
+                    acquiring = asyncio.create_task(node.lock("lock", ttl=100).acquire())
+                    await asyncio.sleep(0.01)
+                    clock.return_value = 89.0
+                lease = await acquiring
+                clock.return_value = 91.0
+                lease.check()
+
+    asyncio.run(run())
+
+
+def test_session_stays_open_until_its_lost_command_is_sent_again(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with Node(tmp_path, state_machine=Commands()) as node, node.session() as session:
+            member = engine_of(node).member
+            member.unused_sessions.tick(member.now + 10)
+            with mock.patch.object(member.proposals, "take_next", return_value=None):
+                proposing = asyncio.create_task(session.propose(b"x"))
+                await asyncio.sleep(0)
+                assert member.proposals.take_unsent(member.raft.current_term, member.now)  # lost on its way
+            member._tick_proposals(member.now + 20)
+            assert await proposing == b"1"
+            assert not member.proposals.repeatable
+
+    asyncio.run(run())

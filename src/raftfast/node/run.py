@@ -590,7 +590,7 @@ class Run:
             engine = self.engine
             if engine is None or engine.failed.done():
                 return
-            await engine.run_procedure(procedures.send_calls(engine.driver))
+            await engine.run_procedure(procedures.send_calls(engine.driver, deadline - clock()))
             if engine.is_client:
                 await engine.say_goodbye()
             else:

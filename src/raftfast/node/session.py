@@ -165,6 +165,7 @@ class Session:
         earlier = False  # whether an earlier copy may be in a log and still take effect
         opened = self._opened
         call: Call | None = None
+        repeatable = self._running().member.proposals.repeatable
 
         def add(member: Member, future: asyncio.Future[bytes | None], now: float) -> None:
             nonlocal opened, call
@@ -177,6 +178,7 @@ class Session:
             call = member.proposals.add_session(opened, sequence, command, future, now)
             if call is not None:
                 copies.append(call)
+                repeatable[future] = call.key
 
         while True:
             try:
@@ -186,7 +188,12 @@ class Session:
                 adding = functools.partial(add, member, future)
                 member.proposals.admit(future, 1, size, adding, engine.loop.time(), wait=wait or earlier)
                 engine.schedule()
-                answer = await future
+                if earlier:  # it may wait because of `max_pending`
+                    repeatable[future] = opened.key(sequence)
+                try:
+                    answer = await future
+                finally:
+                    repeatable.pop(future, None)
                 self._was_open = self._was_open or opened is self._opened
                 return answer
             except SessionOver:

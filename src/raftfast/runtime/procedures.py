@@ -91,11 +91,18 @@ def _hand_over(driver: Driver) -> Procedure[None]:
         yield
 
 
-def send_calls(driver: Driver) -> Procedure[None]:
-    """Lets the commands that wait for room leave, because their callers need not await them. Gives up after T."""
+def send_calls(driver: Driver, patience: float) -> Procedure[None]:
+    """Lets the commands that wait for room leave, because their callers need not await them.
+
+    Gives up after `patience` seconds, or after T if that is longer. Later calls delay it by T at most.
+    """
     member = driver.member
-    deadline = driver.world.clock() + member.config.node_timeout
-    while member.proposals.has_unsent and is_ready(member) and driver.world.clock() < deadline and not member.closed:
+    began = driver.world.clock()
+    while member.proposals.has_unsent and is_ready(member) and not member.closed:
+        now = driver.world.clock()
+        timeout = member.config.node_timeout
+        if now - began >= max(timeout, min(patience, member.proposals.longest_wait(now) + timeout)):
+            return
         yield
 
 

@@ -10,6 +10,7 @@ from raftfast.core.metadata.entries import DelVoter
 from raftfast.core.replication.proposals import ClientSession
 from raftfast.errors import Dropped, Expired, Rejected, StorageError
 from raftfast.hot import batch
+from raftfast.runtime.procedures import send_calls
 from wiring import Commands, Host, Token, Wiring
 
 
@@ -229,3 +230,27 @@ def test_leader_closes_an_unused_session_of_no_member_and_ignores_its_late_entri
     world.run(1)
     assert set(leader.member.sessions) == kept
     assert leader.machine.applied.count(b"once") == 1
+
+
+def test_outage_does_not_count_as_time_in_which_a_session_is_unused() -> None:
+    world = cluster()
+    client = ClientSession("c" * 40)
+    world["a"].member.proposals.add_session(client, 0, b"", None, world.now)
+    world.run(2)
+    usual = world.held
+    world.held = lambda sender, to, message: True
+    world.run(42)
+    world.held = usual
+    world.run(8)
+    world.done(world["a"].propose(b"x"))
+    assert client.client_id in world["a"].member.sessions
+
+
+@pytest.mark.parametrize(("patience", "has_unsent"), [(8, False), (2, True)])
+def test_stop_sends_waiting_calls_within_its_patience(patience: float, has_unsent: bool) -> None:
+    host = slow_node()
+    work(host, wait(host, b"first"))
+    tokens = iter([wait(host, b"x") for _ in range(400)])
+    for _ in send_calls(host.driver, patience):
+        work(host, next(tokens))
+    assert host.member.proposals.has_unsent == has_unsent

@@ -62,6 +62,8 @@ class Proposals(Admission):
         self.unsent: list[Proposal] = []
         self.pace = Pace(config)
         self.pending = PendingProposals(self.intake, answer, self.pace)
+        self.repeatable: dict[object, bytes] = {}
+        """By token: the keys of commands that their session sends again if they expire. It must stay open for that."""
         self.overloaded_since = math.inf
         """Since when calls have waited for room although the cluster answers."""
         self.on_opening: Callable[[float], None] = lambda now: None
@@ -254,7 +256,8 @@ class Proposals(Admission):
 
     def used_sessions(self) -> set[bytes]:
         """Returns the ids of all sessions that have other outstanding entries than their opening."""
-        keys = chain((each.key for each in self.pending), (call.key for call in chain(self._queue, self._new)))
+        unsent = (call.key for call in chain(self._queue, self._new))
+        keys = chain((each.key for each in self.pending), unsent, self.repeatable.values())
         return {key.partition(b":")[0] for key in keys if key and not key.endswith(b":0")}
 
     def _count_and_append(self, proposal: Proposal) -> None:
@@ -308,6 +311,7 @@ class Proposals(Admission):
             for call in continued:
                 queue.append(call)
         self.is_submit_patient = former.is_submit_patient
+        self.repeatable = former.repeatable
         self.pending.clients = former.pending.clients
         self.pending.answered_at = former.pending.answered_at
         self.pending.disruptions += former.disruptions + 1

@@ -46,6 +46,7 @@ class UnusedSessions:
         context = self._context
         sessions = context.sessions
         if context.state.level < since.CLOSED_SESSIONS or not context.keeps_up(now):
+            self._first_seen = {}  # during an outage, a session that is in use has no new entries either
             return
         found = [(client_id, sessions.last_index(client_id)) for client_id in sessions]
         self._first_seen = {each: self._first_seen.get(each, now) for each in found}

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
@@ -309,8 +309,13 @@ class Tables(State):
         """Starts the clock and the deletion of expired keys, until the node closes."""
         began = facts.loop.time() - self.clock()
         self.clock = lambda: facts.loop.time() - began
+
+        def end(items: list[tuple[str, str, int]]) -> Awaitable[object]:
+            with facts.overtaking():  # if each batch waited for room, keys would expire faster than they are removed
+                return self._inner.submit(b"end", (items,))
+
         sweeping = partial(
-            sweep, self.over, lambda: facts.led_term > 0, self.end, lambda item: len(item[0]) + len(item[1]), facts.log
+            sweep, self.over, lambda: facts.led_term > 0, end, lambda item: len(item[0]) + len(item[1]), facts.log
         )
         run_until(facts.closing, "remove expired keys", sweeping, facts.log)
 
