@@ -429,7 +429,7 @@ class Storage(Folder):
         self._require_idle()
         hard = rewritten_hard_state(self._hard, hard_state, self.stored_index, stored, keep_above, reset=reset)
         head = _new_head(stored, hard)
-        if stored.app is not None:
+        if stored.app is not None and stored.app != self.current:  # after a failure, nobody would release that one
             self.hold(stored.app)
         kept = range(0)
         if keep_above is not None and self._conf is not None and keep_above < self._conf.last_index:
