@@ -242,6 +242,13 @@ def test_repair_tail_refuses_a_folder_in_use(tmp_path, capsys):
     folder.close()
 
 
+def test_gossip_file_has_no_voters(tmp_path, capsys):
+    file = tmp_path / "gossip.conf"
+    file.write_text(f"{'a' * 40} 127.0.0.1:7000@17000 myself,master - 0 0 0 connected\nvars currentEpoch 0\n")
+    run(["inspect", str(file)])
+    assert "  nodes      1; 0 of 16384 slots assigned" in capsys.readouterr().out
+
+
 def test_empty_file_is_sound_and_has_no_nodes(tmp_path, capsys):
     file = tmp_path / "nodes.conf"
     file.touch()

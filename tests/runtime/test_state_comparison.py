@@ -6,7 +6,8 @@ import asyncio
 import itertools
 import logging
 import re
-from collections.abc import Awaitable, Callable
+import time
+from collections.abc import Awaitable, Callable, Iterator
 
 import pytest
 
@@ -73,6 +74,27 @@ async def compare(cluster: Cluster, command: Callable[[], Awaitable[object]], ti
     """Calls `command` until the leader has compared its state with that of another member this often."""
     while counted(cluster, "states_compared") < times:
         await command()
+
+
+class YieldingAccount(Account):
+    def snapshot(self) -> Iterator[bytes]:
+        time.sleep(0.02)  # commands are committed meanwhile
+        yield b"%d" % self.balance
+
+    def restore(self, pieces) -> None:
+        self.balance = int(b"".join(pieces) or 0)
+
+    def compared_state(self) -> tuple[str, Iterator[bytes]]:
+        return "1", self.snapshot()
+
+
+def test_snapshots_with_yield_are_compared_at_the_same_entry() -> None:
+    async def main() -> None:
+        async with Cluster(2, state=YieldingAccount) as cluster:
+            await compare(cluster, lambda: cluster.nodes[0].state.pay(1))
+            assert counted(cluster, "states_different") == 0
+
+    asyncio.run(main())
 
 
 def test_different_states_are_logged_with_both_members(caplog) -> None:
