@@ -268,3 +268,21 @@ async def test_body_goes_on_after_it_has_ended_its_own_lease(
         await (held.release() if kind in ("lock", "lease") else held.finish())
         monkeypatch.setattr(loop, "time", lambda: clock() + TTL)
         await asyncio.sleep(0.01)
+
+
+@on_a_loop
+async def test_body_is_cancelled_if_another_task_has_released_its_lock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    loop = asyncio.get_running_loop()
+    clock = loop.time
+
+    async def work(node: Node[None]) -> None:
+        async with node.lock("x", ttl=20) as lease:
+            await asyncio.create_task(lease.release())
+            monkeypatch.setattr(loop, "time", lambda: clock() + 20)
+            await asyncio.sleep(0.01)
+
+    async with Node(tmp_path, bus_port=0, config=CONFIG) as node:
+        with pytest.raises(LeaseLost):
+            await work(node)

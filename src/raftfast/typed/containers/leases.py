@@ -71,6 +71,8 @@ class Held:
         self._is_body_cancelled = False
         self._is_ended_in_time = False
         """Whether the holder has released or finished this while it was valid."""
+        self._is_taken_from_body = False
+        """Whether another task has released the lock, on which the body may still rely."""
 
     def check(self) -> None:
         """Raises LeaseLost if another task may hold this by now. May be called from any thread."""
@@ -176,7 +178,7 @@ class Held:
             self._body_timer = loop.call_soon(self._cancel_body, self._body)
 
     def _cancel_body(self, body: asyncio.Task[object]) -> None:
-        if not (self._is_body_cancelled or self._is_ended_in_time):
+        if not (self._is_body_cancelled or (self._is_ended_in_time and not self._is_taken_from_body)):
             self._is_body_cancelled = True
             body.cancel()
             if self._body_timer is not None:

@@ -69,12 +69,14 @@ class Lease(Held):
         """Releases the lock, so that the next task in the queue gets it at once.
 
         If the cluster can't be reached, the node goes on trying. The lock is free after its time to live at the latest.
-        Inside `async with`, the rest of the body runs without the lock.
+        If the body of `async with` calls this, it goes on without the lock. If another task does, the body is cancelled
+        within the time to live.
         """
         if self._is_inherited:
             return
         if self._body is not None:
             self._is_ended_in_time = not self._has_lapsed()
+            self._is_taken_from_body = asyncio.current_task() is not self._body
         self._until = 0.0
         self._stop_renewing()
         tables = self._tables
