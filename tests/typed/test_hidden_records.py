@@ -105,6 +105,15 @@ class Roomy(WithCache):
     name: str = ""
 
 
+@dataclass(slots=True, weakref_slot=True)
+class Owner:
+    part: Plain | None = None
+
+    def adopt(self) -> None:
+        self.part = Plain()
+        self.part.cache = self
+
+
 class Shop(raftfast.State):
     flats: list[Flat]
     neighbours: list[tuple[Flat, Order]]
@@ -144,6 +153,7 @@ CYCLES = {
     Line: lambda record: Order([record]),
     Plain: lambda record: setattr(record, "cache", [record]),
     Lazy: Lazy.fill_cache,
+    Owner: Owner.adopt,
     Roomy: lambda record: setattr(record, "cache", [record]),
 }
 

@@ -38,11 +38,12 @@ def expose(records: Iterable[RecordShape]) -> None:
     A `__post_init__` or the like may give the frozen records inside its own a reference to their parent.
     """
     for record in records:
-        if not _is_sealed(record):
-            EXPOSED.add(record.kind)
+        inner = [each for each in shapes_inside(record) if isinstance(each, RecordShape)]
         if record.adapter.derive is not None:
-            inner = (each.kind for each in shapes_inside(record) if isinstance(each, RecordShape))
-            EXPOSED.update(kind for kind in inner if kind.__dictoffset__)
+            EXPOSED.update(each.kind for each in inner if each.kind.__dictoffset__)
+        # An optional field that is empty now may get an exposed record later.
+        if any(each.kind in EXPOSED or not _is_sealed(each) for each in (record, *inner)):
+            EXPOSED.add(record.kind)
 
 
 def _is_sealed(record: RecordShape) -> bool:
