@@ -214,7 +214,7 @@ def test_restore_puts_off_full_collections_and_leaves_the_thresholds_as_they_wer
         if ending == "error":
             raise OSError
         if ending == "own threshold":
-            gc.set_threshold(900, 9, 9)
+            gc.set_threshold(*(2 * each for each in gc.get_threshold()))
             seen.append(gc.get_threshold())
         yield from state.snapshot()
 
@@ -225,4 +225,4 @@ def test_restore_puts_off_full_collections_and_leaves_the_thresholds_as_they_wer
     finally:
         gc.set_threshold(*usual)
     assert seen[0][:2] == usual[:2]
-    assert seen[0][2] > 1e9 or not usual[2]  # the incremental collector has no such threshold
+    assert seen[0][2] > 1000 or not usual[2]  # the incremental collector has no such threshold

@@ -13,7 +13,8 @@ from contextlib import contextmanager
 
 __all__ = ["no_full_collections"]
 
-_NEVER = 2**31 - 2
+_SELDOM = 1009
+"""Allows millions of new objects. It is no larger, because a program may read it meanwhile, and keep or multiply it."""
 
 _usual = gc.get_threshold()[2]
 
@@ -23,9 +24,9 @@ def no_full_collections() -> Iterator[None]:
     """Any thread may use it. If blocks overlap, the collections resume when the first one ends."""
     global _usual
     young, middle, full = gc.get_threshold()
-    if full != _NEVER:
+    if full < _SELDOM:
         _usual = full
-        gc.set_threshold(young, middle, _NEVER)
+        gc.set_threshold(young, middle, _SELDOM)
     try:
         yield
     finally:
@@ -34,7 +35,7 @@ def no_full_collections() -> Iterator[None]:
 
 def _resume() -> None:
     young, middle, full = gc.get_threshold()
-    if full == _NEVER:  # otherwise the program has set its own threshold meanwhile
+    if full == _SELDOM:  # otherwise the program has set its own threshold meanwhile
         gc.set_threshold(young, middle, _usual)
 
 
