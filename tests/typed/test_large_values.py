@@ -86,6 +86,18 @@ def test_replaced_table_is_freed_in_steps(has_reader: bool) -> None:
     assert max(before - after for before, after in pairwise(blocks)) < 5000
 
 
+@pytest.mark.parametrize("damage", [lambda data: data[:-5], lambda data: data + b"{}"], ids=["cut", "other state"])
+def test_refused_snapshot_leaves_no_table_to_be_freed_with_its_error(damage: Callable[[bytes], bytes]) -> None:
+    data = damage(b"".join(with_dict(10_000, "x" * 100).snapshot()))
+    router = with_dict(1, "kept")
+    gc.collect()
+    before = sys.getallocatedblocks()
+    with pytest.raises((ValueError, raftfast.SnapshotError)) as refusal:
+        router.restore([data])
+    assert sys.getallocatedblocks() - before < 3000, refusal.value
+    assert router.tables.table("dict:a")["0"].text == "kept"
+
+
 @dataclass
 class Leaf:
     number: int

@@ -18,7 +18,7 @@ from raftfast.version import VERSION
 
 from .containers.reserve import may_use_reserve
 from .containers.tables.job_tables import JobTables
-from .containers.tables.tables import Item, Lines
+from .containers.tables.tables import Item, Lines, freed_on_error
 from .sizes import MAX_PLAIN_ITEMS, MAX_STATE_BYTES, MAX_TABLES_BYTES, SizeWatch
 from .state import dispatch, stale
 from .state.plan import ClusterSchema, Conversion
@@ -222,15 +222,16 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         self._plain_items.check(_plain_items(rows.tables))
         own = self.own
         new_own = Replacement()
-        if own is not None:
-            forms = copy.copy(own._inner.forms)
-            forms.use(_agreed_in(rows.tables.get(PROGRAM, {})))
-            if type(own).restore is State.restore:
-                new_own = NewFields(own, self._own_size.measured(of_own), forms)
-            else:
-                new_own = NewAttributes(own, of_own, forms)
-        elif not self.skips_own and any(of_own):
-            raise SnapshotError("the snapshot holds a state, but this node has none: start it with state=")
+        with freed_on_error(rows):
+            if own is not None:
+                forms = copy.copy(own._inner.forms)
+                forms.use(_agreed_in(rows.tables.get(PROGRAM, {})))
+                if type(own).restore is State.restore:
+                    new_own = NewFields(own, self._own_size.measured(of_own), forms)
+                else:
+                    new_own = NewAttributes(own, of_own, forms)
+            elif not self.skips_own and any(of_own):
+                raise SnapshotError("the snapshot holds a state, but this node has none: start it with state=")
         return _NewState(self, new_own, self.tables.replacement(rows))
 
 

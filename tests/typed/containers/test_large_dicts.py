@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import enum
+import threading
 import tracemalloc
 from dataclasses import dataclass
 from pathlib import Path
+from queue import SimpleQueue
 from random import Random
 
 import pytest
 
-from raftfast import COMPILED, Conflict, blocking
+from raftfast import COMPILED, Conflict, Node, blocking
+from raftfast.typed.containers.tables import tables
 
 KEYS = 3000
 WORDS = ["", "ann", '"\\', "Zoë", "安\n", "😀\0", "x" * 500]
@@ -110,3 +114,18 @@ def test_loop_sees_the_keys_of_its_beginning(users: blocking.SharedDict[User]) -
     users.delete_many(before[10:])
     users.set("new", User("new", 1))
     assert list(keys) == before
+
+
+def test_reset_frees_a_dict_beside_the_event_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    threads: SimpleQueue[int] = SimpleQueue()
+    monkeypatch.setattr(tables, "clear_in_steps", lambda _: threads.put(threading.get_ident()))
+
+    async def reset() -> None:
+        async with Node(tmp_path) as node:
+            users = node.dict("users", User)
+            await users.set_many(users_of(range(KEYS)))
+            await node.reset()
+            assert not users.keys()
+            assert threads.get(timeout=30) != threading.get_ident()
+
+    asyncio.run(reset())

@@ -39,6 +39,7 @@ from raftfast.errors import ClusterReset, Forgotten, Replaced
 from raftfast.hot import nodesconf
 from raftfast.messages import AddMe, Removed
 from raftfast.records import Address, OpenSlots, is_loopback
+from raftfast.statemachine import Replacement, prepare_restore
 
 from .peers import Peers
 from .steps import Reaction, Trigger, reaction_to
@@ -79,6 +80,8 @@ class Lifecycle:
     """`fail_waiting(error, reason)` answers all waiting callers of this node with an error."""
     _fail_commands: Callable[[Callable[[bool], Exception]], None]
     """Does that only for the commands and reads."""
+    swap_in: Callable[[Replacement], None] = Replacement.complete
+    """Puts the empty state in place. A driver sets its own, which frees the old state in a thread."""
     _loopback_ip: str = ""
     """The announced address if it is a loopback address and was taken from a connection. Otherwise empty."""
 
@@ -160,7 +163,7 @@ class Lifecycle:
     def _empty_state_machine(self) -> None:
         context = self._context
         if context.state_machine is not None and (context.raft.last_applied or context.ahead.index):
-            context.state_machine.restore(())
+            self.swap_in(prepare_restore(context.state_machine, ()))
         context.ahead = Ahead()
 
     def _keep_state_machine(self) -> None:

@@ -26,7 +26,7 @@ from .expiry import Lifetimes, sweep
 from .fifo import Fifo, TableCopy
 from .watchers import Listener, Watcher, Watchers
 
-__all__ = ["Item", "Lines", "Tables", "Write"]
+__all__ = ["Item", "Lines", "Tables", "Write", "freed_on_error"]
 
 _ROWS = form_of(list[tuple[str, str, int, str, float]])
 """The lines of a snapshot: table, key, revision, text and time to live."""
@@ -342,6 +342,11 @@ class Tables(State):
     def read(self, pieces: Iterable[bytes]) -> dispatch.TableSet:
         """Returns the tables of a snapshot, for `replacement`. Raises ValueError or TypeError for a wrong format."""
         rows = self._new_rows()
+        with freed_on_error(rows):
+            self._load(rows, pieces)
+        return rows
+
+    def _load(self, rows: dispatch.TableSet, pieces: Iterable[bytes]) -> None:
         begun: list[bytes] = []
         for piece in pieces:
             for at in range(0, len(piece), PIECE_BYTES):
@@ -352,7 +357,6 @@ class Tables(State):
                 begun.append(piece[max(at, newline + 1) : at + PIECE_BYTES])
         if any(begun):
             raise ValueError("the snapshot ends in the middle of a line")
-        return rows
 
     def replacement(self, rows: dispatch.TableSet) -> Replacement:
         """Returns what puts these tables in the place of the present ones."""
@@ -376,19 +380,33 @@ class _NewRows(Replacement):
             watcher.all_changed()
 
     def free(self) -> None:
-        old = list(self._contents())
+        old = list(_contents(self._rows))
         del self._rows
         while old:
             clear_in_steps(old.pop())
 
-    def _contents(self) -> Iterator[list[Any]]:
-        """Yields lists that keep all keys and items alive while the tables themselves are freed."""
-        for name, table in self._rows.tables.items():
-            if isinstance(table, dict):
-                yield list(table)
-                yield list(table.values())
-            else:
-                yield from ([page] for page in self._rows.pages(name))
+
+def _contents(rows: dispatch.TableSet) -> Iterator[list[Any]]:
+    """Yields lists that keep all keys and items alive while the tables themselves are freed."""
+    for name, table in rows.tables.items():
+        if isinstance(table, dict):
+            yield list(table)
+            yield list(table.values())
+        else:
+            yield from ([page] for page in rows.pages(name))
+
+
+@contextlib.contextmanager
+def freed_on_error(rows: dispatch.TableSet) -> Iterator[None]:
+    """Frees the tables of a refused snapshot in steps. The error's traceback would take them to the event loop."""
+    try:
+        yield
+    except Exception:
+        contents = list(_contents(rows))
+        rows.tables.clear()
+        for each in contents:
+            clear_in_steps(each)
+        raise
 
 
 class Lines:
