@@ -49,25 +49,44 @@ cdef extern from *:
     """
     #if defined(__x86_64__) && defined(__GNUC__)
     #include <wmmintrin.h>
+    typedef __m128i raftfast_block;
     #define raftfast_can_fold() __builtin_cpu_supports("pclmul")
+    #define RAFTFAST_FOLD_TARGET __attribute__((target("pclmul")))
     #define RAFTFAST_BLOCK(at) _mm_loadu_si128((const __m128i *)(at))
 
-    __attribute__((target("pclmul")))
-    static inline __m128i raftfast_carry(__m128i block, __m128i powers, __m128i later)
+    RAFTFAST_FOLD_TARGET
+    static inline raftfast_block raftfast_carry(raftfast_block block, raftfast_block powers, raftfast_block later)
     {
-        __m128i first = _mm_clmulepi64_si128(block, powers, 0x00);
-        __m128i second = _mm_clmulepi64_si128(block, powers, 0x11);
-        return _mm_xor_si128(_mm_xor_si128(first, second), later);
+        return _mm_clmulepi64_si128(block, powers, 0x00) ^ _mm_clmulepi64_si128(block, powers, 0x11) ^ later;
     }
+    #elif defined(__AARCH64EL__) && defined(__ARM_NEON)
+    #include <arm_neon.h>
+    #include <sys/auxv.h>
+    typedef uint64x2_t raftfast_block;
+    #define raftfast_can_fold() ((getauxval(AT_HWCAP) & HWCAP_PMULL) != 0)  /* PMULL is optional in Armv8 */
+    #define RAFTFAST_FOLD_TARGET
+    #define RAFTFAST_BLOCK(at) vreinterpretq_u64_u8(vld1q_u8((const uint8_t *)(at)))
 
-    __attribute__((target("pclmul")))
+    /* This is assembly because older versions of clang declare vmull_p64 only if the whole file requires PMULL. */
+    static inline raftfast_block raftfast_carry(raftfast_block block, raftfast_block powers, raftfast_block later)
+    {
+        raftfast_block low, high;
+        /* Without `volatile`, the compiler may move an instruction in front of the check for PMULL. */
+        __asm__ volatile(".arch_extension aes; pmull %0.1q, %1.1d, %2.1d" : "=w"(low) : "w"(block), "w"(powers));
+        __asm__ volatile(".arch_extension aes; pmull2 %0.1q, %1.2d, %2.2d" : "=w"(high) : "w"(block), "w"(powers));
+        return low ^ high ^ later;
+    }
+    #endif
+
+    #ifdef RAFTFAST_BLOCK
+    RAFTFAST_FOLD_TARGET
     static void raftfast_fold(
         const unsigned char *at, Py_ssize_t size, uint64_t crc, const uint64_t *powers, unsigned char *last)
     {
         const unsigned char *end = at + size;
-        const __m128i by_one = RAFTFAST_BLOCK(powers), by_four = RAFTFAST_BLOCK(powers + 2);
-        __m128i a = _mm_xor_si128(RAFTFAST_BLOCK(at), _mm_set_epi64x(0, (long long)crc));
-        __m128i b = RAFTFAST_BLOCK(at + 16), c = RAFTFAST_BLOCK(at + 32), d = RAFTFAST_BLOCK(at + 48);
+        const raftfast_block by_one = RAFTFAST_BLOCK(powers), by_four = RAFTFAST_BLOCK(powers + 2);
+        raftfast_block a = RAFTFAST_BLOCK(at) ^ (raftfast_block){crc, 0};
+        raftfast_block b = RAFTFAST_BLOCK(at + 16), c = RAFTFAST_BLOCK(at + 32), d = RAFTFAST_BLOCK(at + 48);
         for (at += 64; end - at >= 64; at += 64) {
             a = raftfast_carry(a, by_four, RAFTFAST_BLOCK(at));
             b = raftfast_carry(b, by_four, RAFTFAST_BLOCK(at + 16));
@@ -77,7 +96,7 @@ cdef extern from *:
         a = raftfast_carry(raftfast_carry(raftfast_carry(a, by_one, b), by_one, c), by_one, d);
         for (; at < end; at += 16)
             a = raftfast_carry(a, by_one, RAFTFAST_BLOCK(at));
-        _mm_storeu_si128((__m128i *)last, a);
+        memcpy(last, &a, sizeof a);
     }
     #else
     #define raftfast_can_fold() 0

@@ -29,6 +29,28 @@ cdef extern from *:
         *out = to;
         return at;
     }
+    #elif defined(__AARCH64EL__) && defined(__ARM_NEON)
+    #include <arm_neon.h>
+    #define raftfast_can_shuffle() 1
+
+    static Py_ssize_t raftfast_shuffle(
+        char **out, const uint8_t *data, Py_ssize_t size, const uint8_t *orders, const uint8_t *lengths)
+    {
+        const uint8x8_t quote = vdup_n_u8(34), backslash = vdup_n_u8(92);
+        const uint8x8_t bits = {1, 2, 4, 8, 16, 32, 64, 128};  /* NEON has no movemask, so the bits are added up */
+        char *to = *out;
+        Py_ssize_t at;
+        for (at = 0; size - at >= 8; at += 8) {
+            uint8x8_t word = vld1_u8(data + at);
+            int marks = vaddv_u8(vand_u8(vorr_u8(vceq_u8(word, quote), vceq_u8(word, backslash)), bits));
+            if (vminv_s8(vreinterpret_s8_u8(word)) < 32)  /* signed, so it is also true beyond ASCII */
+                break;
+            vst1q_u8((uint8_t *)to, vqtbl1q_u8(vcombine_u8(word, backslash), vld1q_u8(orders + 16 * marks)));
+            to += lengths[marks];
+        }
+        *out = to;
+        return at;
+    }
     #else
     #define raftfast_can_shuffle() 0
     #define raftfast_shuffle(out, data, size, orders, lengths) 0
