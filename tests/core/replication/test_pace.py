@@ -31,12 +31,12 @@ class Model:
         longest = tick_at = 0.0
         end = self.now + seconds
         while self.now < end:
-            for number, pace in enumerate(self.paces[: self.active]):
+            for number, pace in enumerate(self.paces):
                 if self.now >= tick_at:
                     if self.is_noticed:
                         pace.on_lag_notice(self.now)
                     pace.tick(0, 0, self.now)
-                while count := pace.next_entry():
+                while number < self.active and (count := pace.next_entry()):
                     pace.in_flight += count
                     self.log.append((self.now, pace.busy_clock, number, count))
             tick_at = self.now + T / 10 if self.now >= tick_at else tick_at
@@ -84,6 +84,15 @@ def test_window_follows_the_cost_of_commands(before: float, after: float) -> Non
     shares, longest = model.run(1, after)
     assert sum(shares) > 0.9
     assert longest < T / 4
+
+
+def test_burst_after_a_pause_does_not_rely_on_the_cheap_commands_before_it() -> None:
+    model = Model(3)
+    model.run(0.5, 2e-6)
+    model.active = 0
+    model.run(8, 2e-6)
+    model.active = 3
+    assert model.run(6, 5e-3)[1] < 2 * T
 
 
 def test_cheap_commands_of_a_quiet_time_do_not_widen_the_limits() -> None:

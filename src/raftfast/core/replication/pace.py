@@ -22,10 +22,10 @@ _FIRST_COMMANDS = 8
 """The limit while nothing is measured. So many commands of T / 10 still take less than T."""
 
 _MAX_COMMANDS = 1024
-"""The limit for an entry, and for the start of a burst. The next commands may be far slower than the measured ones."""
+"""The limit for an entry, and for a proposer's share. The next commands may be far slower than the measured ones."""
 
 _MAX_COLD_COMMANDS = 128
-"""The limit for an entry of a node that has sent little lately, for the same reason."""
+"""The window of a node that has sent little lately, for the same reason."""
 
 _GROWTH = 4
 """An entry may be this many times as large as a step that was measured."""
@@ -60,6 +60,8 @@ class Pace:
         self._expired_index = 0
         """The expired commands count as in flight until this index is applied."""
         self._earned = 0.0
+        self._answered = 0
+        self._answered_sent_at = 0.0
         self._has_answers = False
         self._share: float = _FIRST_COMMANDS
         self._step_commands: float = _FIRST_COMMANDS
@@ -80,19 +82,29 @@ class Pace:
 
     def next_entry(self) -> int:
         """Returns how many commands the next entry may have, or 0 if it must wait."""
-        window = self._share + self._earned
+        window = int(self._window())
         if self.in_flight + self._expired >= window or self._is_resting:
             return 0
-        return int(min(self._step_commands, window, _MAX_COLD_COMMANDS + self._earned))
+        return min(int(self._step_commands), window)
+
+    def _window(self) -> float:
+        return min(self._share, _MAX_COLD_COMMANDS + _GROWTH * self._earned) + self._earned
 
     def on_answered(self, count: int, sent_at: float) -> None:
-        """Counts applied commands of this node, which are still part of `in_flight`. `sent_at` is by `busy_clock`."""
+        """Counts commands of this node that the present step has applied. `sent_at` is by `busy_clock`."""
         self._has_answers = True
+        self._answered += count
+        self._answered_sent_at = sent_at
+
+    def _earn(self) -> None:
+        """Adjusts the window after a step with answers."""
+        count = self._answered
+        self._answered = 0
         earned = self._earned
-        delay = (self.busy_clock - sent_at) / (self._config.node_timeout / 15)
-        if delay > 1 or earned < 2 * self.in_flight:  # a window that is not used must not grow
+        delay = (self.busy_clock - self._answered_sent_at) / (self._config.node_timeout / 15)
+        if delay > 1 or earned < 2 * (self.in_flight + count):  # a window that is not used must not grow
             # The answers to one whole window replace the earned part, by at most twice that window.
-            self._earned = max(0.0, earned + count * (1 / max(delay, 0.5) - earned / (self._share + earned)))
+            self._earned = max(0.0, earned + count * (1 / max(delay, 0.5) - earned / self._window()))
 
     def on_expired(self, count: int, last_index: int) -> None:
         """Counts commands whose callers were given up. They may be in the log, which ends at `last_index`."""
@@ -103,6 +115,8 @@ class Pace:
         """Takes the times of a step that has applied `count` commands of any proposers, and has ended at `now`."""
         self.busy_clock += max(seconds, now - self._backlog_since)
         self._backlog_since = now if has_backlog else math.inf
+        if self._answered:
+            self._earn()
         if count:
             self._new_commands += count
             self._new_seconds += seconds

@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-from raftfast.runtime.world import World
-
 __all__ = ["ReplayTime"]
-
-_SHORT_STEP = 0.0002
-"""A shorter step counts as busy throughout, because reading the processor's clock is a system call."""
 
 _MAX_WAIT_FOR_CORE = 0.25
 """What a step has waited beyond this is put down to its commands."""
@@ -21,19 +16,16 @@ class ReplayTime:
     So a wait counts as far as the step before has waited too, and with a quarter at least.
     """
 
-    def __init__(self, world: World) -> None:
+    def __init__(self) -> None:
         self.seconds = 0.0
-        self._world = world
         self._last_wait = 0.0
 
-    def on_applied(self, began_at: float, processor_began_at: float) -> None:
-        """Adds a step that has just ended. The arguments are what the two clocks showed when it began."""
-        seconds = self._world.clock() - began_at
-        if seconds < _SHORT_STEP:
+    def on_applied(self, seconds: float, busy: float) -> None:
+        """Adds a step that has taken `seconds` by the clock, and `busy` seconds of processor time."""
+        if busy >= seconds:
             self.seconds += seconds
             self._last_wait = 0.0
             return
-        busy = min(seconds, self._world.processor_clock() - processor_began_at)
         wait = seconds - busy
         self.seconds += busy + max(min(wait, self._last_wait), wait / 4, wait - _MAX_WAIT_FOR_CORE)
         self._last_wait = wait
