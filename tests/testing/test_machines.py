@@ -135,8 +135,7 @@ class SnapshotRaises(Sums):
 
 class ReadsLate(Sums):
     def snapshot(self) -> Iterable[bytes]:
-        yield b"%d " % self.value
-        yield b"%d" % self.count
+        return (b"%d %d" % (self.value, self.count) for _ in range(1))
 
 
 class IteratesLate(StateMachine):
