@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from typing import Any
 
@@ -107,7 +108,9 @@ async def _until_decided(calls: list[Call], timeout: float | None) -> None:
     """Waits until the futures of all calls are done. Raises the error of `gave_up` after `timeout` seconds."""
     futures = [call.token for call in calls]
     try:
-        async with asyncio.timeout(timeout):
+        async with asyncio.timeout(timeout) as limit:
+            if len(calls) == 1:  # if a part were skipped, its list would get a gap
+                calls[0].gives_up_at = limit.when() or math.inf
             await asyncio.wait(futures) if futures else None
     except TimeoutError:
         raise gave_up(timeout, calls) from None

@@ -107,6 +107,30 @@ def test_calls_that_are_given_up_while_they_wait_are_never_sent() -> None:
     assert host.member.proposals.intake.count == host.member.proposals.intake.nbytes == 0
 
 
+@pytest.mark.parametrize("is_known", [True, False])
+def test_callers_with_a_timeout_get_answers_at_twice_the_capacity(is_known: bool) -> None:
+    host = slow_node()
+    world = host.wiring
+    began = world.now
+    tokens: list[Token] = []
+    while world.now < began + 8:
+        while len(tokens) <= 200 * (world.now - began):
+            tokens.append(Token())
+            call = host.member.proposals.enqueue(tokens[-1], [b"x"], 9, world.now, as_list=False)
+            if is_known:
+                call.gives_up_at = world.now + 1
+        for token in tokens[-250:-200]:
+            token.given_up = not token.answered
+        if world.now >= host.wakes_at:
+            host.driver.tick()
+        host.turn()
+        host.do_jobs()
+        world.now += 0.0001
+    answered = sum(token.ok for token in tokens)
+    assert answered > 680
+    assert not is_known or answered == len(host.machine.applied)
+
+
 def test_all_calls_end_after_three_timeouts_without_a_majority_and_leave_nothing() -> None:
     world = cluster(max_pending=5)
     host = world["c"]

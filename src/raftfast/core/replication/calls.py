@@ -34,6 +34,8 @@ class Call:
     key = b""
     """The identity of a command of a user's session, which is an entry of its own."""
     began_at = math.inf
+    gives_up_at = math.inf
+    """When its caller's `timeout` ends. The caller then raises its own error, so the call may be dropped silently."""
     is_accepted = False
     """Whether `max_pending` has had room for it."""
     is_sent = False
@@ -50,7 +52,7 @@ class Call:
         self.commands = commands
         self.nbytes = nbytes
         self.is_patient = is_patient
-        self._as_list = as_list
+        self.as_list = as_list
 
     @property
     def callers(self) -> int:
@@ -71,7 +73,7 @@ class Call:
         self.is_sent = True
         commands, nbytes = self._take(count)
         waiter = self._waiter(len(commands))
-        batch.add((waiter, len(commands)) if self._as_list else waiter, commands, nbytes)
+        batch.add((waiter, len(commands)) if self.as_list else waiter, commands, nbytes)
 
     def give_up(self) -> Any:
         """Drops all commands, and returns the token that must get their error."""
@@ -215,10 +217,15 @@ class CallQueue:
 
     def fail(self, call: Call, error: Exception) -> None:
         """Drops the commands of the call, and answers them with `error`."""
+        self._answer((self.drop(call), None, error))
+
+    def drop(self, call: Call) -> Any:
+        """Drops the commands of the call, and returns the token that waits for them."""
         count = len(call.commands)
         nbytes = call.nbytes
-        self._answer((call.give_up(), None, error))
+        token = call.give_up()
         self._end(call, count, nbytes)
+        return token
 
     def _end(self, call: Call, count: int, nbytes: int) -> None:
         self.dropped += 1

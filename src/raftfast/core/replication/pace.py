@@ -62,7 +62,9 @@ class Pace:
         self._earned = 0.0
         self._answered = 0
         self._answered_sent_at = 0.0
-        self._has_answers = False
+        self._answered_at = -math.inf
+        self._delay = 0.0
+        """The longest time by `busy_clock` that an answer has taken lately."""
         self._share: float = _FIRST_COMMANDS
         self._step_commands: float = _FIRST_COMMANDS
         self._commands = self._seconds = self._processor_seconds = 0.0
@@ -87,12 +89,15 @@ class Pace:
             return 0
         return min(int(self._step_commands), window)
 
+    def answer_time(self, count: int) -> float:
+        """Returns the seconds to allow for the backlog, and for `count` commands that leave now."""
+        return 2 * self._delay + count * self.command_seconds
+
     def _window(self) -> float:
         return min(self._share, _MAX_COLD_COMMANDS + _GROWTH * self._earned) + self._earned
 
     def on_answered(self, count: int, sent_at: float) -> None:
         """Counts commands of this node that the present step has applied. `sent_at` is by `busy_clock`."""
-        self._has_answers = True
         self._answered += count
         self._answered_sent_at = sent_at
 
@@ -101,7 +106,10 @@ class Pace:
         count = self._answered
         self._answered = 0
         earned = self._earned
-        delay = (self.busy_clock - self._answered_sent_at) / (self._config.node_timeout / 15)
+        seconds = self.busy_clock - self._answered_sent_at
+        if seconds > self._delay:
+            self._delay = seconds
+        delay = seconds / (self._config.node_timeout / 15)
         if delay > 1 or earned < 2 * (self.in_flight + count):  # a window that is not used must not grow
             # The answers to one whole window replace the earned part, by at most twice that window.
             self._earned = max(0.0, earned + count * (1 / max(delay, 0.5) - earned / self._window()))
@@ -116,6 +124,7 @@ class Pace:
         self.busy_clock += max(seconds, now - self._backlog_since)
         self._backlog_since = now if has_backlog else math.inf
         if self._answered:
+            self._answered_at = now
             self._earn()
         if count:
             self._new_commands += count
@@ -143,9 +152,11 @@ class Pace:
         timeout = self._config.node_timeout
         fading = math.exp(-max(0.0, now - self._updated_at) / (timeout / 2))
         self._earned *= fading
+        self._delay *= fading
         busy_seconds = self.busy_clock - self._updated_busy_clock
         self._busy_share = min(1.0, self._busy_share * fading + busy_seconds / (timeout / 2))
-        self._is_resting = self.is_noticed(now) and self._busy_share > _MAX_BUSY_SHARE
+        is_served = now < self._answered_at + timeout / 2  # proposers of older releases never rest
+        self._is_resting = is_served and self.is_noticed(now) and self._busy_share > _MAX_BUSY_SHARE
         self._updated_at = now
         self._updated_busy_clock = self.busy_clock
 
@@ -160,7 +171,7 @@ class Pace:
         fitting = min(self._fitting(LONG_STEP, self._processor_seconds), self._fitting(timeout / 50, self._seconds))
         self._step_commands = min(fitting, max(self._step_commands, _GROWTH * count))
         # Many processes may send their first commands at once, before any of them counts as a proposer.
-        proven = _GROWTH * self._step_commands if self._has_answers else _FIRST_COMMANDS
+        proven = _GROWTH * self._step_commands if self._answered_at > -math.inf else _FIRST_COMMANDS
         self._share = min(self._fitting(timeout / 10 / self.proposers, self._seconds), proven)
 
     def _fitting(self, allowed: float, measured: float) -> float:

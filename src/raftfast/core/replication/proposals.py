@@ -24,10 +24,13 @@ from .admission import MAX_BATCH_BYTES, Admission
 from .calls import Call, CallQueue, Submitted
 from .pace import Pace
 from .pending import ClientSession, PendingProposals, Proposal
+from .shedding import Shedding
 
 __all__ = ["NO_LEADER", "NO_SPACE", "ClientSession", "Proposal", "Proposals", "SessionOver"]
 
 NO_LEADER = "no leader was found in time"
+
+_OVERLOADED = "the cluster is overloaded"
 
 NO_SPACE = "the leader refused the proposal: its disk is nearly full, or those of too many voters are"
 """The text of the error after a REJECT with the reason `full`."""
@@ -64,6 +67,7 @@ class Proposals(Admission):
         self.pending = PendingProposals(self.intake, answer, self.pace)
         self.repeatable: dict[object, bytes] = {}
         """By token: the keys of commands that their session sends again if they expire. It must stay open for that."""
+        self._shedding = Shedding(config)
         self.overloaded_since = math.inf
         """Since when calls have waited for room although the cluster answers."""
         self.on_opening: Callable[[float], None] = lambda now: None
@@ -145,7 +149,7 @@ class Proposals(Admission):
         if (first := self._urgent.first(now)) is not None:
             proposal = self._pack(self._urgent, first, hot_batch.MAX_ENTRY_CALLERS, now)
             proposal.paced = 0  # otherwise renewals could fill a narrow window for good
-        elif (max_count := self.pace.next_entry()) and (first := self._queue.first(now)) is not None:
+        elif (max_count := self.pace.next_entry()) and (first := self._first(self._queue, now)) is not None:
             proposal = self._pack(self._queue, first, max_count, now)
         else:
             return False
@@ -160,7 +164,7 @@ class Proposals(Admission):
         queue.move(first, batch, max_count)
         if first.key:
             return Proposal.of_batch(first.key, batch, now, deadline)
-        while batch.count < max_count and not self.keeps_calls_apart and (call := queue.first(now)) is not None:
+        while batch.count < max_count and not self.keeps_calls_apart and (call := self._first(queue, now)) is not None:
             if call.key or batch.nbytes + call.nbytes > self.intake.max_entry_bytes:
                 break
             if len(batch.waiters) + call.callers > hot_batch.MAX_ENTRY_CALLERS:
@@ -172,6 +176,18 @@ class Proposals(Admission):
         proposal = self._client(now).propose(batch, now, deadline)
         proposal.is_patient = is_patient
         return proposal
+
+    def _first(self, queue: CallQueue, now: float) -> Call | None:
+        """Returns the next call to send. Skips those that have waited until their `timeout` is too near."""
+        while (call := queue.first(now)) is not None and call.gives_up_at < math.inf:
+            if (
+                call.is_sent
+                or call.began_at >= now
+                or now + self.pace.answer_time(len(call.commands)) < call.gives_up_at
+            ):
+                break
+            queue.drop(call)
+        return call
 
     def _deadline_of(self, call: Call) -> float:
         since = max(call.began_at, self.pending.answered_at) if call.is_patient else call.began_at
@@ -416,10 +432,16 @@ class Proposals(Admission):
         is_overloaded = is_answered and self.longest_wait(now) > config.heartbeat_interval
         self.overloaded_since = min(self.overloaded_since, now) if is_overloaded else math.inf
         if now >= self.overloaded_since + config.node_timeout:
-            why_unsent = "the cluster is overloaded"
+            why_unsent = _OVERLOADED
             began_by += config.node_timeout  # a command that leaves at the last moment would get an unknown outcome
         for call in list(takewhile(lambda call: call.began_at <= began_by, self._queue.impatient)):
             self._queue.fail(call, _dropped(why_unsent))
+        max_wait = self._shedding.max_wait(
+            self.pending, self.longest_wait(now), is_overloaded and not self.waiting, now
+        )
+        for call in list(takewhile(lambda call: now - call.began_at > max_wait, self._queue)):
+            if not (call.as_list or call.key):  # a list would get a gap, and a session would only call again
+                self._queue.fail(call, _dropped(_OVERLOADED))
 
     def fail_all(self, error: Callable[[bool], Exception]) -> None:
         """Fails everything, because the node is closed or reset. `error(sent)` creates the error for one proposal."""

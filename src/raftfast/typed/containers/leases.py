@@ -10,7 +10,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Awaitable, Callable
-from typing import Any, Self
+from typing import Self
 from weakref import ref
 
 from raftfast.errors import LeaseLost
@@ -20,7 +20,7 @@ from raftfast.runtime.tasks import start_task
 
 from .base import TableAccess
 
-__all__ = ["Held", "submit_renewal"]
+__all__ = ["Held"]
 
 _SAFE_PART = 0.9
 """The part of the time to live that a holder relies on.
@@ -33,12 +33,6 @@ _RENEWALS = 3
 
 _CHECKS = 30
 """How many times within one time to live the holder checks whether an unanswered renewal is committed."""
-
-
-def submit_renewal(access: TableAccess, verb: bytes, *args: object) -> Awaitable[Any]:
-    """Proposes a command of the tables ahead of the calls that wait for room. Returns the future for its raw answer."""
-    with access.running().overtaking():
-        return access.tables._inner.submit(verb, args)
 
 
 class Held:

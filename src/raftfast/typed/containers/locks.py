@@ -23,7 +23,7 @@ from raftfast.runtime.background import until_done
 
 from .base import TableAccess
 from .calls import call_in_task
-from .leases import Held, submit_renewal
+from .leases import Held
 from .open_blocks import OpenBlocks, ending_block
 from .tables.hand_over import HandOver
 from .tables.job_tables import JobTables
@@ -120,7 +120,7 @@ class Lease(Held):
         return answer
 
     async def _propose_renewal(self) -> bool:
-        return bool(await submit_renewal(self._access, b"renew", self._name, self._key) == b"true")
+        return bool(await self._tables.submit_first(b"renew", self._name, self._key) == b"true")
 
     async def __aenter__(self) -> Self:
         if not self._is_valid():

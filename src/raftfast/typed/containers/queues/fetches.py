@@ -105,7 +105,8 @@ class Fetch:
     async def undo(self, keys: list[str] | None = None, pause: float = 0.0) -> None:
         """Returns jobs of a fetch with a ticket. Without `keys` it returns all, and the fetch has no later effect."""
         try:
-            await self._tables.undo_fetch(self._queue, self.ticket, keys, pause)
+            # Behind a long queue, a stop could end before the items of `get` are back.
+            await self._tables.submit_first(b"undo_fetch", self._queue, self.ticket, keys, pause)
         except Forgotten:
             if self.policy is None:
                 text = f"a forgotten node can't give back what `get` has asked for on queue {self._queue!r}"

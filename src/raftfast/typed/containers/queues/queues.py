@@ -21,7 +21,7 @@ from raftfast.typed.containers.background import job_loops
 from raftfast.typed.containers.background.work import BackgroundWork
 from raftfast.typed.containers.base import TableAccess, Typed
 from raftfast.typed.containers.job_puts import checked_key, require_handles
-from raftfast.typed.containers.leases import Held, submit_renewal
+from raftfast.typed.containers.leases import Held
 from raftfast.typed.containers.tables.job_moves import lease_text
 from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.typed.containers.tables.retries import FIRST, LAST, MAX_PAUSE, PAUSE, RetryPolicy
@@ -410,7 +410,7 @@ class Job(Held, Generic[T]):
 
     async def _propose_renewal(self) -> bool:
         writes = self._lease_writes(self._policy.pause_after(self._counted), self._ttl)
-        answer: bytes = await submit_renewal(self._access, b"write_all", writes)
+        answer: bytes = await self._access.tables.submit_first(b"write_all", writes)
         return answer.startswith(b"[null,")
 
     def _lease_writes(self, pause: str, ttl: float) -> list[Write]:

@@ -15,7 +15,6 @@ from raftfast.errors import Dropped, NodeClosed, RaftError, Rejected, StorageErr
 from raftfast.runtime.background import Failures
 from raftfast.runtime.tasks import start_task
 from raftfast.typed.containers.base import TableAccess
-from raftfast.typed.containers.leases import submit_renewal
 from raftfast.typed.containers.tables.job_moves import names_of
 from raftfast.typed.containers.tables.retries import RetryPolicy
 from raftfast.typed.containers.tables.watchers import Watcher
@@ -275,7 +274,7 @@ class Workers(Watcher):
         with suppress(Dropped, UnknownOutcome, Rejected, StorageError, NodeClosed):  # the jobs keep the earlier time
             sent = self.access.running().lease_clock()
             answers = await asyncio.gather(
-                *(submit_renewal(self.access, b"renew", names.held, job.key) for job in offers)
+                *(self._tables.submit_first(b"renew", names.held, job.key) for job in offers)
             )
             if set(answers) == {b"true"} and all(self._tables.rev(names.taken, job.key) == job.token for job in offers):
                 fetch.sent = sent

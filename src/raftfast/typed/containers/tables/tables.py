@@ -52,6 +52,7 @@ class Tables(State):
         self._watchers: dict[str, Watchers] = {}
         self.kinds: dict[str, Tree] = {}
         """The types of values with which this process uses the tables."""
+        self._overtaking: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext
         self.clock: Callable[[], float] = lambda: 0.0
         """Seconds for which nodes have been running with these tables."""
         self.announce: Callable[[], None] = lambda: None
@@ -305,15 +306,17 @@ class Tables(State):
     def _all_watchers(self) -> list[Watcher]:
         return [watcher for watchers in list(self._watchers.values()) for watcher in watchers]
 
+    def submit_first(self, verb: bytes, *args: object) -> Awaitable[Any]:
+        """Proposes a command ahead of the calls that wait for room. Returns the future for its raw answer."""
+        with self._overtaking():
+            return self._inner.submit(verb, args)
+
     def begin(self, facts: NodeFacts) -> None:
         """Starts the clock and the deletion of expired keys, until the node closes."""
         began = facts.loop.time() - self.clock()
         self.clock = lambda: facts.loop.time() - began
-
-        def end(items: list[tuple[str, str, int]]) -> Awaitable[object]:
-            with facts.overtaking():  # if each batch waited for room, keys would expire faster than they are removed
-                return self._inner.submit(b"end", (items,))
-
+        self._overtaking = facts.overtaking
+        end = partial(self.submit_first, b"end")  # or keys could expire faster than they are removed
         sweeping = partial(
             sweep, self.over, lambda: facts.led_term > 0, end, lambda item: len(item[0]) + len(item[1]), facts.log
         )
