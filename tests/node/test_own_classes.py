@@ -128,6 +128,19 @@ def test_data_that_survives_the_crash_of_a_lone_node_gets_its_commands_once(run,
     run(main())
 
 
+def test_data_that_survives_a_crash_after_a_reset_gets_its_commands_once(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        machine = Notes()
+        async with Node(tmp_path, state_machine=machine) as node:
+            await node.reset()
+            await node.propose(b"paid")
+            await node.abort()
+        async with Node(tmp_path, state_machine=machine):
+            assert machine.notes == [b"paid"]
+
+    run(main())
+
+
 def test_restore_of_a_state_is_called_and_checked_after_the_first_crash(run, tmp_path: Path, caplog) -> None:
     class Forgetful(Count):
         def restore(self, pieces: Iterable[bytes]) -> None:

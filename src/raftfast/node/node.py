@@ -517,6 +517,7 @@ class Node(MembershipCalls, Shared[S]):
         future = engine.loop.create_future()
         await engine.run_procedure(procedures.reset(engine.driver, future))
         await future
+        await self._run.store_first_state(engine)
 
     async def transfer_leadership(self, to: str | None = None) -> str:
         """Makes another node the leader and returns its id. With None, chooses the voter that is most up to date.

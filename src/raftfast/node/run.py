@@ -307,13 +307,13 @@ class Run:
             self._allow_reads()
             await self._leave_note(engine)
             await self._machine.publish()
-            await self._store_first_state(engine)
+            await self.store_first_state(engine)
         except Exception as error:
             engine.driver.fail(error)
         finally:
             takeover.settled.set()
 
-    async def _store_first_state(self, engine: Engine) -> None:
+    async def store_first_state(self, engine: Engine) -> None:
         """Makes sure that the next start of a lone node calls `restore`. Other members store a state when they join.
 
         Otherwise a class that keeps its data in a file would get the whole log a second time after a crash.
@@ -363,7 +363,7 @@ class Run:
             self._allow_reads()
             if waits:
                 await self._machine.publish()
-                await self._store_first_state(engine)
+                await self.store_first_state(engine)
         except BaseException:
             self.is_closed = True
             try:
