@@ -29,7 +29,11 @@ UPSERT = "INSERT INTO items VALUES (?1, ?2, 1) ON CONFLICT (key) DO UPDATE SET v
 def connect(path: Path) -> sqlite3.Connection:
     # One thread opens a connection and another one uses it, but never both at once.
     connection = sqlite3.connect(path, check_same_thread=False)
-    connection.execute("PRAGMA synchronous = OFF")
+    try:
+        connection.execute("PRAGMA synchronous = OFF")
+    except sqlite3.Error:  # for example, the file is not a database
+        connection.close()
+        raise
     return connection
 
 
