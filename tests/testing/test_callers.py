@@ -49,7 +49,7 @@ def test_run_compares_packed_dicts_with_plain_ones_also_after_a_snapshot() -> No
 @pytest.mark.parametrize(
     ("where", "name", "value", "first", "reason"),
     [
-        (leases, "_SAFE_PART", 1.5, 6, "holds lock:. with token .*, and node"),
+        (leases, "_SAFE_PART", 1.5, 15, "holds lock:. with token .*, and node"),
         (locks.Lease, "_is_valid", lambda _: True, 9, "but the lease has expired"),
     ],
 )

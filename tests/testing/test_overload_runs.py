@@ -33,6 +33,17 @@ def test_commands_take_virtual_time_and_timers_run_between_them() -> None:
     assert simulation.leader() is leader
 
 
+def test_slow_burst_after_cheap_ones_has_no_unknown_outcome() -> None:
+    simulation = Simulation(1, config=Config(node_timeout=1.0), faults=CALM)
+    simulation.form()
+    for seconds, count in [(1e-6, 100)] * 3 + [(0.003, 700)]:
+        for node in simulation.nodes:
+            node.command_seconds = seconds
+        calls = [simulation.propose(node, b"r x") for node in simulation.nodes for _ in range(count)]
+        simulation.run_for(4.0)
+    assert {call.state for call in calls} == {"done", "never"}
+
+
 def test_fault_slows_commands_and_the_cluster_recovers() -> None:
     simulation = Simulation(1, faults=Faults(overload=1.0))
     simulation.run(6.0)
