@@ -631,7 +631,7 @@ class Node(_Wrapper[_node.Node[Any]], Generic[S]):
                 "after gevent's patch_all(), the master's node runs on in each worker of gunicorn: "
                 "drop --preload, or start the node in the hook post_worker_init"
             )
-            if self._inner.mode != "client":
+            if self._inner.is_member:
                 raise ConfigError(text)
             _warn_once(text)  # the copies of a client only log errors, and its workers serve
 
