@@ -25,7 +25,7 @@ _MAX_COMMANDS = 1024
 """The limit for an entry, and for a proposer's share. The next commands may be far slower than the measured ones."""
 
 _MAX_COLD_COMMANDS = 128
-"""The window of a node that has sent little lately, for the same reason."""
+"""The window of a node that has sent little lately, for the same reason. An entry gets a quarter of it."""
 
 _GROWTH = 4
 """An entry may be this many times as large as a step that was measured."""
@@ -87,7 +87,7 @@ class Pace:
         window = int(self._window())
         if self.in_flight + self._expired >= window or self._is_resting:
             return 0
-        return min(int(self._step_commands), window)
+        return int(min(self._step_commands, window, _MAX_COLD_COMMANDS / 4 + _GROWTH * self._earned))
 
     def answer_time(self, count: int) -> float:
         """Returns the seconds to allow for the backlog, and for `count` commands that leave now."""
