@@ -52,6 +52,7 @@ def test_entries_are_sized_by_the_time_of_a_command(commands: int, milliseconds:
     world = Wiring("a")
     host = world["a"]
     member = host.member
+    member.tick(world.now)
     member.proposals.pace.on_answered(commands, 0.0)
 
     def run(now: float, is_time_up: object) -> bool:
