@@ -50,6 +50,7 @@ class Script:
         self.room.set()
         self.member = SimpleNamespace(proposals=self, sessions={"a" * 40})
         self.pending = SimpleNamespace(with_key=lambda key: ())
+        self.repeatable: dict[object, bytes] = {}
         self.sequences: list[int] = []
         self.waited: list[bool] = []
         self.sizes: list[int] = []

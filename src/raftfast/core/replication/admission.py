@@ -179,7 +179,11 @@ class Admission:
         Raises the error that refuses them, except Busy.
         """
         call = Call(token, commands, size, as_list, True)
-        self.admit(token, len(commands), size, lambda _: self.add(call), now, wait=True)
+        intake = self.intake
+        if intake.is_held or len(commands) > intake.max_count - intake.count or size > intake.max_bytes - intake.nbytes:
+            self.admit(token, len(commands), size, lambda _: self.add(call), now, wait=True)
+        else:  # the same quick check as in `intake.submit`
+            self.add(call)
         return call
 
     def add(self, call: Call) -> None:

@@ -67,6 +67,7 @@ class Pace:
         """The longest time by `busy_clock` that an answer has taken lately."""
         self._share: float = _FIRST_COMMANDS
         self._step_commands: float = _FIRST_COMMANDS
+        self._window = self._entry_commands = _FIRST_COMMANDS
         self._commands = self._seconds = self._processor_seconds = 0.0
         self._new_commands = 0
         self._new_seconds = self._new_processor_seconds = 0.0
@@ -84,35 +85,16 @@ class Pace:
 
     def next_entry(self) -> int:
         """Returns how many commands the next entry may have, or 0 if it must wait."""
-        window = int(self._window())
-        if self.in_flight + self._expired >= window or self._is_resting:
-            return 0
-        return int(min(self._step_commands, window, _MAX_COLD_COMMANDS / 4 + _GROWTH * self._earned))
+        return self._entry_commands if self.in_flight + self._expired < self._window and not self._is_resting else 0
 
     def answer_time(self, count: int) -> float:
         """Returns the seconds to allow for the backlog, and for `count` commands that leave now."""
         return 2 * self._delay + count * self.command_seconds
 
-    def _window(self) -> float:
-        return min(self._share, _MAX_COLD_COMMANDS + _GROWTH * self._earned) + self._earned
-
     def on_answered(self, count: int, sent_at: float) -> None:
         """Counts commands of this node that the present step has applied. `sent_at` is by `busy_clock`."""
         self._answered += count
         self._answered_sent_at = sent_at
-
-    def _earn(self) -> None:
-        """Adjusts the window after a step with answers."""
-        count = self._answered
-        self._answered = 0
-        earned = self._earned
-        seconds = self.busy_clock - self._answered_sent_at
-        if seconds > self._delay:
-            self._delay = seconds
-        delay = seconds / (self._config.node_timeout / 15)
-        if delay > 1 or earned < 2 * (self.in_flight + count):  # a window that is not used must not grow
-            # The answers to one whole window replace the earned part, by at most twice that window.
-            self._earned = max(0.0, earned + count * (1 / max(delay, 0.5) - earned / self._window()))
 
     def on_expired(self, count: int, last_index: int) -> None:
         """Counts commands whose callers were given up. They may be in the log, which ends at `last_index`."""
@@ -121,11 +103,15 @@ class Pace:
 
     def on_applied(self, count: int, seconds: float, processor_seconds: float, now: float, has_backlog: bool) -> None:
         """Takes the times of a step that has applied `count` commands of any proposers, and has ended at `now`."""
-        self.busy_clock += max(seconds, now - self._backlog_since)
+        waited = now - self._backlog_since
+        self.busy_clock += waited if waited > seconds else seconds
         self._backlog_since = now if has_backlog else math.inf
-        if self._answered:
+        if answered := self._answered:
+            self._answered = 0
             self._answered_at = now
-            self._earn()
+            delay = self.busy_clock - self._answered_sent_at
+            if delay > _MIN_SAMPLE or self._earned < 2 * (self.in_flight + answered):
+                self._earn(answered, delay)
         if count:
             self._new_commands += count
             self._new_seconds += seconds
@@ -146,6 +132,21 @@ class Pace:
         if last_applied >= min(self._expired_index, last_index):
             self._expired = 0
         self._update(0, now)
+
+    def _earn(self, count: int, delay: float) -> None:
+        """Adjusts the window after `count` answers, which have taken `delay` seconds by `busy_clock`."""
+        self._delay = max(self._delay, delay)
+        earned = self._earned
+        lateness = delay / (self._config.node_timeout / 15)
+        if lateness > 1 or earned < 2 * (self.in_flight + count):  # a window that is not used must not grow
+            # The answers to one whole window replace the earned part, by at most twice that window.
+            self._earned = max(0.0, earned + count * (1 / max(lateness, 0.5) - earned / self._window))
+            self._set_limits()
+
+    def _set_limits(self) -> None:
+        earned = self._earned
+        self._window = int(min(self._share, _MAX_COLD_COMMANDS + _GROWTH * earned) + earned)
+        self._entry_commands = int(min(self._step_commands, self._window, _MAX_COLD_COMMANDS / 4 + _GROWTH * earned))
 
     def _update(self, count: int, now: float) -> None:
         """Computes the limits again. `count` is the number of commands in the newest step."""
@@ -173,6 +174,7 @@ class Pace:
         # Many processes may send their first commands at once, before any of them counts as a proposer.
         proven = _GROWTH * self._step_commands if self._answered_at > -math.inf else _FIRST_COMMANDS
         self._share = min(self._fitting(timeout / 10 / self.proposers, self._seconds), proven)
+        self._set_limits()
 
     def _fitting(self, allowed: float, measured: float) -> float:
         """Returns how many commands take `allowed` seconds, if the last ones have taken `measured` seconds."""

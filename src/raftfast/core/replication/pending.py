@@ -160,7 +160,7 @@ class PendingProposals:
             return
         proposal = same[0]
         self.answered_at = now
-        if proposal is next(iter(self._open)):
+        if len(self._open) == 1 or proposal is next(iter(self._open)):
             self.oldest_answered_at = now
         self._pace.on_answered(proposal.paced, proposal._busy_at)
         self.end(proposal)

@@ -127,6 +127,8 @@ class Proposals(Admission):
 
     def take_unsent(self, term: int, now: float) -> list[bytes]:
         """Returns the entries to send now, in `term`. Their size is limited, so that a turn stays short."""
+        if not self.has_unsent:
+            return []
         if (entry := self.take_next(term, now)) is not None:
             return [entry]
         self._gather(self._queue, now)
