@@ -234,3 +234,19 @@ def test_only_local_errors_of_sqlite_are_logged(run, tmp_path: Path, caplog) -> 
         run(main())
     (error,) = (record for record in caplog.records if record.levelno == logging.ERROR)
     assert "attempt to write a readonly database" in error.message
+
+
+def test_first_start_does_not_hang_if_the_pieces_wait_for_the_program(tmp_path: Path) -> None:
+    started = threading.Event()
+    waits: list[bool] = []
+
+    class Waiting(Notes):
+        def snapshot(self) -> Iterator[bytes]:
+            return (waits.append(started.wait(30)) or b"" for _ in range(1))
+
+    async def main() -> None:
+        async with Node(tmp_path, state_machine=Waiting(), config=raftfast.Config(node_timeout=0.1)):
+            started.set()
+
+    asyncio.run(main())
+    assert waits[0]

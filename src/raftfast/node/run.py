@@ -321,8 +321,9 @@ class Run:
         is_needed = self._machine.has_own_restore and engine.member.raft.alone
         if is_needed and engine.driver.storage.stored_state.app is None:
             # The node logs a failure or a shortage itself. It must start all the same, so that commands can mend it.
-            with suppress(Rejected, SnapshotError, StorageError):
-                await engine.run_procedure(procedures.compact(engine.driver, Reason.MISSING))
+            with suppress(Rejected, SnapshotError, StorageError, TimeoutError):
+                async with asyncio.timeout(engine.config.proposal_timeout):  # `snapshot` may wait for the program
+                    await engine.run_procedure(procedures.compact(engine.driver, Reason.MISSING))
 
     async def _leave_note(self, engine: Engine) -> None:
         """Leaves the member's note in its folder, and again whenever it was removed."""
