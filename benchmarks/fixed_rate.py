@@ -38,7 +38,7 @@ PARTS = ("overload", "compaction")
 
 @dataclass
 class Outcomes:
-    """What became of the requests of one member."""
+    """The outcomes of the requests of one member."""
 
     times: array[float] = field(default_factory=lambda: array("d"))
     """The seconds of each answered request, also if the answer came after the load had ended."""

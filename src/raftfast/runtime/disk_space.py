@@ -31,11 +31,11 @@ _MAX_LAST_BYTES = 32 << 10
 
 
 class DiskFigures(NamedTuple):
-    """What the decision about a compaction knows of the disk."""
+    """The figures of the disk that decide about a compaction."""
 
     is_short: bool
     spare_bytes: float
-    """What may be written before a shortage begins."""
+    """Bytes that may be written before a shortage begins."""
     room_beside_state: int
     """The bytes that would be left after writing the state. Negative if it does not fit."""
     room_for_commands: int

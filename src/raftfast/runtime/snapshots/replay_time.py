@@ -5,7 +5,7 @@ from __future__ import annotations
 __all__ = ["ReplayTime"]
 
 _MAX_WAIT_FOR_CORE = 0.25
-"""What a step has waited beyond this is put down to its commands."""
+"""If a step waits for more seconds than this, the rest counts as the time of its commands."""
 
 
 class ReplayTime:
