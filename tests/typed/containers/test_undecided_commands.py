@@ -188,6 +188,19 @@ def test_member_that_is_forgotten_during_get_says_what_is_lost(world: World) -> 
     assert getting.exception().may_take_effect
 
 
+@pytest.mark.parametrize("seconds", [0.5, 4.0], ids=["during the fetch", "while it gives back"])
+def test_member_that_is_reset_during_get_says_what_is_lost(world: World, seconds: float) -> None:
+    world.run(world.queue.put("item"))
+    for other in (world.leader, world.third):
+        world.simulation.one_way(other, world.node)
+    getting = world.start(world.queue.get())
+    world.simulation.run_for(seconds)
+    world.node.reset()
+    world.simulation.run_for(0.2)
+    assert "a node that was reset can't give back what `get` has asked for on queue 'x'" in world.warnings[0]
+    assert getting.exception().may_take_effect
+
+
 def test_simulator_excuses_only_the_open_tickets_of_a_member_that_the_log_has_forgotten(world: World) -> None:
     async def undo(ticket: str) -> None:
         with suppress(RaftError):

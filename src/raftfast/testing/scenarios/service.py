@@ -55,8 +55,9 @@ class Service(NodeFacts):
         self._open_undos: set[bytes] = set()
         """The commands that give back what a fetch has taken, and that have not succeeded."""
         self._refused_undos: set[bytes] = set()
-        """Those that were open when it warned, rightly, that the cluster has forgotten its node."""
+        """Those that were open when it warned, rightly, that the cluster has forgotten its node, or after a reset."""
         self._has_warned = False
+        self._has_warned_of_reset = False
         node.before_stop = self._hand_back()
 
     @property
@@ -72,6 +73,7 @@ class Service(NodeFacts):
     def log(self, severity: int, text: str) -> None:
         """Logs a line. An error of background work ends the run, because it is a fault of the code."""
         self._has_warned |= "items may be lost" in text
+        self._has_warned_of_reset |= text.startswith("a node that was reset can't give back")
         forgotten = self.node.simulation.workload.truth.forgotten
         if text.startswith("a forgotten node can't give back") and self._node_id in forgotten:
             self._refused_undos |= self._open_undos
@@ -95,6 +97,8 @@ class Service(NodeFacts):
         return cast(Engine, self)
 
     def _propose(self, command: bytes) -> asyncio.Future[bytes | None]:
+        if command.startswith(b"undo_fetch") and self.loop.is_alive and not self.is_alive and self._has_warned_of_reset:
+            self._refused_undos.add(command)  # the node may join again later, and then counts as alive
         proposals = self._running().member.proposals
         future = _Answer(loop=self.loop.loop)
         if command.startswith(b"undo_fetch"):

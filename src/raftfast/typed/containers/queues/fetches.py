@@ -13,7 +13,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any
 
-from raftfast.errors import Forgotten, RaftError
+from raftfast.errors import ClusterReset, Forgotten, RaftError
 from raftfast.typed.containers.tables.job_moves import Turn, names_of
 from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.typed.containers.tables.retries import RetryPolicy
@@ -74,6 +74,10 @@ class Fetch:
         offers = []
         try:
             offers = await self._run(count, received)
+        except ClusterReset as error:
+            if error.may_take_effect:
+                self._warn_of_loss(error)
+            raise
         finally:
             if self._tables.trial is self:
                 died = self._tables.table(names_of(self._queue).died)
@@ -107,11 +111,15 @@ class Fetch:
         try:
             # Behind a long queue, a stop could end before the items of `get` are back.
             await self._tables.submit_first(b"undo_fetch", self._queue, self.ticket, keys, pause)
-        except Forgotten:
-            if self.policy is None:
-                text = f"a forgotten node can't give back what `get` has asked for on queue {self._queue!r}"
-                self._tables.errands.log(logging.WARNING, f"{text}: it may be lost")
+        except (Forgotten, ClusterReset) as error:
+            self._warn_of_loss(error)
             raise
+
+    def _warn_of_loss(self, error: RaftError) -> None:
+        if self.policy is None:
+            node = "a forgotten node" if isinstance(error, Forgotten) else "a node that was reset"
+            text = f"{node} can't give back what `get` has asked for on queue {self._queue!r}"
+            self._tables.errands.log(logging.WARNING, f"{text}: it may be lost")
 
     def give_back(self, offers: list[Offer], pause: float = 0.0) -> None:
         """Returns jobs that no worker has begun: to the front of the queue, or else after a pause. Does not wait."""
