@@ -36,6 +36,7 @@ WORLDS: dict[str, tuple[Faults, Config, int]] = {
     "alone": (replace(CALM, crash=0.5, disk_delay=0.02), SETTINGS, 1),
     "pauses": (PAUSES, SETTINGS, 3),
     "disorder": (DISORDER, SMALL_STEPS, 5),
+    "changing voters": (replace(CALM, voter_change=3.0, partition=1.0, one_way=0.5, delay=0.05), SETTINGS, 3),
     "slow disks": (SLOW_DISKS, SETTINGS, 3),
     "full disks": (DISKS, SMALL_RESERVE, 3),
     "late messages": (LATE, FEW_SESSIONS, 3),
@@ -61,8 +62,8 @@ def test_many_faults_break_no_invariant(name: str, raft_seed: int) -> None:
     [
         (Leadership, "maybe_commit", lambda leadership, voters, own, index, now: max(own, index), "rough", 0),
         (Leadership, "is_answered", lambda leadership, number, voters: True, "pauses", 33),
-        (VoterHistory, "on_truncated", lambda voters, index: None, "disorder", 8),
-        (Sessions, "status_of", lambda sessions, client_id, sequence: EntryStatus.FRESH, "rough", 0),
+        (VoterHistory, "on_truncated", lambda voters, index: None, "changing voters", 11),
+        (Sessions, "status_of", lambda sessions, client_id, sequence: EntryStatus.FRESH, "rough", 2),
     ],
     ids=["own copy is enough", "reads are not confirmed", "voters do not roll back", "commands are applied again"],
 )
