@@ -128,7 +128,7 @@ class ReadinessCheck:
                 self._check_applied(node, member, following)
                 following.ready_on = link.link if link is not None else None
         elif link is not None and link.link == ready_on and member.phase.is_inside and member.is_voter(node.node_id):
-            self._check_behind(node, member, following)
+            self._check_behind(node, member, following, committed_in)
 
     def _check_earlier_terms(self, node: SimulatedNode, member: Member, committed_in: list[int]) -> None:
         lacking = _reached(node, member) + 1
@@ -143,12 +143,16 @@ class ReadinessCheck:
             truth = "has sent it no AppendEntries within T" if committed is None else f"had committed {committed}"
             raise BrokenInvariant(f"node {node.number} is ready with {applied} applied entries, but its leader {truth}")
 
-    def _check_behind(self, node: SimulatedNode, member: Member, following: _Following) -> None:
+    def _check_behind(
+        self, node: SimulatedNode, member: Member, following: _Following, committed_in: list[int]
+    ) -> None:
         since = node.clock() - (1 - MARGIN) * member.config.node_timeout
         applied = _reached(node, member)
         if applied < following.overdue:
             return
-        if any(each.told is not None and each.told <= applied and each.at >= since for each in following.contacts):
+        told = [each.told for each in following.contacts if each.told is not None and each.at >= since]
+        # A leader does not know how much is committed until it has committed an entry itself (PROTOCOL 5.7).
+        if any(index <= applied and committed_in[index] >= member.raft.current_term for index in told):
             raise BrokenInvariant(f"node {node.number} is no longer ready, although it is less than T behind")
 
 
