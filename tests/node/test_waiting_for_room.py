@@ -119,7 +119,7 @@ def test_session_stays_open_until_its_lost_command_is_sent_again(tmp_path: Path)
             member = engine_of(node).member
             member.unused_sessions.tick(member.now + 10)
             with mock.patch.object(member.proposals, "take_next", return_value=None):
-                proposing = asyncio.create_task(session.propose(b"x"))
+                proposing = asyncio.Task(session.propose(b"x"))  # never eager, so the node's turn comes after our step
                 await asyncio.sleep(0)
                 assert member.proposals.take_unsent(member.raft.current_term, member.now)  # lost on its way
             member._tick_proposals(member.now + 20)

@@ -44,6 +44,7 @@ def test_write_reaches_only_the_watches_of_its_prefixes(run, tmp_path: Path, not
 def test_release_of_a_lock_wakes_only_the_next_waiter(run, tmp_path: Path, notified: list[str]) -> None:
     async def main() -> None:
         async with Node(tmp_path, bus_port=0) as node:
+            node._engine.member.proposals.pace.next_entry = lambda: 50  # all join before the first one leaves
             order = []
 
             async def hold(number: int) -> None:
