@@ -92,7 +92,7 @@ def check_shortages(simulation: Simulation) -> None:
 
 
 def check_with_short_disks(simulation: Simulation, short: list[SimulatedNode]) -> None:
-    """Keeps less than the reserve free on the disks of a minority. No command may be refused, at any member."""
+    """Keeps less than the reserve free on the disks of a minority. No member that can apply may refuse a command."""
     reserve = simulation.config.disk_reserve_bytes
     rooms = {node: simulation.rng.randrange(reserve // 2, reserve) for node in short}
 
@@ -174,13 +174,22 @@ def _write(simulation: Simulation, fill: Callable[[], None]) -> Exception | None
     while simulation.timeline.now < limit:
         fill()
         if members := simulation.members():
-            operation = _propose(simulation, simulation.rng.choice(members))
+            node = simulation.rng.choice(members)
+            is_stuck = _waits_for_space(node)
+            operation = _propose(simulation, node)
             if operation.state == "done":
                 return refusal
-            if isinstance(operation.error, Rejected | StorageError) and "disk" in str(operation.error):
+            is_own = (is_stuck or _waits_for_space(node)) and "this node can't apply" in str(operation.error)
+            if isinstance(operation.error, Rejected | StorageError) and "disk" in str(operation.error) and not is_own:
                 refusal = operation.error
         simulation.run_for(config.node_timeout / 2)
     simulation.fail(f"no command is accepted although a majority has space for the data and the reserve: {refusal}")
+
+
+def _waits_for_space(node: SimulatedNode) -> bool:
+    """Returns whether a follower can't take what its leader sends. It must refuse its own calls (PROTOCOL 6.7)."""
+    member = node.member
+    return member is not None and (bool(member.raft.left_out) or member.snapshot_receiver.lacks_space)
 
 
 def _propose(simulation: Simulation, node: SimulatedNode) -> Operation:
