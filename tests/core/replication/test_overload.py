@@ -208,6 +208,17 @@ def test_calls_of_a_follower_without_space_name_its_disk() -> None:
     assert b"late" not in world["a"].machine.applied
 
 
+def test_follower_sends_commands_again_once_it_has_given_up_a_snapshot_that_did_not_fit() -> None:
+    world = cluster()
+    receiver = world["c"].member.snapshot_receiver
+    receiver.lacks_space = True
+    token = world["c"].propose(b"early")
+    world.settle()
+    assert isinstance(token.error, StorageError)
+    receiver.give_up()
+    world.done(world["c"].propose(b"late"))
+
+
 def test_change_of_voters_counts_only_members_that_store_the_log() -> None:
     world = with_full_follower()
     token = world["a"].entry(DelVoter(world["b"].id))
