@@ -177,11 +177,15 @@ def test_follower_that_does_not_apply_takes_no_more_than_it_can_hold() -> None:
     world.until(lambda: slow.machine.applied == leader.machine.applied)
 
 
-def test_member_that_is_far_behind_sends_no_command() -> None:
+@pytest.mark.parametrize("compacts", [False, True])
+def test_member_that_is_far_behind_sends_no_command(compacts: bool) -> None:
     world = cluster()
     stop_applying(world["c"])
     world.done(world["a"].propose(b"x"))
     world.run(1.5)
+    if compacts:
+        world["c"].member.begin_pause(world.now)
+        world["c"].member.end_pause(world.now)
     token = world["c"].propose(b"late")
     world.run(3.3)
     assert isinstance(token.error, Dropped)
