@@ -183,6 +183,7 @@ def test_member_that_is_far_behind_sends_no_command(compacts: bool) -> None:
     stop_applying(world["c"])
     world.done(world["a"].propose(b"x"))
     world.run(1.5)
+    world["c"].member.raft.lag.clear()  # as after a new link
     if compacts:
         world["c"].member.begin_pause(world.now)
         world["c"].member.end_pause(world.now)

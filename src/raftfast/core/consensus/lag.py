@@ -16,7 +16,7 @@ class Lag:
     it otherwise.
     """
 
-    __slots__ = ("_config", "_samples", "next_sample_at", "overdue_index")
+    __slots__ = ("_config", "_samples", "highest_overdue", "next_sample_at", "overdue_index")
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -25,6 +25,8 @@ class Lag:
         """The caller need not call `add` before this time."""
         self.overdue_index = 0
         """An index that was committed more than T ago. A member that lacks it is too far behind."""
+        self.highest_overdue = 0
+        """The same, but `clear` keeps it: a new link or leader does not shorten the backlog."""
 
     def add(self, commit_index: int, now: float) -> None:
         """Records the commit index of a leader that has committed an entry of its own term."""
@@ -37,6 +39,7 @@ class Lag:
     def add_overdue(self, index: int) -> None:
         """Records an index that was committed more than T ago."""
         self.overdue_index = max(self.overdue_index, index)
+        self.highest_overdue = max(self.highest_overdue, index)
 
     def clear(self) -> None:
         """Forgets the samples, so that the node must reach the next commit index that it learns."""

@@ -374,6 +374,8 @@ class Raft(FollowerRules):
         self._trimming.clear()
         self._drop_log(0, 0)
         self.commit_index = self.last_applied = 0
+        self.lag.clear()
+        self.lag.highest_overdue = 0
         self._enter_standing(self.now)
 
     def join(self, now: float) -> None:
