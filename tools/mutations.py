@@ -149,8 +149,8 @@ def start(mutant: Mutant | None, tests: list[str]) -> int:
         os.environ.update(RAFTFAST_NO_EXTENSIONS="1", RAFTFAST_PURE_TESTS="1")
         if mutant:
             sys.meta_path.insert(0, Mutated(mutant))
-        early_import = "ignore::pytest.PytestAssertRewriteWarning"  # that of hypothesis, above
-        code = pytest.main(["-x", "-q", "--timeout=60", "-p", "no:cacheprovider", "-W", early_import, *tests])
+        # To rewrite assertions, pytest loads all modules of an installed plugin itself, and so without the change.
+        code = pytest.main(["-x", "-q", "--timeout=60", "-p", "no:cacheprovider", "--assert=plain", *tests])
     finally:
         os._exit(code)
 

@@ -1,4 +1,4 @@
-"""The mutation tool runs, and changes the source of a module although it is compiled."""
+"""The mutation tool runs, and its change reaches the tests however the package is installed."""
 
 from __future__ import annotations
 
