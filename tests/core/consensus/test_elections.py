@@ -69,6 +69,14 @@ def test_timers_and_leases_start_again_after_a_pause(log_class: type) -> None:
     assert ask(world, "3", "2", PreVoteRequest("3", 2, 9, 9)) == [PreVote(1, False)]
 
 
+@pytest.mark.parametrize("voters", [1, 2])
+def test_only_a_lone_voter_campaigns_at_once_after_a_long_restore(log_class: type, voters: int) -> None:
+    world = World(log_class, voters)
+    world.ms += 5000
+    world.tick("1")
+    assert (world["1"].role is Role.FOLLOWER) == (voters > 1)
+
+
 def test_vote_request_that_a_lease_refuses_changes_no_term(log_class: type) -> None:
     world = led(log_class)
     for node in "12":

@@ -261,8 +261,7 @@ class RaftState:
         if now <= self.now:
             return
         if now - self.now > self.config.node_timeout / 2:
-            self._leader_contact_at = now
-            self._election_deadline = now + self._election_timeout()
+            self._wait_for_leader(now)
         self.now = now
 
     def _election_timeout(self) -> float:
@@ -270,10 +269,13 @@ class RaftState:
         return self.config.node_timeout * (1.0 + self._rng.random())
 
     def _enter_standing(self, now: float) -> None:
+        self.role = Role.FOLLOWER
+        self._wait_for_leader(now)
+
+    def _wait_for_leader(self, now: float) -> None:
         self._leader_contact_at = now
         self._election_deadline = now + self._election_timeout()
-        self.role = Role.FOLLOWER
-        if self.voters == {self.node_id}:
+        if self.role is Role.FOLLOWER and self.leader_id is None and self.voters == {self.node_id}:
             self._election_deadline = now  # the only voter does not have to wait for a leader
 
     # ------------------------------------------------------------------ steps that all parts use
