@@ -61,6 +61,7 @@ cdef int REQUIRE_DEFAULT = _records.FieldRule.REQUIRE_DEFAULT
 cdef int MARK_DEFAULT = _records.FieldRule.MARK_DEFAULT
 cdef object ABSENT = _shapes.ABSENT
 cdef object new_object = object.__new__
+cdef tuple NO_ARGUMENTS = ()
 cdef dict SCALARS = {type(None): NONE, bool: BOOL, int: INT, float: FLOAT, str: STR}
 cdef tuple LASTING = _cycles.LASTING
 cdef set EXPOSED = _cycles.EXPOSED
@@ -192,6 +193,13 @@ cdef _Field field_of(object source, dict made):
     return field
 
 
+cdef inline object empty_record(cls):
+    """Does what `new_object` does. A class without a `__new__` of its own needs no call through Python for that."""
+    if (<PyTypeObject*>cls).tp_new == (<PyTypeObject*>object).tp_new:
+        return (<PyTypeObject*>cls).tp_new(<type>cls, <PyObject*>NO_ARGUMENTS, NULL)
+    return new_object(cls)
+
+
 cdef object make_record(_Node node, list values, int depth):
     """Returns a record with a value for each field. One that is ABSENT gets its default."""
     cdef _Field field
@@ -202,7 +210,7 @@ cdef object make_record(_Node node, list values, int depth):
             if values[at] is not ABSENT:
                 named[(<_Field>node.parts[at]).name] = values[at]
         return node.shape.make(named, depth)
-    record = new_object(node.cls)
+    record = empty_record(node.cls)
     for at in range(len(node.parts)):
         field = <_Field>node.parts[at]
         value = values[at]

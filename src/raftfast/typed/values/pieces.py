@@ -42,6 +42,9 @@ PIECE_BYTES = 1 << 18
 Part: TypeAlias = bytes | Iterable[bytes]
 """A text, or a draft that yields its text once."""
 
+_GROUPS_IN_A_ROW = 64
+"""Groups that go into a dict together. Parsing between them would drive its index out of the processor's cache."""
+
 _JSON = JsonShape()
 
 
@@ -326,7 +329,18 @@ class PieceReader(_Pass):
         return items if type(items) is shape.kind else shape.kind(items)
 
     def _mapping(self, shape: DictShape, depth: int) -> dict[Any, Any]:
-        items: dict[Any, Any] = {}
+        # A dict with a key that is no string keeps the hashes beside its keys. Otherwise each collision and each resize
+        # would load keys from all over the memory.
+        placeholder = object()
+        items: dict[Any, Any] = {placeholder: None}
+        groups = self._groups_of_pairs(shape, depth)
+        while several := list(islice(groups, _GROUPS_IN_A_ROW)):
+            for group in several:
+                _add(items.update, group)
+        del items[placeholder]
+        return items
+
+    def _groups_of_pairs(self, shape: DictShape, depth: int) -> Iterator[Any]:
         brackets = b"{}" if shape.is_object else b"[]"
         for _ in self._each(brackets):
             group = self._group(shape, brackets, 1 if shape.is_object else 2, depth)
@@ -334,15 +348,14 @@ class PieceReader(_Pass):
                 key = self.value(shape.key, depth - 1)
                 self._expect(b":" if shape.is_object else b",")
                 group = [(key, self.value(shape.item, depth - 1))]
-            _add(items.update, group)
-        return items
+            yield group
 
     def _group(self, shape: Shape, brackets: bytes, step: int, depth: int) -> Any:
         """Reads the items that fit into a piece, as a container of their own. Returns None if none fits."""
         end = self._cut(self._size, step)
         if end <= self._at:
             return None
-        text = b"".join((brackets[:1], self._data[self._at : end], brackets[1:]))
+        text = b"".join((brackets[:1], memoryview(self._data)[self._at : end], brackets[1:]))
         group = self._codec(shape).decode(text, depth)
         self._at = end
         return group
@@ -391,7 +404,7 @@ class PieceReader(_Pass):
             pieces.append(piece)
             have += len(piece)
         if pieces:
-            self._data = b"".join((self._data[self._at :], *pieces))
+            self._data = b"".join((memoryview(self._data)[self._at :], *pieces))
             self._at = 0
 
     def _invalid(self) -> ValueError:
