@@ -393,6 +393,7 @@ def _change_large_table(data: bytes) -> None:
 
 def _load_lines(lines: bytes) -> None:
     loaded, placed = (twin.TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:") for twin in (dispatch_c, dispatch_py))
+    loaded.min_paged_items = 2  # so that short inputs reach packed tables too
 
     def place() -> None:
         for name, key, rev, text, ttl in ROWS.decode(b"[%b]" % lines.replace(b"\n", b",")):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import itertools
+import json
 import operator
 from random import Random
 from threading import get_ident
@@ -140,6 +141,54 @@ def test_long_lines_have_the_bytes_of_the_codec_for_all_characters(impl: str) ->
     lines = dispatch.item_lines("\0" * 9, items, Form(float).codec, 1 << 30)
     assert lines == b"".join(codec.encode(row, 1) + b"\n" for row in rows)
     assert dispatch.lines_size("\0" * 9, items, Form(float).codec, 1 << 30) == len(lines)
+
+
+def lines_of(rows: list[tuple[Any, ...]]) -> bytes:
+    return "\n".join(json.dumps(row, ensure_ascii=False, separators=(",", ":")) for row in rows).encode()
+
+
+def load_packed(impl: str, lines: bytes, decode: Any) -> Any:
+    """Returns all that is known of the tables in some lines. A compiled dict is packed from its first key on."""
+    rows = load_twin(impl, "dispatch").TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")
+    rows.min_paged_items = 1
+    try:
+        rows.load(lines, decode, 100.0)
+    except (ValueError, TypeError):
+        return "refused"
+    items = [(name, key, table[key]) for name, table in rows.tables.items() for key in table]
+    found = [(name, key, item.rev, item.text, item.text.isascii(), item.ttl, item.end) for name, key, item in items]
+    return found, rows.nbytes, rows.newest_waiting, rows.lifetimes.steps
+
+
+@pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="it compares the twins")
+def test_compiled_twin_reads_usual_lines_by_itself_whatever_their_escapes() -> None:
+    rng = Random(1)
+    rows = []
+    for rev in range(4000):
+        name = ("dict:a", "dict:ab", 'dict:"é', "queue:a")[rev // 100 % 4]
+        letters = rng.choice(['"', 'ab"', 'abcdefgh:,"']) * 9 + rng.choice(["", "\\", "\n", "\x1f\x7f", "é", "😀"])
+        text = "".join(rng.choices(letters, k=rng.randrange(rng.choice((40, 40, 600)))))
+        rows.append(
+            (name, rng.choice(["", "é", '"']) + str(rng.randrange(900)), rev, text, rng.choice([0.0, 0.0, 2.5]))
+        )
+    assert load_packed("c", lines_of(rows), None) == load_packed("py", lines_of(rows), json.loads) != "refused"
+
+
+@pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="it compares the twins")
+def test_twins_agree_on_lines_with_one_wrong_byte_or_without_their_end() -> None:
+    decode = Form(list[tuple[str, str, int, str, float]], twin=load_twin("py", "codec")).decode
+    lines = lines_of([("dict:a", key, 120, '{"name":"Ann Miller","age":7}', 0.0) for key in "ab"])
+    for at in range(len(lines)):
+        changed = [lines[:at] + bytes([byte]) + lines[at + 1 :] for byte in b'"\\\n\0\x1f\xff ,]-./0ae']
+        for each in (*changed, lines[:at], lines[:at] + lines[at + 1 :]):
+            assert load_packed("c", each, decode) == load_packed("py", each, decode), each
+
+
+def test_quotes_are_read_at_each_distance_from_the_end_of_the_buffer(impl: str) -> None:
+    form = Form(str, twin=load_twin(impl, "codec"))
+    for length, start in itertools.product((*range(40), *range(1000, 1050), *range(4080, 4110)), ("", "a", "abcde")):
+        for text in (start + '"' * length, f'{start}"' + "x" * length):
+            assert form.decode(json.dumps(text).encode()) == text
 
 
 @pytest.mark.parametrize("name", ["dict:a", "queue:a"])

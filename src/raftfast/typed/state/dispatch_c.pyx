@@ -335,7 +335,10 @@ cdef class TableSet:
             self.tables[name] = table
             self.queues += is_queue(table)
         item.key = key
-        before = (<PackedTable>table).store(item) if type(table) is PackedTable else self._store(name, table, item)
+        if type(table) is PackedTable:
+            before = (<PackedTable>table).store(key, packed(item))
+        else:
+            before = self._store(name, table, item)
         self.nbytes += len(item.text)
         self.nbytes += LINE_BYTES + len(name) + len(key) if before is None else -text_chars(before).length
         cdef bint had_ttl = type(before) is Item and (<Item>before).ttl
@@ -501,6 +504,7 @@ cdef class TableSet:
 
 include "include/json_escapes.pxi"
 include "include/json_lines.pxi"
+include "include/line_loading.pxi"
 include "include/usual_commands.pxi"
 
 

@@ -34,6 +34,9 @@ _ROWS = form_of(list[tuple[str, str, int, str, float]])
 _NUMBER = form_of(float)
 """An int stays an int in this form."""
 
+_READ_BYTES = 4 * PIECE_BYTES
+"""Bytes of lines that one step reads. Each step gives up the GIL, and a busy event loop may then keep it for 5 ms."""
+
 _WRITTEN_BYTES = 3 * PIECE_BYTES
 """Characters of a snapshot that are written in one call. After each, the thread may have to wait for the GIL."""
 
@@ -352,12 +355,12 @@ class Tables(State):
     def _load(self, rows: dispatch.TableSet, pieces: Iterable[bytes]) -> None:
         begun: list[bytes] = []
         for piece in pieces:
-            for at in range(0, len(piece), PIECE_BYTES):
-                newline = piece.rfind(b"\n", at, at + PIECE_BYTES)
+            for at in range(0, len(piece), _READ_BYTES):
+                newline = piece.rfind(b"\n", at, at + _READ_BYTES)
                 if newline >= 0:
                     rows.load(b"".join([*begun, memoryview(piece)[at:newline]]), _ROWS.decode, self.clock())
                     begun = []
-                begun.append(piece[max(at, newline + 1) : at + PIECE_BYTES])
+                begun.append(piece[max(at, newline + 1) : at + _READ_BYTES])
         if any(begun):
             raise ValueError("the snapshot ends in the middle of a line")
 

@@ -1,4 +1,4 @@
-# The lines of tables in a snapshot. A part of dispatch_c.pyx.
+# Writes the lines of tables in a snapshot. A part of dispatch_c.pyx.
 #
 # A thread writes a snapshot while the event loop goes on. So the long work needs no GIL: it only reads the characters
 # of items, which never change, and a list holds these items meanwhile.
@@ -231,39 +231,3 @@ def lines_size(str name not None, items, seconds, Py_ssize_t size):
     with nogil:
         size = rows_size(of_name, taken.rows, taken.count)
     return size
-
-
-cdef bint load_usual(TableSet rows, bytes lines, double now) except -1:
-    """Places the rows of lines. Stops and returns False at one that is not as `item_lines` usually writes it."""
-    cdef Input source = Input(PyBytes_AS_STRING(lines), PyBytes_GET_SIZE(lines), 0)
-    cdef Py_ssize_t head_at = 0, head_size = 0
-    cdef str name = None, key, text
-    while True:
-        if name is None or not skip(&source, source.data + head_at, head_size):
-            head_at = source.at
-            if not skip_char(&source, b"[") or (name := read_text(&source)) is None:
-                return False
-            head_size = source.at - head_at
-        if not skip_char(&source, b",") or (key := read_text(&source)) is None:
-            return False
-        if type(table := rows.tables.get(name)) is PackedTable:
-            (<PackedTable>table).expect(key)
-        if not skip_char(&source, b",") or (rev := read_number(&source, False)) is None:
-            return False
-        if not skip_char(&source, b",") or (text := read_text(&source)) is None:
-            return False
-        if (ttl := read_ttl(&source)) is None:
-            return False
-        if not (source.at == source.size or peek(&source) == b"\n"):
-            return False
-        rows._place(name, key, new_item(rev, text, ttl, now + ttl if ttl else 0.0))
-        if not skip_char(&source, b"\n"):
-            return True
-
-
-cdef object read_ttl(Input* source):
-    """Reads a number between a comma and a closing bracket. Returns None if there is none."""
-    if skip(source, ",0.0]", 5):
-        return NO_TTL
-    ttl = read_number(source, True) if skip_char(source, b",") else None
-    return ttl if skip_char(source, b"]") else None

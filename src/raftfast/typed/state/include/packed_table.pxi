@@ -83,29 +83,36 @@ cdef inline str unpacked(Chars chars, Packing packing):
     return text
 
 
-cdef inline Packing packing_of(str text):
-    return Packing(len(text), PyUnicode_KIND(text), PyUnicode_MAX_CHAR_VALUE(text) == 0x7F)
+cdef inline bint has_only_ascii(str text) noexcept:
+    return PyUnicode_MAX_CHAR_VALUE(text) == 0x7F
 
 
-cdef object packed(Item item):
-    """Returns a `PackedItem` with the same content. Returns the item itself if it is long or has a time to live."""
-    cdef Chars key = chars_of(item.key)
-    cdef Chars text = chars_of(item.text)
+cdef PackedItem new_packed(str key, int64_t rev, Chars text, bint is_ascii):
+    """Returns an item without a time to live, or None if it is too long to be packed."""
+    cdef Chars of_key = chars_of(key)
     cdef Py_ssize_t key_at = aligned(text.length * text.kind)
-    cdef Py_ssize_t size = key_at + key.length * key.kind
-    if size > MAX_PACKED_BYTES or item.ttl is not NO_TTL or item.end:
-        return item
+    cdef Py_ssize_t size = key_at + of_key.length * of_key.kind
+    if size > MAX_PACKED_BYTES:
+        return None
     cdef PyObject* memory = <PyObject*>PyObject_Malloc((<PyTypeObject*>PackedItem).tp_basicsize + size)
     if memory == NULL:
         raise MemoryError
     cdef PackedItem new = <PackedItem>PyObject_Init(memory, <PyTypeObject*>PackedItem)
     Py_DECREF(new)  # both lines above have counted a reference
-    new.rev = item.rev
-    new.of_text = packing_of(item.text)
-    new.of_key = packing_of(item.key)
+    new.rev = rev
+    new.of_text = Packing(text.length, text.kind, is_ascii)
+    new.of_key = Packing(of_key.length, of_key.kind, has_only_ascii(key))
     memcpy(tail_of(new), text.data, text.length * text.kind)
-    memcpy(tail_of(new) + key_at, key.data, key.length * key.kind)
+    memcpy(tail_of(new) + key_at, of_key.data, of_key.length * of_key.kind)
     return new
+
+
+cdef inline object packed(Item item):
+    """Returns a `PackedItem` with the same content. Returns the item itself if it is long or has a time to live."""
+    if item.ttl is not NO_TTL or item.end:
+        return item
+    cdef object new = new_packed(item.key, item.rev, chars_of(item.text), has_only_ascii(item.text))
+    return item if new is None else new
 
 
 cdef inline Item plain(item):
@@ -198,17 +205,16 @@ cdef class PackedTable:
         return <object>self.pages.get(slot - 1) if slot else None
 
     cdef inline int expect(self, str key) except -1:
-        """Has the processor load the entry of a key, while the caller reads its text."""
+        """Has the processor load the entry of a key, while the caller stores other keys."""
         prefetch(&self.entries[<uint32_t>hash(key) & self.mask])
         return 0
 
-    cdef object store(self, Item item):
-        """Sets an item that has its key. Returns the former item of that key, or None."""
+    cdef object store(self, str key, new):
+        """Sets an item of either class that has this key. Returns the former item of the key, or None."""
         if 4 * <size_t>self.count >= 3 * self.mask:
             self.resize(2 * self.mask + 2)
-        cdef uint32_t hashed = <uint32_t>hash(item.key)
-        new = packed(item)
-        cdef Entry* entry = self.find(item.key, hashed)
+        cdef uint32_t hashed = <uint32_t>hash(key)
+        cdef Entry* entry = self.find(key, hashed)
         before = None
         if entry.slot:
             before = <object>self.pages.get(entry.slot - 1)
@@ -323,5 +329,5 @@ cdef class PackedTable:
 cdef PackedTable packed_table(dict items):
     cdef PackedTable table = PackedTable()
     for item in items.values():
-        table.store(<Item?>item)
+        table.store((<Item?>item).key, packed(item))
     return table
