@@ -88,7 +88,7 @@ def excuse(tables: JobTables, queue: str, tokens: list[tuple[str, int]]) -> None
     """Keeps attempts from counting toward `max_attempts`, if the cluster has level 4. Does not wait."""
     if tables.level() >= since.EXCUSED_ATTEMPTS:
         for at in range(0, len(tokens), _MAX_BATCH):
-            call = partial(tables.excuse_attempts, queue, tokens[at : at + _MAX_BATCH])
+            call = partial(tables.submit_first, b"excuse_attempts", queue, tokens[at : at + _MAX_BATCH])
             tables.errands.start(f"give back a job of the queue {queue!r}", call)
 
 

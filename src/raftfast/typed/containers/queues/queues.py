@@ -442,7 +442,7 @@ class Job(Held, Generic[T]):
             self._hold_until(0.0, self._access.running())
         tables = self._access.tables
         shorten = partial(self._lease_writes, self._pause_if_stopped, min(self._ttl, _CLOSING_TTL))
-        tables.errands.start("give back a job", lambda: tables.write_all(shorten()))
+        tables.errands.start("give back a job", lambda: tables.submit_first(b"write_all", shorten()))
 
     async def finish(self, error: BaseException | None = None) -> None:
         """Removes the job for good, or ends the attempt if the work raised `error`.
@@ -515,7 +515,8 @@ class Job(Held, Generic[T]):
             return partial(released.put_back, offer.key, offer.text, self.token, to_front=to_front)
         pause = self._pause_if_stopped if is_stopped else self._policy.pause_after(self._counted)
         text = "".join(format_exception_only(error)).strip()[:_MAX_ERROR_LENGTH]
-        return partial(self._access.tables.fail_job, workers.queue, offer.key, self.token, pause, text)
+        # The lease is no longer renewed, so it could expire while the report waits for room.
+        return partial(self._access.tables.submit_first, b"fail_job", workers.queue, offer.key, self.token, pause, text)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
