@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import pytest
@@ -21,11 +22,12 @@ def cluster(**knobs: Any) -> Wiring:
     return world
 
 
-def wait(host: Host, *commands: bytes) -> Token:
+def wait(host: Host, *commands: bytes, timeout: float = math.inf) -> Token:
     """Proposes a list that waits for room."""
     token = Token()
     size = sum(map(batch.measure, commands))
-    host.member.proposals.enqueue(token, list(commands), size, host.wiring.now, as_list=True)
+    call = host.member.proposals.enqueue(token, list(commands), size, host.wiring.now, as_list=True)
+    call.gives_up_at = host.wiring.now + timeout
     return token
 
 
@@ -34,7 +36,7 @@ def slow_node(**knobs: Any) -> Host:
 
     class Slow(Commands):
         def apply(self, index: int, command: bytes) -> bytes:
-            world.now += 0.01
+            world.now += 0 if command == b"cheap" else 0.01
             return super().apply(index, command)
 
     world = Wiring("a", machine=Slow, **knobs)
@@ -113,12 +115,13 @@ def test_callers_with_a_timeout_get_answers_at_twice_the_capacity(is_known: bool
     world = host.wiring
     began = world.now
     tokens: list[Token] = []
+    patient: list[Token] = []
     while world.now < began + 8:
         while len(tokens) <= 200 * (world.now - began):
-            tokens.append(Token())
-            call = host.member.proposals.enqueue(tokens[-1], [b"x"], 9, world.now, as_list=False)
-            if is_known:
-                call.gives_up_at = world.now + 1
+            tokens.append(wait(host, b"x", timeout=1) if is_known else host.propose(b"x"))
+            if len(tokens) % 200 == 0:
+                patient.append(Token())
+                host.member.proposals.enqueue(patient[-1], [b"patient"], 15, world.now, as_list=False)
         for token in tokens[-250:-200]:
             token.given_up = not token.answered
         if world.now >= host.wakes_at:
@@ -128,7 +131,17 @@ def test_callers_with_a_timeout_get_answers_at_twice_the_capacity(is_known: bool
         world.now += 0.0001
     answered = sum(token.ok for token in tokens)
     assert answered > 680
-    assert not is_known or answered == len(host.machine.applied)
+    assert not is_known or answered == host.machine.applied.count(b"x")
+    work(host, patient[-1])
+    assert all(token.ok for token in patient), "a caller without a timeout must not pay for the others"
+
+
+def test_long_list_with_a_timeout_is_not_judged_by_the_time_of_other_commands() -> None:
+    host = slow_node()
+    wait(host, *[b"x"] * 30)
+    token = wait(host, *[b"cheap"] * 1000, timeout=2)
+    work(host, token)
+    assert token.ok
 
 
 def test_all_calls_end_after_three_timeouts_without_a_majority_and_leave_nothing() -> None:

@@ -88,8 +88,12 @@ class Pace:
         return self._entry_commands if self.in_flight + self._expired < self._window and not self._is_resting else 0
 
     def answer_time(self, count: int) -> float:
-        """Returns the seconds to allow for the backlog, and for `count` commands that leave now."""
-        return 2 * self._delay + count * self.command_seconds
+        """Returns the seconds to allow for the backlog, and for `count` commands that leave now.
+
+        The result is limited, because these commands may be far cheaper than the measured ones.
+        """
+        own_seconds = min(count, self._entry_commands) * self.command_seconds
+        return min(2 * self._delay + own_seconds, self._config.node_timeout / 2)
 
     def on_answered(self, count: int, sent_at: float) -> None:
         """Counts commands of this node that the present step has applied. `sent_at` is by `busy_clock`."""

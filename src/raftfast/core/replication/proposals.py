@@ -441,7 +441,7 @@ class Proposals(Admission):
         max_wait = self._shedding.max_wait(
             self.pending, self.longest_wait(now), is_overloaded and not self.waiting, now
         )
-        for call in list(takewhile(lambda call: now - call.began_at > max_wait, self._queue)):
+        for call in list(takewhile(lambda call: now - call.began_at > max_wait, self._queue.impatient)):
             if not (call.as_list or call.key):  # a list would get a gap, and a session would only call again
                 self._queue.fail(call, _dropped(_OVERLOADED))
 

@@ -1,7 +1,8 @@
 """Keeps an overloaded node useful if its callers have timeouts that it can't see, such as `asyncio.timeout`.
 
 Calls leave in their order. Once they wait as long as their timeout, each leaves just before its caller gives up, and
-nobody gets an answer. Only a shorter queue ends that (PROTOCOL 6.8).
+nobody gets an answer. Only a shorter queue ends that (PROTOCOL 6.8). Patient calls are never dropped for it: their
+callers may have no timeout, and rely on waiting.
 """
 
 from __future__ import annotations
