@@ -329,15 +329,12 @@ class PieceReader(_Pass):
         return items if type(items) is shape.kind else shape.kind(items)
 
     def _mapping(self, shape: DictShape, depth: int) -> dict[Any, Any]:
-        # A dict with a key that is no string keeps the hashes beside its keys. Otherwise each collision and each resize
-        # would load keys from all over the memory.
-        placeholder = object()
-        items: dict[Any, Any] = {placeholder: None}
+        items: dict[Any, Any] = {}
         groups = self._groups_of_pairs(shape, depth)
         while several := list(islice(groups, _GROUPS_IN_A_ROW)):
-            for group in several:
-                _add(items.update, group)
-        del items[placeholder]
+            while several:
+                _add(items.update, several.pop(0))
+                _keep_hashes(items)
         return items
 
     def _groups_of_pairs(self, shape: DictShape, depth: int) -> Iterator[Any]:
@@ -409,6 +406,15 @@ class PieceReader(_Pass):
 
     def _invalid(self) -> ValueError:
         return ValueError("the text is not a single JSON value")
+
+
+def _keep_hashes(items: dict[Any, Any]) -> None:
+    """Makes CPython keep the hashes in a dict of strings, as in any dict that once had another kind of key.
+
+    That takes eight more bytes for each entry. In return, collisions and resizes load no keys from all over the memory.
+    """
+    items[object()] = None
+    items.popitem()  # `del` would leave a gap, and a dict with a gap is copied slowly
 
 
 def _add(add: Callable[[Any], None], group: Any) -> None:

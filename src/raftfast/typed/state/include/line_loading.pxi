@@ -4,7 +4,7 @@
 # piece meanwhile. The second step makes the items.
 
 cdef enum:
-    MIN_LINE_BYTES = 12  # the brackets, quotes and commas
+    MIN_LINE_BYTES = 12  # the brackets, quotes and commas. `split_lines` must accept no shorter line
 
 
 cdef struct Line:
@@ -31,7 +31,10 @@ cdef inline bint split_number(Input* source, char end) noexcept nogil:
 
 
 cdef Py_ssize_t split_lines(Input source, char* buffer, Line* lines) noexcept nogil:
-    """Returns the number of lines, or 0 if one is not as `item_lines` usually writes it."""
+    """Returns the number of lines, or 0 if one is not as `item_lines` usually writes it.
+
+    `lines` must have room for one line in each `MIN_LINE_BYTES`. Most of it stays untouched, and so takes no memory.
+    """
     cdef Py_ssize_t count = 0
     cdef Py_ssize_t head_at = 0
     cdef Py_ssize_t head_size = 0

@@ -28,7 +28,7 @@ cdef struct Input:
 cdef struct Unescaped:  # the UTF-8 of a string
     char* data
     Py_ssize_t size
-    bint is_ascii  # may also be false if the bytes just behind the string are not
+    bint is_ascii  # true only for ASCII; false proves nothing
 
 
 cdef enum Outcome:
