@@ -7,8 +7,9 @@ import fcntl
 import os
 import socket
 import time
+from contextlib import suppress
 
-__all__ = ["TCP_KEEPIDLE", "fdatasync", "fsync", "uptime"]
+__all__ = ["TCP_KEEPIDLE", "fdatasync", "fsync", "start_writeback", "uptime"]
 
 TCP_KEEPIDLE: int = getattr(socket, "TCP_KEEPIDLE", None) or vars(socket)["TCP_KEEPALIVE"]
 """The socket option for the idle time before the first keepalive probe."""
@@ -42,6 +43,16 @@ def fdatasync(fd: int) -> None:
         os.fdatasync(fd)
     else:
         fsync(fd)
+
+
+def start_writeback(fd: int, offset: int) -> None:
+    """Asks the system to begin writing a file's new bytes from `offset` on, so that the next sync is shorter.
+
+    Linux answers this advice by writing the dirty pages. It keeps them in the cache while it writes them.
+    """
+    if hasattr(os, "posix_fadvise"):
+        with suppress(OSError):  # it is only advice, and the sync reports a failed write
+            os.posix_fadvise(fd, offset, 0, os.POSIX_FADV_DONTNEED)
 
 
 def uptime() -> float:

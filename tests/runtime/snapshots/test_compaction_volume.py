@@ -14,7 +14,7 @@ import pytest
 
 from node_cluster import CONFIG, PATIENCE, Journal, cluster_of, propose_apart
 from platforms import path_of
-from raftfast import Node, StateMachine
+from raftfast import Node, State, StateMachine, command
 from raftfast.hot import PythonWriter, Writer
 from raftfast.runtime.storage import Disk, folder
 from real_nodes import settled
@@ -203,3 +203,33 @@ def test_large_state_is_synced_in_parts_and_no_append_waits_while_old_files_are_
 
     run(main())
     assert max(count for path, count in syncs.items() if "/app-" in path) >= 3
+
+
+class Drafted(State):
+    texts: list[str]
+
+    @command
+    def fill(self) -> None:
+        self.texts = ["x" * (1 << 20)] * 13
+
+
+class Yielded(Drafted):
+    def snapshot(self):
+        yield from map(str.encode, self.texts)
+
+    def restore(self, pieces) -> None:
+        self.texts = [piece.decode() for piece in pieces]
+
+
+@pytest.mark.parametrize(("make", "expected"), [(Drafted, 4), (Yielded, 1)])
+def test_state_is_synced_in_parts_unless_commands_wait(run, tmp_path: Path, monkeypatch, make, expected: int) -> None:
+    syncs = Counter[str]()
+    monkeypatch.setattr(Disk, "fsync", lambda _, fd: syncs.update([path_of(fd)]))
+
+    async def main() -> None:
+        async with Node(tmp_path / "n", bus_port=0, state=make(), config=CONFIG) as node:
+            await node.state.fill()
+            await node.compact()
+
+    run(main())
+    assert max(count for path, count in syncs.items() if "/app-" in path) == expected

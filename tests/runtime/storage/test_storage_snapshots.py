@@ -297,7 +297,7 @@ def test_only_the_receiver_syncs_a_snapshot_and_it_does_so_in_parts(tmp_path):
     disk = CountingDisk()
     storage = opened(tmp_path, disk)
     disk.calls.clear()
-    outgoing = storage.write_outgoing(HEAD, [bytes(5 << 20)])
+    outgoing = storage.write_outgoing(HEAD, [bytes(6 << 20)])
     assert not {"fsync", "fsync_folder"} & set(disk.calls)
     incoming = storage.incoming(1, outgoing.total)
     for offset in range(0, outgoing.total, 1 << 20):
@@ -306,4 +306,21 @@ def test_only_the_receiver_syncs_a_snapshot_and_it_does_so_in_parts(tmp_path):
     incoming.finish()
     assert disk.calls[-3:] == ["fsync", "close", "fsync_folder"]
     outgoing.close()
+    storage.close()
+
+
+def test_disk_begins_to_write_each_piece_and_refused_advice_is_no_error(tmp_path, monkeypatch):
+    offsets = []
+
+    def refuse(fd: int, offset: int, size: int, advice: int) -> None:
+        offsets.append(offset)
+        raise PermissionError
+
+    monkeypatch.setattr("os.posix_fadvise", refuse, raising=False)
+    monkeypatch.setattr("os.POSIX_FADV_DONTNEED", 4, raising=False)
+    storage = opened(tmp_path, QuickDisk())
+    pieces = [bytes([number]) * (1 << 14) for number in range(130)]
+    app = storage.write_app(0, pieces, syncs_parts=True)
+    assert offsets == [0, 1 << 20, 2 << 20]
+    assert b"".join(storage.read_app(app)) == b"".join(pieces)
     storage.close()

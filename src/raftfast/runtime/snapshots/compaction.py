@@ -327,7 +327,7 @@ class Compaction:
             capture.index,
             self._counted(capture.app_pieces),
             lambda: attempt.is_cancelled or self._member.closed,
-            syncs_parts=not capture.needs_pause,
+            syncs_parts=not capture.app_pieces.is_live,  # commands wait while the pieces are live
         )
         app = result_or_error(self._storage, write)
         if isinstance(app, Exception):

@@ -111,6 +111,9 @@ class Disk:
     def fdatasync(self, fd: int) -> None:
         portable.fdatasync(fd)
 
+    def start_writeback(self, fd: int, offset: int) -> None:
+        portable.start_writeback(fd, offset)
+
     def rename(self, source: str, target: str) -> None:
         os.rename(source, target)
 

@@ -7,6 +7,7 @@ All calls block and may be made from any thread. This module knows the contents 
 from __future__ import annotations
 
 import contextlib
+import io
 import os
 import re
 import secrets
@@ -335,14 +336,12 @@ class Folder:
         `pieces` pass through. In each case the file is removed, and the storage can still be used.
         """
         self._refuse_if_unusable()
-        writer = AppWriter(self, index)
+        writer = AppWriter(self, index, syncs_parts=syncs_parts)
         try:
             for piece in pieces:
                 if cancelled():
                     raise SnapshotError("writing the app state was cancelled")
                 writer.write(piece)
-                if syncs_parts:
-                    writer.sync_part()
             return writer.finish(is_temporary=is_temporary)
         except BaseException:
             writer.abandon()
@@ -455,10 +454,11 @@ class Folder:
 class AppWriter:
     """Writes an app state file: call `write` for each piece, then `finish` or `abandon`. For one thread at a time."""
 
-    def __init__(self, folder: Folder, index: int) -> None:
+    def __init__(self, folder: Folder, index: int, *, syncs_parts: bool = False) -> None:
         self._folder = folder
+        self._syncs_parts = syncs_parts
         self._name = folder.hold_new(index)
-        self._buffer = bytearray()
+        self._buffer = io.BytesIO()
         self.written = 0
         self._synced = 0
         self.crc = 0
@@ -475,8 +475,8 @@ class AppWriter:
         A large piece is processed in parts, because copying and checksumming it blocks all other threads.
         """
         if len(piece) < PIECE_BYTES // 4:
-            self._buffer += piece
-            if len(self._buffer) >= PIECE_BYTES:
+            self._buffer.write(piece)
+            if self._buffer.tell() >= PIECE_BYTES:
                 self.flush()
             return
         self.flush()
@@ -485,14 +485,22 @@ class AppWriter:
 
     def flush(self) -> None:
         """Writes the collected bytes, so that `crc` covers all of them."""
-        if self._buffer:
-            self._write(bytes(self._buffer))
-            self._buffer.clear()
+        if self._buffer.tell():
+            self._buffer.truncate()
+            self._write(self._buffer.getvalue())  # unlike a bytearray, it gives its bytes without a copy
+            self._buffer.seek(0)
 
     def _write(self, data: bytes) -> None:
         self._folder.before_app_write(self.written, len(data))
+        disk = self._folder.disk
         try:
-            write_all(self._folder.disk, self._fd, data, self.written)
+            # The sync comes before the write, because the disk has had time for the earlier bytes by now.
+            if self._syncs_parts and self.written - self._synced >= _SYNCED_BYTES:
+                disk.fsync(self._fd)
+                self._synced = self.written
+            write_all(disk, self._fd, data, self.written)
+            if self._syncs_parts:
+                disk.start_writeback(self._fd, self.written)
         except OSError as error:
             raise error_at(self._folder.file(self._name), error) from error
         self.written += len(data)
@@ -510,15 +518,6 @@ class AppWriter:
                 disk.close(fd)
         except OSError as error:
             raise error_at(path, error) from error
-
-    def sync_part(self) -> None:
-        """Syncs the file if it has grown by a few megabytes. Raises StorageError."""
-        if self.written - self._synced >= _SYNCED_BYTES:
-            self._synced = self.written
-            try:
-                self._folder.disk.fsync(self._fd)
-            except OSError as error:
-                raise error_at(self._folder.file(self._name), error) from error
 
     def finish(self, *, is_temporary: bool = False) -> AppFile:
         """Closes the file, and makes it durable unless it is temporary. After a StorageError, call `abandon`."""

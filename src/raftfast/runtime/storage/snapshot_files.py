@@ -222,11 +222,11 @@ class IncomingSnapshot:
         try:
             app = self._head.feed(data)
             if self._writer is None and self._head.app_length is not None:
-                self._writer = AppWriter(self._folder, self.index)
+                # One long sync at the end would delay each log on this disk.
+                self._writer = AppWriter(self._folder, self.index, syncs_parts=True)
             if self._writer is not None:
                 self._writer.write(app)
                 self._changed.set()
-                self._writer.sync_part()  # one long sync at the end would delay each log on this disk
         except BaseException:
             self.abandon()
             raise
