@@ -271,3 +271,15 @@ def test_new_member_hurries_the_dials_that_announce_its_name(monkeypatch: pytest
     host.start()
     world.until(lambda: bool(host.member.name))
     assert set(hurried) >= set(host.member.names.listed)
+
+
+def test_new_member_hurries_the_dial_of_itself_if_a_member_has_answered_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = cluster_of("abc")
+    host = world["z"]
+    hurried: list[str] = []
+    monkeypatch.setattr(host, "hurry_dial", hurried.append)
+    monkeypatch.setattr("raftfast.core.membership.founding.Founding.on_dialled_self", lambda *_: None)
+    host.given("abcz")
+    host.start()
+    world.until(lambda: host.member.knows_cluster)
+    assert set(hurried) >= set(host.member.names.listed)

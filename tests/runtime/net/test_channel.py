@@ -377,7 +377,7 @@ def test_dialer_refuses_its_own_proof_if_a_peer_sends_it_back(run: Any) -> None:
         assert not ours.opened
         await dialer.close()
         mirror.close()
-        while len(said) < len(ours.failed):
+        while len(said) < len(ours.failed) or len(asyncio.all_tasks()) > 1:
             await asyncio.sleep(0)
         assert set(said) == {b""}, "no HELLO to who has proved nothing"
 

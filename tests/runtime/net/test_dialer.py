@@ -493,3 +493,20 @@ def test_cancelled_close_still_ends_the_links(run: Any, monkeypatch: Any) -> Non
                 assert owner.reasons() == ["good night"]
 
     run(main())
+
+
+def test_only_the_first_redials_can_be_hurried_to_no_delay(run: Any) -> None:
+    async def main() -> None:
+        ours = Recorder()
+        dialer = new_dialer(ours, backoff=(3600, 3600))
+        dialer.want({"n": (HOST, await closed_port())})
+        for count in range(1, 5):
+            await ours.until(lambda count=count: len(ours.failed) == count)
+            await turns(20)
+            assert dialer.stats.dials == count
+            dialer.hurry("n")
+        await turns(20)
+        assert dialer.stats.dials == 4
+        await dialer.close()
+
+    run(main())

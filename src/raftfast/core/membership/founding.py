@@ -127,6 +127,7 @@ class Founding:
         if context.knows_cluster != (now < self._knows_cluster_until):
             context.knows_cluster = not context.knows_cluster
             why = "this node has heard of a cluster" if context.knows_cluster else "no cluster member was heard lately"
+            context.orders.hurried = context.names.listed
             for info in others:
                 if info.outbound or info.node_id is not None:  # otherwise this node has not greeted yet
                     links.close(info, why)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import logging
 import random
 import weakref
@@ -29,6 +30,8 @@ __all__ = ["DialOwner", "Dialer", "backoff_delay"]
 
 _FIRST_DELAY = 0.050
 _MAX_DELAY = 1.0
+_IMMEDIATE_REDIALS = 3
+"""A new node greets its peers anew when it has heard of a cluster, when it knows its name, and when it has joined."""
 _MAX_DOUBLINGS = 2
 """How often the time for a dial doubles."""
 _DESCRIPTORS_PER_DIAL = 4
@@ -180,7 +183,10 @@ class Dialer:
                 target.link.unanswered = False
 
     def hurry(self, key: str) -> None:
-        """Makes the delay before the next dial of `key` the shortest one. Unknown keys are ignored."""
+        """Makes the delay before the next dial of `key` the shortest one, or none after its first few dials.
+
+        Unknown keys are ignored.
+        """
         if key in self._wanted:
             self._wanted[key].is_up.set()
 
@@ -224,13 +230,13 @@ class Dialer:
 
     async def _keep_dialing(self, target: _Target) -> None:
         """Dials a target again and again, as long as it is wanted."""
-        shortest = self._backoff[0]
-        while True:
+        for redials in itertools.count():
             target.is_up.clear()
             await self._dial(target)
             delay = backoff_delay(target.failures, self._rng, *self._backoff)
             target.failures += 1
             # Without this pause, two nodes that refuse each other's HI would hurry each other in a busy loop.
+            shortest = 0.0 if redials < _IMMEDIATE_REDIALS else self._backoff[0]
             await asyncio.sleep(min(delay, shortest))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(delay - shortest):
