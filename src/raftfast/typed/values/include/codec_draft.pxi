@@ -10,7 +10,12 @@
 # The real class of each value decides, and never its hint alone. So no later change can reach the text, not even one
 # of a frozen record. A value of the wrong type is refused at once.
 
+cdef extern from *:
+    void prefetch "__builtin_prefetch"(const void* address)  # any address is allowed
+
 cdef enum:
+    CACHE_LINE_BYTES = 64
+    PREFETCHED_ENTRIES = 48  # the values of a large state have left the processor's cache when a draft is finished
     ENTRY_BYTES = 6  # what an entry is taken to add to the text, apart from the characters of a string
 
 cdef tuple LEFT_OVER = (_shapes.TooLarge, *RETRIED)
@@ -163,52 +168,60 @@ cdef tuple draft_group(_Node node, object keys, object items, int depth, Py_ssiz
     return draft, draft.count, left
 
 
-cdef int finish_value(Output* out, _Node node, PyObject** entries, Py_ssize_t* at) except -1:
+cdef int finish_value(Output* out, _Node node, Draft draft, Py_ssize_t* at) except -1:
     """Writes the value whose entries begin at `at`, and moves `at` behind them."""
     cdef Kind kind = node.kind
-    entry = <object>entries[at[0]]
+    entry = <object>draft.entries[at[0]]
     if kind == OPTIONAL and entry is not None and type(entry) is not bytes:
-        return finish_value(out, node.item, entries, at)
+        return finish_value(out, node.item, draft, at)
     at[0] += 1
     if type(entry) is bytes:
         return put_bytes(out, <bytes>entry)
     if type(entry) is _Node:
-        return finish_value(out, <_Node>entry, entries, at)
+        return finish_value(out, <_Node>entry, draft, at)
     if kind == RECORD:
         if node.types is not None:
-            check_taken(node, entry, entries + at[0])
-        finish_record(out, node, entries, at)
+            check_taken(node, entry, draft.entries + at[0])
+        finish_record(out, node, draft, at)
         return judge(node, entry)
     if kind == OBJECT:
         put_char(out, b"{")
-        finish_items(out, node, entry, entries, at)
+        finish_items(out, node, entry, draft, at)
         return close_items(out, b"}")
     if kind == LIST or kind == TUPLE or kind == FIXED or kind == PAIRS:
         put_char(out, b"[")
-        finish_items(out, node, entry, entries, at)
+        finish_items(out, node, entry, draft, at)
         return close_items(out, b"]")
     return write_value(out, node, entry, 0)
 
 
-cdef int finish_items(Output* out, _Node node, Py_ssize_t count, PyObject** entries, Py_ssize_t* at) except -1:
+cdef int finish_items(Output* out, _Node node, Py_ssize_t count, Draft draft, Py_ssize_t* at) except -1:
     cdef Py_ssize_t number
+    cdef Py_ssize_t fetched = at[0] + PREFETCHED_ENTRIES
     for number in range(count):
+        while fetched < min(at[0] + PREFETCHED_ENTRIES, draft.used):
+            prefetch(draft.entries[fetched])
+            prefetch(<char*>draft.entries[fetched] + CACHE_LINE_BYTES)
+            fetched += 1
         if node.key is not None:
-            finish_value(out, node.key, entries, at)
+            finish_value(out, node.key, draft, at)
             put_char(out, b":" if node.kind == OBJECT else b",")
-        finish_value(out, <_Node>node.parts[number] if node.kind == FIXED else node.item, entries, at)
+        finish_value(out, <_Node>node.parts[number] if node.kind == FIXED else node.item, draft, at)
         put_char(out, b",")
     return 0
 
 
-cdef int finish_record(Output* out, _Node node, PyObject** entries, Py_ssize_t* at) except -1:
+cdef int finish_record(Output* out, _Node node, Draft draft, Py_ssize_t* at) except -1:
     cdef _Field field
     cdef Py_ssize_t number
     put_char(out, b"{")
     for number in range(len(node.parts)):
         field = <_Field>node.parts[number]
         put_bytes(out, field.key)
-        finish_value(out, field.node, entries, at)
+        if put_scalar(out, field.node.kind, <object>draft.entries[at[0]]):  # most fields need no recursive call
+            at[0] += 1
+        else:
+            finish_value(out, field.node, draft, at)
         put_char(out, b",")
     return close_items(out, b"}")
 
@@ -241,7 +254,7 @@ cdef class Draft:
         begin_output(&out, 0)
         try:
             grow(&out, self.size)
-            finish_items(&out, self.node, self.count, self.entries, &at)
+            finish_items(&out, self.node, self.count, self, &at)
             return iter((PyBytes_FromStringAndSize(out.data, out.size - 1),))
         finally:
             end_output(&out)

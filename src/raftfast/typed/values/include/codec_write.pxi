@@ -160,28 +160,30 @@ cdef int put_float(Output* out, double number) except -1:
         PyMem_Free(text)
 
 
+cdef inline bint put_scalar(Output* out, Kind kind, object value) except -1:
+    """Writes a value if `is_scalar` accepts it. Returns whether it did."""
+    if not is_scalar(kind, value):
+        return False
+    if type(value) is str:
+        put_str(out, <str>value)
+    elif type(value) is int:
+        put_digits(out, value, 0)
+    elif type(value) is float:
+        put_float(out, PyFloat_AS_DOUBLE(value))
+    elif value is True:
+        put(out, "true", 4)
+    else:
+        put(out, "false", 5)
+    return True
+
+
 cdef int write_value(Output* out, _Node node, object value, int depth) except -1:
     cdef Kind kind = node.kind
-    cdef long long number
-    cdef int overflow = 0
+    if put_scalar(out, kind, value):
+        return 0
+    if value is None and (kind == NONE or kind == JSON or (kind == OPTIONAL and node.is_plain)):
+        return put(out, "null", 4)
     cls = type(value)
-    if cls is str:
-        if kind == STR or kind == JSON:
-            return put_str(out, <str>value)
-    elif cls is int:
-        if kind == INT or kind == FLOAT or kind == JSON:
-            number = PyLong_AsLongLongAndOverflow(value, &overflow)
-            if not overflow:
-                return put_digits(out, number, 0)
-    elif cls is float:
-        if (kind == FLOAT or kind == JSON) and isfinite(PyFloat_AS_DOUBLE(value)):
-            return put_float(out, PyFloat_AS_DOUBLE(value))
-    elif cls is bool:
-        if kind == BOOL or kind == JSON:
-            return put(out, "true", 4) if value is True else put(out, "false", 5)
-    elif value is None:
-        if kind == NONE or kind == JSON or (kind == OPTIONAL and node.is_plain):
-            return put(out, "null", 4)
     if kind == OPTIONAL:
         if value is not None:
             return write_value(out, node.item, value, depth)

@@ -50,7 +50,7 @@ cdef inline uint64_t word_at(const char* data) noexcept nogil:
 
 
 cdef inline bint is_same(const char* data, const char* text, Py_ssize_t size) noexcept nogil:
-    """Most keys are short. The compiler needs no call to compare a fixed number of bytes at each end."""
+    """Returns whether the bytes are equal. Most keys are short, and a fixed number of bytes is compared inline."""
     if 4 <= size <= 8:
         return not memcmp(data, text, 4) and not memcmp(data + size - 4, text + size - 4, 4)
     if 8 < size <= 16:
@@ -199,7 +199,7 @@ cdef inline Outcome unescape(Input* source, Unescaped* text, Py_ssize_t room) no
 
 
 cdef inline str str_of(Unescaped text):
-    """Raises UnicodeDecodeError."""
+    """Returns the text as a string. Raises UnicodeDecodeError."""
     if text.size < 2 or not text.is_ascii:  # Python shares the shortest strings
         return PyUnicode_DecodeUTF8(text.data, text.size, "surrogatepass")
     cdef str made = PyUnicode_New(text.size, 0x7F)
