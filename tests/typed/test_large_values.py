@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import gc
+import subprocess
 import sys
 import tracemalloc
 from array import array
@@ -216,7 +217,7 @@ def test_state_with_its_own_apply_gets_each_command() -> None:
 
 
 @pytest.mark.parametrize("ending", ["done", "error", "own threshold"])
-def test_restore_puts_off_full_collections_and_leaves_the_thresholds_as_they_were(ending: str) -> None:
+def test_restore_puts_off_collections_and_leaves_the_thresholds_as_they_were(ending: str) -> None:
     state = shop(1)()
     usual = gc.get_threshold()
     seen = []
@@ -236,5 +237,31 @@ def test_restore_puts_off_full_collections_and_leaves_the_thresholds_as_they_wer
         assert gc.get_threshold() == (seen[-1] if ending == "own threshold" else usual)
     finally:
         gc.set_threshold(*usual)
-    assert seen[0][:2] == usual[:2]
-    assert seen[0][2] > 1000 or not usual[2]  # the incremental collector has no such threshold
+    assert seen[0][::2] == usual[::2]
+    assert seen[0][1] > 1000 or not usual[2]  # the incremental collector is left alone
+
+
+COLLECTIONS = """
+import gc, raftfast
+
+class Lists(raftfast.State):
+    lists: list[list[int]]
+
+state = Lists()
+text = b'{"lists":[' + b"[1]," * 100_000 + b"[]]}"
+gc.set_threshold(100, 10, 10)
+%s
+gc.collect()
+before = gc.get_stats()[2]["collections"]
+state.restore([text])
+print(gc.get_stats()[2]["collections"] - before)
+"""
+
+
+@pytest.mark.skipif(not (gc.get_threshold()[2] and sys.getallocatedblocks()), reason="another collector or allocator")
+@pytest.mark.parametrize(
+    ("setup", "expected"),
+    [("", 1), ("gc.disable()", 0), ("gc.set_threshold(100, 1, 5000)", 0), ("heap = list(range(1_000_000))", 0)],
+)
+def test_large_restore_has_one_full_collection_unless_the_program_would_suffer(setup: str, expected: int) -> None:
+    assert int(subprocess.check_output([sys.executable, "-c", COLLECTIONS % setup])) == expected

@@ -1,42 +1,56 @@
-"""Puts off Python's full garbage collections while a state is read.
+"""Lets Python's garbage collector visit a large state once after it was read, and not again and again meanwhile.
 
-One is due whenever the number of objects has grown by a quarter, so they would visit the new records again and again.
-The collections of young objects go on.
+A full collection is due whenever the oldest generation has grown by a quarter. Only collections of the middle
+generation make it grow, so these are put off. The collections of the youngest objects go on.
 """
 
 from __future__ import annotations
 
 import gc
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-__all__ = ["no_full_collections"]
+__all__ = ["only_young_collections"]
 
-_SELDOM = 1009
+_SELDOM = 10_007
 """Allows millions of new objects. It is no larger, because a program may read it meanwhile, and keep or multiply it."""
 
-_usual = gc.get_threshold()[2]
+_MAX_FULL_THRESHOLD = 100
+"""A program with a larger third threshold avoids long collections. The incremental collector reports 0."""
+
+_MIN_GROWTH = 1.5
+"""If the heap has grown by less, a full collection would spend most of its time on other objects than the state."""
+
+_usual = gc.get_threshold()[1]
 
 
 @contextmanager
-def no_full_collections() -> Iterator[None]:
-    """Any thread may use it. If blocks overlap, the collections resume when the first one ends."""
+def only_young_collections() -> Iterator[None]:
+    """Any thread may use it. If blocks overlap, the other collections resume when the first one ends."""
     global _usual
     young, middle, full = gc.get_threshold()
-    if full < _SELDOM:
-        _usual = full
-        gc.set_threshold(young, middle, _SELDOM)
+    if not 0 < full <= _MAX_FULL_THRESHOLD:
+        yield
+        return
+    if middle < _SELDOM:
+        _usual = middle
+        gc.set_threshold(young, _SELDOM, full)
+    blocks = sys.getallocatedblocks()
     try:
         yield
+        is_overdue = gc.get_count()[1] > middle * full
+        if is_overdue and sys.getallocatedblocks() > _MIN_GROWTH * blocks:
+            gc.collect()  # Python would visit the state twice: in the middle generation, and then in the oldest
     finally:
         _resume()
 
 
 def _resume() -> None:
     young, middle, full = gc.get_threshold()
-    if full == _SELDOM:  # otherwise the program has set its own threshold meanwhile
-        gc.set_threshold(young, middle, _usual)
+    if middle == _SELDOM:  # otherwise the program has set its own threshold meanwhile
+        gc.set_threshold(young, _usual, full)
 
 
 os.register_at_fork(after_in_child=_resume)

@@ -10,7 +10,7 @@ from raftfast.statemachine import Replacement
 from raftfast.typed.values.freeing import free
 
 from . import stale
-from .collector import no_full_collections
+from .collector import only_young_collections
 from .plan import ClusterSchema
 
 __all__ = ["NewAttributes", "NewFields"]
@@ -27,7 +27,7 @@ class NewFields(Replacement):
         self._state = state
         self._forms = forms
         initial = vars(type(state)(*args, **kwargs))
-        with no_full_collections():
+        with only_young_collections():
             stored = forms.read(pieces)
         if stored:
             forms.drop_arguments(initial)
