@@ -442,8 +442,7 @@ class Proposals(Admission):
             self.pending, self.longest_wait(now), is_overloaded and not self.waiting, now
         )
         for call in list(takewhile(lambda call: now - call.began_at > max_wait, self._queue.impatient)):
-            if not (call.as_list or call.key):  # a list would get a gap, and a session would only call again
-                self._queue.fail(call, _dropped(_OVERLOADED))
+            self._queue.fail(call, _dropped(_OVERLOADED))
 
     def fail_all(self, error: Callable[[bool], Exception]) -> None:
         """Fails everything, because the node is closed or reset. `error(sent)` creates the error for one proposal."""
