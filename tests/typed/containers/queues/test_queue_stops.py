@@ -78,6 +78,33 @@ def test_failure_and_stop_are_reported_while_other_calls_wait_for_room(run, tmp_
     run(main())
 
 
+@pytest.mark.parametrize("way", ["stop", "cancel", "stop before the end"])
+def test_lease_is_renewed_while_the_confirmation_waits_for_room(run, tmp_path: Path, way: str) -> None:
+    async def main() -> None:
+        async with Node(tmp_path, bus_port=0) as node:
+            tables = tables_of(node)
+            await node.queue("jobs", str).put("export")
+            job = await node.queue("jobs", str).claim(3)
+            (before,) = tables.table("held:jobs").values()
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(Pace, "next_entry", lambda _: 0)
+                is_done = way != "stop before the end"
+                finishing = asyncio.create_task(job.finish() if is_done else asyncio.sleep(0))
+                await asyncio.sleep(0)
+                if way == "cancel":
+                    finishing.cancel()
+                else:
+                    job._hand_back()
+                while tables.rev("held:jobs", before.key) == before.rev:
+                    await asyncio.sleep(0.01)
+                assert [lease.ttl for lease in tables.table("held:jobs").values()] == [3 if is_done else 2]
+            await asyncio.wait([finishing, *tables.errands.tasks])
+            assert not (is_done and tables.table("taken:jobs"))
+            assert not job._workers.jobs
+
+    run(main())
+
+
 def test_timeout_counts_although_the_node_closes_next(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with Node(tmp_path, bus_port=0) as node:

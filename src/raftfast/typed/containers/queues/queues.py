@@ -437,12 +437,16 @@ class Job(Held, Generic[T]):
         """Cancels the body and lets the lease end soon, because the worker stops. The attempt does not count."""
         self._is_handed_back = True
         excuse(self._access.tables, self._workers.queue, [(self._offer.key, self.token)])
-        self._end_lease()
+        self._until = 0.0
+        if not self._is_finishing:
+            self._stop_renewing()
         with suppress(NodeClosed):
             self._hold_until(0.0, self._access.running())
         tables = self._access.tables
         shorten = partial(self._lease_writes, self._pause_if_stopped, min(self._ttl, _CLOSING_TTL))
-        tables.errands.start("give back a job", lambda: tables.submit_first(b"write_all", shorten()))
+        # The lease of a finished job must outlast its confirmation, which may wait for room.
+        write = tables.write_all if self._is_finishing else partial(tables.submit_first, b"write_all")
+        tables.errands.start("give back a job", lambda: write(shorten()))
 
     async def finish(self, error: BaseException | None = None) -> None:
         """Removes the job for good, or ends the attempt if the work raised `error`.
@@ -478,11 +482,16 @@ class Job(Held, Generic[T]):
 
     def _finish_later(self, error: BaseException | None) -> None:
         """Does what `finish` does, without waiting for the cluster."""
-        self._end_lease()
-        self._send_later(self._send_confirmation if error is None else self._failure_report(error))
+        self._is_finishing = True
+        if error is None:
+            self._until = 0.0
+            self._send_later(self._send_confirmation).add_done_callback(lambda _: self._stop_renewing())
+        else:
+            self._end_lease()
+            self._send_later(self._failure_report(error))
 
-    def _send_later(self, send: Callable[[], Awaitable[object]]) -> None:
-        self._access.tables.errands.start("finish a job", send)
+    def _send_later(self, send: Callable[[], Awaitable[object]]) -> asyncio.Task[None]:
+        return self._access.tables.errands.start("finish a job", send)
 
     def _send_confirmation(self) -> Awaitable[bool]:
         offer = self._offer
