@@ -111,3 +111,10 @@ def test_proposers_leave_time_for_a_member_that_falls_behind_but_do_not_stop() -
     model.is_noticed = True
     model.run(2, 5e-4)
     assert 0.55 < sum(model.run(6, 5e-4)[0]) < 0.8
+
+
+@pytest.mark.parametrize(("command_seconds", "expected"), [(0.1, 0.1), (5.0, 0.5)])
+def test_long_list_is_allowed_the_time_of_one_entry_and_at_most_half_of_t(command_seconds, expected) -> None:
+    pace = Pace(Config(node_timeout=1.0))
+    pace.on_applied(1, command_seconds, command_seconds, now=10.0, has_backlog=False)
+    assert pace.answer_time(1000) == pytest.approx(expected)
