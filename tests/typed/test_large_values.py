@@ -216,10 +216,11 @@ def test_state_with_its_own_apply_gets_each_command() -> None:
     assert seen == [b"discounts []"]
 
 
-@pytest.mark.parametrize("ending", ["done", "error", "own threshold"])
+@pytest.mark.parametrize("ending", ["done", "error", "own threshold", "doubled"])
 def test_restore_puts_off_collections_and_leaves_the_thresholds_as_they_were(ending: str) -> None:
     state = shop(1)()
     usual = gc.get_threshold()
+    expected = {"own threshold": (500, 7, usual[2]), "doubled": tuple(2 * each for each in usual)}.get(ending, usual)
     seen = []
 
     def pieces() -> Iterator[bytes]:
@@ -227,14 +228,15 @@ def test_restore_puts_off_collections_and_leaves_the_thresholds_as_they_were(end
         if ending == "error":
             raise OSError
         if ending == "own threshold":
+            gc.set_threshold(*expected)
+        if ending == "doubled":
             gc.set_threshold(*(2 * each for each in gc.get_threshold()))
-            seen.append(gc.get_threshold())
         yield from state.snapshot()
 
     try:
         with suppress(OSError):
             state.restore(pieces())
-        assert gc.get_threshold() == (seen[-1] if ending == "own threshold" else usual)
+        assert gc.get_threshold() == expected
     finally:
         gc.set_threshold(*usual)
     assert seen[0][::2] == usual[::2]

@@ -14,8 +14,8 @@ from contextlib import contextmanager
 
 __all__ = ["only_young_collections"]
 
-_SELDOM = 10_007
-"""Allows millions of new objects. It is no larger, because a program may read it meanwhile, and keep or multiply it."""
+_SELDOM = 2003
+"""Allows over a million new objects. It is no larger, because some of the program's own garbage waits as well."""
 
 _MAX_FULL_THRESHOLD = 100
 """A program with a larger third threshold avoids long collections. The incremental collector reports 0."""
@@ -49,8 +49,9 @@ def only_young_collections() -> Iterator[None]:
 
 def _resume() -> None:
     young, middle, full = gc.get_threshold()
-    if middle == _SELDOM:  # otherwise the program has set its own threshold meanwhile
-        gc.set_threshold(young, _usual, full)
+    factor, rest = divmod(middle, _SELDOM)  # the program may have multiplied the threshold meanwhile
+    if not rest:  # otherwise it has set its own
+        gc.set_threshold(young, factor * _usual, full)
 
 
 os.register_at_fork(after_in_child=_resume)
