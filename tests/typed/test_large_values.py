@@ -263,7 +263,15 @@ print(gc.get_stats()[2]["collections"] - before)
 @pytest.mark.skipif(not (gc.get_threshold()[2] and sys.getallocatedblocks()), reason="another collector or allocator")
 @pytest.mark.parametrize(
     ("setup", "expected"),
-    [("", 1), ("gc.disable()", 0), ("gc.set_threshold(100, 1, 5000)", 0), ("heap = list(range(1_000_000))", 0)],
+    [
+        ("", 1),
+        ("gc.set_threshold(50_000)", 1),  # few young collections
+        ("gc.disable()", 0),
+        ("gc.set_threshold(0)", 0),
+        ("gc.set_threshold(100, 1, 5000)", 0),
+        ("heap = list(range(1_000_000))", 0),
+        ("text = b'{}'", 0),
+    ],
 )
 def test_large_restore_has_one_full_collection_unless_the_program_would_suffer(setup: str, expected: int) -> None:
     assert int(subprocess.check_output([sys.executable, "-c", COLLECTIONS % setup])) == expected

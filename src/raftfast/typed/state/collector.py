@@ -40,8 +40,8 @@ def only_young_collections() -> Iterator[None]:
     blocks = sys.getallocatedblocks()
     try:
         yield
-        is_overdue = gc.get_count()[1] > middle * full
-        if is_overdue and sys.getallocatedblocks() > _MIN_GROWTH * blocks:
+        # The number of young collections does not tell the growth: from Python 3.12 on, none runs in compiled code.
+        if young and gc.isenabled() and sys.getallocatedblocks() > _MIN_GROWTH * blocks:
             gc.collect()  # Python would visit the state twice: in the middle generation, and then in the oldest
     finally:
         _resume()
