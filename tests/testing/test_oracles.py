@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import pytest
 
 from raftfast.core.metadata.entries import NodeForget, NodeJoin, SetReplicaOf
 from raftfast.core.metadata.session_table import CLOSING, SessionTable, stamped_id
 from raftfast.core.metadata.state import ClusterState
+from raftfast.testing import CALM, Simulation, SimulationFailure
 from raftfast.testing.invariants import ClusterTruth
 from raftfast.testing.oracles import SessionOracle, ShardOracle
 
@@ -56,3 +59,19 @@ def test_session_oracle_and_table_agree_on_a_stamp_that_was_ahead_of_the_log(las
     for index, client, sequence in ((192, first, 0), (last_used, first, 1), (341, first, CLOSING), (355, second, 0)):
         oracle.learn(f"1 APP {client}:{sequence} x".encode(), index, 4)
     assert (second in list(table), second.encode() in oracle.open) == (opens, opens)
+
+
+@pytest.mark.parametrize("was_committed", [False, True])
+def test_lone_node_may_begin_its_log_again_only_if_it_has_committed_nothing(was_committed: bool) -> None:
+    simulation = Simulation(1, 1, faults=CALM)
+    (node,) = simulation.nodes
+    node.start()
+    while node.disk.stored is None or (was_committed and not node.member.raft.commit_index):
+        simulation.run_for(0.00001)
+    assert bool(simulation.checks.cluster_truth_of(node).committed[1:]) == was_committed
+    node.crash(power=True)
+    node.disk.rewrite(node.disk.stored, None, reset=True)  # the head of the file, without entries
+    node.move()  # the first entry has the address
+    with pytest.raises(SimulationFailure, match="entry 1") if was_committed else nullcontext():
+        node.start()
+        simulation.run_for(1)
