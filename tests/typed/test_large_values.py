@@ -250,7 +250,7 @@ class Lists(raftfast.State):
     lists: list[list[int]]
 
 state = Lists()
-text = b'{"lists":[' + b"[1]," * 100_000 + b"[]]}"
+text = b'{"lists":[' + b"[1]," * 500_000 + b"[]]}"
 gc.set_threshold(100, 10, 10)
 %s
 gc.collect()
@@ -269,7 +269,7 @@ print(gc.get_stats()[2]["collections"] - before)
         ("gc.disable()", 0),
         ("gc.set_threshold(0)", 0),
         ("gc.set_threshold(100, 1, 5000)", 0),
-        ("heap = list(range(1_000_000))", 0),
+        ("heap = list(range(500_000))", 0),
         ("text = b'{}'", 0),
     ],
 )

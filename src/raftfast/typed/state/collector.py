@@ -20,8 +20,11 @@ _SELDOM = 2003
 _MAX_FULL_THRESHOLD = 100
 """A program with a larger third threshold avoids long collections. The incremental collector reports 0."""
 
-_MIN_GROWTH = 1.5
-"""If the heap has grown by less, a full collection would spend most of its time on other objects than the state."""
+_MIN_GROWTH = 5
+"""If the heap has grown by less, a full collection could spend most of its time on the program's other objects.
+
+The growth includes strings and flat records, which the collector does not visit.
+"""
 
 _usual = gc.get_threshold()[1]
 
