@@ -607,7 +607,7 @@ class Node(MembershipCalls, Shared[S]):
         compaction or an install that is in progress, and goes on if the caller is cancelled.
 
         Raises StorageError if the state can't be written, SnapshotError if `snapshot` fails, and Rejected on a client
-        or a node that is not a member. The node then keeps its log, and goes on.
+        or a node that is not a member. The node then keeps its log, and goes on. Raises NodeClosed if the node ends.
         """
         engine = self._running()
         await engine.run_procedure(procedures.compact(engine.driver))

@@ -165,6 +165,8 @@ class Compaction:
     replay: ReplayTime
 
     in_progress: Attempt | None = None
+    may_lack_data: bool = False
+    """Whether the last `restore` seems to have failed. A stop then keeps the stored state for a corrected program."""
     _owed: Reason | None = None
     """A compaction that was ordered or has failed. It is due whatever the figures say, and needs no new entry."""
     _wait: _Wait | None = None
@@ -187,8 +189,9 @@ class Compaction:
         if self._wait is not None or self.replay.seconds >= _MAX_REPLAY_SECONDS:
             self.start_if_due()
 
-    def on_state_replaced(self) -> None:
+    def on_state_replaced(self, *, may_lack_data: bool) -> None:
         """Notes that the member has installed a snapshot."""
+        self.may_lack_data = may_lack_data
         self.size.on_restored()
         self.replay.seconds = 0.0
 
