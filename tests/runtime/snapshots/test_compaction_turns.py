@@ -9,6 +9,7 @@ import pytest
 
 from raftfast.core.metadata.entries import DelVoter, NodeForget
 from raftfast.runtime import procedures
+from raftfast.runtime.ready import is_ready
 from raftfast.statemachine import LeveledMachine
 from wiring import Commands, Wiring
 
@@ -60,6 +61,32 @@ def test_small_states_do_not_wait() -> None:
 
 def test_large_states_stop_waiting_if_the_log_is_about_to_fill_the_disk() -> None:
     assert sum(gaps_between_compactions(LARGE, free_bytes=130_000)) < 2 * HEARTBEAT
+
+
+def test_new_member_is_ready_before_its_first_pause_although_it_has_the_smallest_id() -> None:
+    was_ready: list[bool] = []
+
+    class Pausing(Commands, LeveledMachine):
+        def needs_pause(self) -> bool:
+            return True
+
+        def snapshot(self) -> Iterable[bytes]:
+            if self is new.machine:
+                was_ready.append(is_ready(new.member))
+            return super().snapshot()
+
+    world = Wiring("abc", machine=Pausing, trim_keep=0, trim_keep_time=0.0)
+    new, leader = world["a"], world["b"]
+    assert new.id == min(host.id for host in world.hosts.values())
+    world.form("bc")
+    world.done(leader.propose(b"x"))
+    world.run(2.0)
+    leader.compact()
+    world.run(2.0)
+    world.done(leader.meet(new))
+    world.until(lambda: bool(was_ready))
+    assert any("Installed snapshot" in line for line in new.said)
+    assert was_ready == [True]
 
 
 @pytest.mark.parametrize("pauses", [False, True])

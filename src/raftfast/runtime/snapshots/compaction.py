@@ -48,6 +48,9 @@ _RESTORED_BYTES_PER_SECOND = 100 << 20
 _MIN_STATE_FOR_TURNS = 16 << 20
 """Members with a state of this size compact one after the other, so that a majority is not slow at the same time."""
 
+_CATCH_UP_HEARTBEATS = 2
+"""How long a member's turn waits after an install. A pause would hold up the entries that make a new member ready."""
+
 _MAX_STALL_SECONDS = 20.0
 """How long a compaction may write nothing before the member warns."""
 
@@ -170,6 +173,7 @@ class Compaction:
     _owed: Reason | None = None
     """A compaction that was ordered or has failed. It is due whatever the figures say, and needs no new entry."""
     _wait: _Wait | None = None
+    _no_turn_before: float = -math.inf
 
     # ------------------------------------------------------------------ events
 
@@ -192,6 +196,7 @@ class Compaction:
     def on_state_replaced(self, *, may_lack_data: bool) -> None:
         """Notes that the member has installed a snapshot."""
         self.may_lack_data = may_lack_data
+        self._no_turn_before = self._world.clock() + _CATCH_UP_HEARTBEATS * self._member.config.heartbeat_interval
         self.size.on_restored()
         self.replay.seconds = 0.0
 
@@ -259,7 +264,7 @@ class Compaction:
         if self._wait is None:
             if self.backoff.is_waiting:
                 return
-            self._wait = _Wait(now, needs_pause(member.state_machine))
+            self._wait = _Wait(max(now, self._no_turn_before), needs_pause(member.state_machine))
         is_urgent = self._owed is not None or reason is Reason.DISK
         if self._wait.needs_pause or (not is_urgent and self.size.of_snapshot() >= _MIN_STATE_FOR_TURNS):
             if self._jobs.states_running:
