@@ -63,7 +63,7 @@ class SnapshotActivity:
         if seconds > self._member.config.heartbeat_interval:
             self._member.report(
                 f"commands waited {seconds:.2f} s for {method}(), because snapshot() uses `yield`. They need not wait "
-                "if it copies the state and returns a generator: "
+                "if it copies the state, including mutable values, and returns a generator: "
                 "`items = list(self.items); return (encode(item) for item in items)`",
                 once="snapshot with yield",
             )
