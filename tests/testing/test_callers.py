@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import pytest
 
 from raftfast import COMPILED
@@ -25,6 +27,27 @@ def test_lock_never_has_two_holders_under_faults(raft_seed: int) -> None:
     callers.run()
     assert callers.entered > 5
     assert callers.data.writes
+
+
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_watcher_that_lags_at_the_end_fails_the_run_unless_its_process_is_replaced(is_stopping: bool) -> None:
+    callers = Callers(1)
+    simulation = callers.simulation
+    callers._is_over = callers._jobs.is_over = callers._jobs.is_calm = callers.data.is_over = True
+    simulation.form()
+    simulation.heal()
+    callers._start_services()
+    simulation.run_for(1.0)
+    try:
+        lagging = callers._alive()[0]
+        callers._watched[lagging]["deleted"] = 1
+        if is_stopping:
+            simulation.stop_gracefully(lagging.node, 0.2)
+        with nullcontext() if is_stopping else pytest.raises(SimulationFailure, match="'deleted': 1"):
+            callers._check_watchers()
+    finally:
+        for each in callers._services.values():
+            each.loop.end()
 
 
 @pytest.mark.skipif(not COMPILED, reason="the pure twin keeps a plain dict")

@@ -235,12 +235,18 @@ class Callers:
             await asyncio.sleep(self._rng.choice((0.0, 0.0, 1.0)))
 
     def _check_watchers(self) -> None:
-        """Checks that each watcher knows the current values."""
-        for service in list(self._services.values()):
-            known = self._watched[service]
-            values = SharedDict(service.access, "dict:values", int)
-            if not self.simulation.run_until(lambda: known == dict(values.items()), 20.0):  # noqa: B023
-                self.simulation.fail(f"the watcher on node {service.node.number} knows {known}, not {values.items()}")
+        """Checks that a running watcher on each node knows the current values. A stop may still be under way."""
+        for number in list(self._services):
+            if not self.simulation.run_until(lambda: not self._fault_of_watcher(number), 20.0):  # noqa: B023
+                self.simulation.fail(f"the watcher on node {number} {self._fault_of_watcher(number)}")
+
+    def _fault_of_watcher(self, number: int) -> str:
+        service = self._services.get(number)
+        if service is None or service not in self._watched or not service.loop.is_alive:
+            return "does not run"
+        known = self._watched[service]
+        values = dict(SharedDict(service.access, "dict:values", int).items())
+        return "" if known == values else f"knows {known}, not {values}"
 
     def _check_expiry(self) -> None:
         """Checks that a key expires in time, although each member restarts more often than its time to live."""
