@@ -148,19 +148,12 @@ def pieces_of(machine: Any, result: Any, method: str) -> Pieces:
     return Pieces(result, name, is_live=uses_yield(machine))
 
 
-def call_restore(machine: Any, pieces: Iterable[bytes]) -> bool:
-    """Calls `machine.restore`, and warns if that can't have restored the whole state. Raises what it raises.
-
-    Returns whether the method tried to restore the state, and seems to have failed. One that ignores its pieces may
-    keep its state elsewhere.
-    """
+def call_restore(machine: Any, pieces: Iterable[bytes]) -> None:
+    """Calls `machine.restore`, and warns if that can't have restored the whole state. Raises what it raises."""
     source = iter(pieces)
     unread: list[bytes] = []
-    has_read = False
 
     def read() -> Iterator[bytes]:
-        nonlocal has_read
-        has_read = True
         # A class may keep this iterator for later, so it also gets the piece that the check has taken.
         while (piece := unread.pop() if unread else next(source, None)) is not None:
             yield piece
@@ -174,7 +167,6 @@ def call_restore(machine: Any, pieces: Iterable[bytes]) -> bool:
     elif isinstance(result, type(machine) | dict | list | set) and result is not machine:
         problem = "has returned an object, which is ignored: assign the state to `self`"
     else:
-        return False
-    advice = "Kill the process and correct the method, because a compaction deletes what was not restored"
+        return
+    advice = "Kill the process, because a graceful stop or a compaction deletes what was not restored"
     _log.warning("%s.restore() %s. %s", type(machine).__name__, problem, advice)
-    return result is not None or has_read

@@ -92,9 +92,6 @@ class StateMachine(ABC):
 class Replacement:
     """A state that a thread has read from a snapshot, and that no reader sees yet."""
 
-    may_lack_data = False
-    """Whether the user's `restore` seems to have restored only a part of the snapshot, or nothing."""
-
     def swap(self) -> None:
         """Puts the new state in the place of the old one. Called once, on the event loop. It must not fail."""
 
@@ -154,9 +151,8 @@ def prepare_restore(machine: StateMachine, pieces: Iterable[bytes]) -> Replaceme
     """Reads a snapshot, and returns what is left to do. A machine with a `restore` of its own is restored at once."""
     if isinstance(machine, LeveledMachine) and type(machine).restore is LeveledMachine.restore:
         return machine.read_snapshot(pieces)
-    replacement = Replacement()
-    replacement.may_lack_data = call_restore(machine, pieces)
-    return replacement
+    call_restore(machine, pieces)
+    return Replacement()
 
 
 def needs_pause(machine: StateMachine | None) -> bool:

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 import pytest
 
@@ -155,52 +155,9 @@ def test_restore_of_a_state_is_called_and_checked_after_the_first_crash(run, tmp
     assert caplog.text.count("Forgetful.restore() has left bytes unread") == 1
 
 
-class OnePiece(Notes):
-    def restore(self, pieces: Iterable[bytes]) -> None:
-        super().restore([next(iter(pieces), b"")])
+def test_stop_stores_a_state_although_its_restore_got_a_warning(run, tmp_path: Path, caplog) -> None:
+    """A program may keep its state elsewhere, and rely on a start after a graceful stop applying nothing."""
 
-
-class Returning(Notes):
-    def restore(self, pieces: Iterable[bytes]) -> Any:
-        return b"".join(pieces).split()
-
-
-@pytest.mark.parametrize("mistaken", [OnePiece, Returning])
-def test_stop_after_a_failed_restore_keeps_the_data_for_a_corrected_class(run, tmp_path: Path, mistaken) -> None:
-    notes = [b"a" * 1_500_000, b"b", b"c"]
-
-    async def main() -> None:
-        async with Node(tmp_path, state_machine=Notes()) as node:
-            await node.propose_many(notes[:2])
-        async with Node(tmp_path, state_machine=mistaken()) as node:
-            await node.propose(notes[2])
-        async with Node(tmp_path, state_machine=(corrected := Notes())):
-            assert list(map(len, corrected.notes)) == list(map(len, notes))
-
-    run(main())
-
-
-def test_stop_after_a_failed_restore_of_a_state_keeps_the_data(run, tmp_path: Path) -> None:
-    class Adding(Count):
-        is_mistaken: ClassVar[bool] = False
-
-        @raftfast.command
-        def add_one(self) -> None:
-            self.value += 1
-
-        def restore(self, pieces: Iterable[bytes]) -> Any:
-            return list(pieces) if self.is_mistaken else super().restore(pieces)
-
-    async def main() -> None:
-        for Adding.is_mistaken in (False, True, False):
-            async with Node(tmp_path, state=Adding()) as node:
-                await node.state.add_one()
-        assert node.state.value == 3
-
-    run(main())
-
-
-def test_stop_still_stores_a_state_whose_restore_ignores_its_pieces(run, tmp_path: Path) -> None:
     class Elsewhere(Notes):
         def restore(self, pieces: Iterable[bytes]) -> None:
             pass
@@ -213,6 +170,7 @@ def test_stop_still_stores_a_state_whose_restore_ignores_its_pieces(run, tmp_pat
         assert machine.notes == [b"a", b"b", b"c"]
 
     run(main())
+    assert "Kill the process" in caplog.text
 
 
 @pytest.mark.parametrize("folder", ["first", "second"], ids=["at the start", "during an install"])

@@ -98,7 +98,6 @@ class Engine(NodeFacts):
             opened.replacement.swap()
             self.workers["state"].submit(opened.replacement.free).add_done_callback(Future.result)  # logs an error
             self.driver = Driver(opened.member, opened.storage, opened.space, self, opened.extra_vars)
-            self.driver.compaction.may_lack_data = opened.replacement.may_lack_data
             self._writer = opened.storage.writer
             self.loop.add_reader(self._writer, self._on_written)
         self.member: Member = self.driver.member

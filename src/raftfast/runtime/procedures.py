@@ -111,9 +111,8 @@ def end(driver: Driver) -> Procedure[None]:
     yield from _hand_over(driver)
     driver.compaction.on_stopping()
     yield from settle(driver)
-    if not driver.compaction.may_lack_data:
-        driver.guard(driver.compaction.start, Reason.STOP)
-        yield from settle(driver)
+    driver.guard(driver.compaction.start, Reason.STOP)
+    yield from settle(driver)
 
 
 def reset(driver: Driver, token: object) -> Procedure[None]:

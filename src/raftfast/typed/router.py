@@ -242,7 +242,6 @@ class _NewState(Replacement):
         self._router = router
         self._own = own
         self._tables = tables
-        self.may_lack_data = own.may_lack_data
 
     def swap(self) -> None:
         self._own.swap()

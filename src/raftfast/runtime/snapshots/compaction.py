@@ -168,8 +168,6 @@ class Compaction:
     replay: ReplayTime
 
     in_progress: Attempt | None = None
-    may_lack_data: bool = False
-    """Whether the last `restore` seems to have failed. A stop then keeps the stored state for a corrected program."""
     _owed: Reason | None = None
     """A compaction that was ordered or has failed. It is due whatever the figures say, and needs no new entry."""
     _wait: _Wait | None = None
@@ -193,9 +191,8 @@ class Compaction:
         if self._wait is not None or self.replay.seconds >= _MAX_REPLAY_SECONDS:
             self.start_if_due()
 
-    def on_state_replaced(self, *, may_lack_data: bool) -> None:
+    def on_state_replaced(self) -> None:
         """Notes that the member has installed a snapshot."""
-        self.may_lack_data = may_lack_data
         self._no_turn_before = self._world.clock() + _CATCH_UP_HEARTBEATS * self._member.config.heartbeat_interval
         self.size.on_restored()
         self.replay.seconds = 0.0

@@ -289,7 +289,7 @@ class SnapshotIO:
             else:
                 self._jobs.swap_in(result.replacement)
                 member.on_installed(name, result.sessions, app, self._world.clock())
-                self._compaction.on_state_replaced(may_lack_data=result.replacement.may_lack_data)
+                self._compaction.on_state_replaced()
 
         self._jobs.run_state(restore, done)
 

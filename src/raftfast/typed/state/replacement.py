@@ -62,7 +62,7 @@ class NewAttributes(Replacement):
         _set(self._copy, "__dict__", {})
         for name, value in self._before.items():
             _set(self._copy, name, value)
-        self.may_lack_data = call_restore(self._copy, pieces)
+        call_restore(self._copy, pieces)
 
     def swap(self) -> None:
         state = self._state
