@@ -75,3 +75,16 @@ def test_lone_node_may_begin_its_log_again_only_if_it_has_committed_nothing(was_
     with pytest.raises(SimulationFailure, match="entry 1") if was_committed else nullcontext():
         node.start()
         simulation.run_for(1)
+
+
+def test_first_entry_of_a_lone_node_is_remembered_once_it_is_stored() -> None:
+    simulation = Simulation(1, 1, faults=CALM)
+    (node,) = simulation.nodes
+    node.start()
+    while not node.disk.last_index:
+        simulation.run_for(0.00001)
+    truth = simulation.checks.cluster_truth_of(node)
+    assert not truth.committed[1:]
+    node.crash(power=True)
+    node.start()
+    assert simulation.checks.cluster_truth_of(node) is truth
