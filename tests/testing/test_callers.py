@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 
 import pytest
 
 from raftfast import COMPILED
 from raftfast.runtime.facts import NodeFacts
 from raftfast.testing import SimulationFailure
-from raftfast.testing.scenarios import service
+from raftfast.testing.scenarios import job_callers, service
 from raftfast.testing.scenarios.callers import Callers
 from raftfast.typed.containers import leases, locks
+from raftfast.typed.containers.queues.queues import Job
 from raftfast.typed.containers.queues.stopping import hand_back
 from raftfast.typed.containers.queues.workers import Workers
 from raftfast.typed.containers.tables.ages import Ages
@@ -48,6 +49,34 @@ def test_watcher_that_lags_at_the_end_fails_the_run_unless_its_process_is_replac
     finally:
         for each in callers._services.values():
             each.loop.end()
+
+
+@pytest.mark.parametrize("is_closing", [False, True])
+def test_model_demands_the_pause_of_a_job_unless_it_raises_during_a_stop(monkeypatch, is_closing: bool) -> None:
+    callers = Callers(1)
+    simulation = callers.simulation
+    simulation.form()
+    simulation.heal()
+    callers._update()
+    simulation.run_for(20.0)
+    worker = service.Service(simulation.leader(), callers._next_number)
+    monkeypatch.setattr(Job, "_is_stopped", True)
+
+    async def work() -> None:
+        jobs = job_callers._queue(worker, "endless")
+        await jobs.put((1, "raises"))
+        with suppress(ZeroDivisionError):
+            async with jobs.take(3.0, pause=0.2):
+                worker.access.tables.is_closing = is_closing
+                await callers._jobs._misbehave(worker, "raises", 3.0)
+
+    task = worker.loop.create_task(work())
+    try:
+        with nullcontext() if is_closing else pytest.raises(SimulationFailure, match="after fail_job"):
+            assert simulation.run_until(task.done, 10.0)
+        assert callers._jobs._model.verbs["fail_job"] == 1
+    finally:
+        worker.loop.end()
 
 
 @pytest.mark.skipif(not COMPILED, reason="the pure twin keeps a plain dict")

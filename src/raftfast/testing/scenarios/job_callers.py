@@ -174,6 +174,8 @@ class JobCallers:
         elif kind == "kills" and can_harm:
             self._simulation.timeline.soon(self._kill, service)
             await asyncio.sleep(ttl)
+        if service.access.tables.is_closing:  # the stop has given the job back, so the model must expect no pause
+            raise ZeroDivisionError("during a stop")
         raise ZeroDivisionError
 
     def _kill(self, service: Service) -> None:

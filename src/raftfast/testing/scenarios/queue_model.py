@@ -362,7 +362,7 @@ class Model:
                 self._forget(queue, key)
                 return True
             case "fail_job", [key, token, pause, error] if queue.has(key, token, tables, name):
-                has_raised = error.startswith("ZeroDivisionError") and (key, token) not in self._spared
+                has_raised = error == "ZeroDivisionError" and (key, token) not in self._spared
                 if has_raised and queue.taken.get(key, (0, None))[1] is not None:
                     pause = queue.taken[key][1]
                 self._fail(queue, key, _pause(str(pause)))
