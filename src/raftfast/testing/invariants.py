@@ -223,13 +223,15 @@ class Checks:
         """Checks that a node that has started from its disk remembers its term and vote."""
         self._baseline(node)
         member = node.member
-        if member is not None and (truth := self.truths.get(own := member.identity.shard_id)) is not None:
+        if member is None:
+            return
+        own = member.identity.shard_id
+        if own in self.truths and all(other.log_cluster_id != own for other in self._nodes if other is not node):
             # The node may form its own cluster again if it has left it, or if it never stored the first entry.
-            was_never_stored = not node.disk.last_index and not truth.committed[1:]
-            is_unused = all(other.log_cluster_id != own for other in self._nodes if other is not node)
-            if is_unused and (was_never_stored or not member.raft.log.last_index):
+            was_never_stored = not node.disk.last_index and not self.truths[own].committed[1:]
+            if was_never_stored or not member.raft.log.last_index:
                 del self.truths[own]
-        if member is not None and node.disk.stored is not None and member.raft.hard_state != node.disk.hard:
+        if node.disk.stored is not None and member.raft.hard_state != node.disk.hard:
             raise BrokenInvariant(
                 f"node {node.number} started with {member.raft.hard_state}, but its disk holds {node.disk.hard}"
             )

@@ -83,7 +83,7 @@ class Figures(NamedTuple):
     last_seconds: float
     """How long the last compaction took."""
     last_pause_seconds: float
-    """How long it held commands up at most. If a state needs a pause, its whole write counts."""
+    """An upper bound of how long commands waited for it. If they had to pause, it includes the whole write."""
     seconds_since_last: float
     disk: DiskFigures | None
     """None if the free space is unknown."""

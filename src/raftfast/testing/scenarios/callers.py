@@ -241,6 +241,7 @@ class Callers:
                 self.simulation.fail(f"the watcher on node {number} {self._fault_of_watcher(number)}")
 
     def _fault_of_watcher(self, number: int) -> str:
+        """Returns what is wrong with the watcher on a node. The text is empty if nothing is."""
         service = self._services.get(number)
         if service is None or service not in self._watched or not service.loop.is_alive:
             return "does not run"

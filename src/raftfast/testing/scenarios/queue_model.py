@@ -362,6 +362,7 @@ class Model:
                 self._forget(queue, key)
                 return True
             case "fail_job", [key, token, pause, error] if queue.has(key, token, tables, name):
+                # An error during a stop has a text after its name, and needs no pause.
                 has_raised = error == "ZeroDivisionError" and (key, token) not in self._spared
                 if has_raised and queue.taken.get(key, (0, None))[1] is not None:
                     pause = queue.taken[key][1]

@@ -369,7 +369,7 @@ class State(StateMachine):
     flat if its fields are strings, numbers, times, enums, tuples or other flat records, and it can't get further
     attributes. So use `@dataclass(slots=True)`, or a frozen dataclass without methods. Don't force a reference cycle on
     the latter with `object.__setattr__`: if the record is dropped before the next snapshot, it is never freed.
-    While a state is restored, the process seldom collects older garbage. A large restore ends with `gc.collect()`.
+    While a state is restored, the process seldom collects older garbage. A large restore may end with `gc.collect()`.
 
     **Updates.** docs/updating.md says how the class may change. These cases are rare:
 
