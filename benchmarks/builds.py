@@ -73,17 +73,17 @@ def clusters(other: Path, member: Sequence[str] = MEMBER) -> Iterator[dict[str, 
 def measure(running: Mapping[str, Cluster], rounds: int, seconds: float = SECONDS, payload: int = PAYLOAD) -> Rates:
     """Gives each cluster each load once in each round, for about `seconds`."""
     loads = {load: (what, count) for load, (what, count) in LOADS.items() if count * payload <= MAX_OUTSTANDING_BYTES}
-    counts = {
-        (load, name): int(4 * outstanding + seconds * cluster.measure(what, outstanding, payload, seconds).rate)
-        for load, (what, outstanding) in loads.items()
-        for name, cluster in running.items()
-    }
+    counts = {}
+    for load, (what, outstanding) in loads.items():
+        # All get the same count, because a longer run loses less by starting its callers and widening its window.
+        rate = median(cluster.measure(what, outstanding, payload, seconds).rate for cluster in running.values())
+        counts[load] = int(4 * outstanding + seconds * rate)
     rng = random.Random(0)
     rates: Rates = {load: {name: [] for name in running} for load in loads}
     for _ in range(rounds):
         for load, (what, outstanding) in loads.items():
             for name in rng.sample(sorted(running), len(running)):
-                rates[load][name].append(running[name].run(what, outstanding, payload, counts[load, name]).rate)
+                rates[load][name].append(running[name].run(what, outstanding, payload, counts[load]).rate)
     return rates
 
 
