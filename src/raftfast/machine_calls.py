@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import gc
 import inspect
 import logging
-from collections import deque
+from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable, Iterator
 from datetime import date
-from itertools import chain
+from itertools import chain, takewhile
 from typing import Any, Self
 
 from .errors import SnapshotError, StorageError
@@ -139,12 +140,25 @@ def take_snapshot(machine: Any) -> Pieces:
     return pieces_of(machine, machine.snapshot(), "snapshot", before)
 
 
-def attributes_of(machine: Any) -> dict[str, Any]:
-    """Returns the current attributes of a machine, without those in slots."""
-    return dict(getattr(machine, "__dict__", ()))
+def attributes_of(machine: Any) -> list[Any]:
+    """Returns the current values of a machine's attributes."""
+    # After one call of `vars(machine)`, CPython would take longer for each `self.name` in each later command.
+    parts = takewhile(lambda part: part is not type(machine), gc.get_referents(machine))
+    return [value for part in parts for value in (list(part.values()) if _is_dict_of(machine, part) else [part])]
 
 
-def pieces_of(machine: Any, result: Any, method: str, before: dict[str, Any]) -> Pieces:
+def _is_dict_of(machine: Any, part: Any) -> bool:
+    """Returns whether `part` is the machine's `__dict__`, which exists only if somebody has needed it."""
+    if type(part) is not dict or not isinstance(name := next(iter(part), None), str):
+        return False
+    try:
+        object.__getattribute__(machine, name)
+    except AttributeError:
+        return False
+    return part is getattr(machine, "__dict__", None)
+
+
+def pieces_of(machine: Any, result: Any, method: str, before: list[Any]) -> Pieces:
     """Wraps the pieces that a method of `machine` has just returned. `before` has the attributes before that call."""
     if isinstance(result, Pieces):
         return result
@@ -158,12 +172,12 @@ def pieces_of(machine: Any, result: Any, method: str, before: dict[str, Any]) ->
     return Pieces(result, name, is_live=uses_yield(machine) or _has_no_copy(result, machine, before))
 
 
-def _has_no_copy(result: Any, machine: Any, before: dict[str, Any]) -> bool:
+def _has_no_copy(result: Any, machine: Any, before: list[Any]) -> bool:
     """Returns whether `result` is a new generator that has only the machine, as in `return self.rows()`."""
     if not inspect.isgenerator(result) or inspect.getgeneratorstate(result) != inspect.GEN_CREATED:
         return False
-    assigned = [value for name, value in attributes_of(machine).items() if value is not before.get(name)]
-    if not all(isinstance(value, int | float | date) for value in assigned):
+    values = [value for value in attributes_of(machine) if not isinstance(value, int | float | date)]
+    if Counter(map(id, values)) - Counter(map(id, before)):
         return False  # the call has left a copy for it, as in `self.copy = list(self.items)`
     code = result.gi_code
     is_nested = code.co_qualname.endswith(f"<locals>.{code.co_name}")

@@ -165,6 +165,7 @@ class Generators(Notes):
         (Generators.closure_with_copy, False),
         (Generators.started, False),
         (lambda self: self.with_attribute("copy", list(self.notes)), False),
+        (lambda self: self.with_attribute("copy", self.notes), False),
         (lambda self: self.with_attribute("taken_at", 1.5), True),
         (lambda self: self.with_attribute("taken_at", datetime.now()), True),
         (lambda self: self.given(list(self.notes)), False),
@@ -172,8 +173,39 @@ class Generators(Notes):
         (lambda self: (note for note in list(self.notes) if self), False),
     ],
 )
-def test_commands_wait_only_for_a_generator_that_cannot_have_a_copy(snapshot: Any, is_live: bool) -> None:
-    assert take_snapshot(type("Own", (Generators,), {"snapshot": snapshot})()).is_live is is_live
+@pytest.mark.parametrize("slots", [(), ("copy", "taken_at")])
+@pytest.mark.parametrize("look", [id, vars])
+def test_commands_wait_only_for_a_generator_that_cannot_have_a_copy(
+    snapshot: Any, is_live: bool, slots: tuple[str, ...], look: Any
+) -> None:
+    machine = type("Own", (Generators,), {"snapshot": snapshot, "__slots__": slots})()
+    look(machine)
+    assert take_snapshot(machine).is_live is is_live
+
+
+@pytest.mark.parametrize("key", ["other", "notes", 1])
+def test_new_value_in_a_dict_of_the_machine_is_no_copy(key: object) -> None:
+    class Flushing(Notes):
+        def snapshot(self) -> Iterator[bytes]:
+            self.table[key] = [b"new"]
+            return super().snapshot()
+
+    machine = Flushing()
+    machine.table = {key: []}
+    assert take_snapshot(machine).is_live
+
+
+def test_snapshot_does_not_ask_for_the_dict_of_a_machine() -> None:
+    """That would slow each later use of an attribute."""
+
+    class Watched(Notes):
+        def __getattribute__(self, name: str) -> Any:
+            assert name != "__dict__"
+            return super().__getattribute__(name)
+
+    machine = Watched()
+    machine.table = {"key": 1}
+    take_snapshot(machine)
 
 
 def test_variable_of_the_function_that_defines_a_class_is_no_copy() -> None:
