@@ -70,7 +70,9 @@ class Cost:
 
     def fitting(self, commands: list[bytes], allowed: float) -> tuple[int, float]:
         """Returns how many of the first commands use up `allowed` seconds, and their time. Only slow kinds count."""
-        kinds = self._slow_kinds_in(commands) if self.slow else ()
+        kinds = self._slow_kinds_in(commands) if self.slow else []
+        if (total := self._seconds_of(kinds, commands)) <= allowed:  # far cheaper than the loop
+            return len(commands), total
         seconds = 0.0
         for count, command in enumerate(commands if kinds else ()):
             own = sum(self.slow[kind].each for kind in kinds if command.startswith(kind))
@@ -82,6 +84,9 @@ class Cost:
     def slow_seconds(self, commands: list[bytes]) -> float:
         """Returns the time of those commands whose kind was slow lately."""
         kinds = [kind for kind in self._slow_kinds_in(commands) if self.slow[kind].cheap_needed]
+        return self._seconds_of(kinds, commands)
+
+    def _seconds_of(self, kinds: list[bytes], commands: list[bytes]) -> float:
         return sum(self.slow[kind].each * sum(map(bytes.startswith, commands, repeat(kind))) for kind in kinds)
 
     def _slow_kinds_in(self, commands: list[bytes]) -> list[bytes]:
