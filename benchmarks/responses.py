@@ -159,8 +159,7 @@ def failover(run: Run) -> Iterator[Row]:
         return 1e3 * seconds
 
     with run.groups() as groups:
-        rounds = range(min(3, run.rounds))
-        yield "first write after SIGKILL of the leader, ms", [median(measure(each) for _ in rounds) for each in groups]
+        yield "first write after SIGKILL of the leader, ms", run.in_turn(groups, measure)
 
 
 async def request_rate(port: int, path: str, connections: int, seconds: float) -> float:
