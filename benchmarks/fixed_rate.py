@@ -67,9 +67,11 @@ class LoadedMember(Member):
         self._outcomes = Outcomes()
         self._load = asyncio.create_task(self._send_requests(rate, keys))
 
-    async def end_load(self) -> Outcomes:
+    async def end_load(self) -> None:
         """Waits until all requests have ended."""
         await self._load
+
+    async def outcomes(self) -> Outcomes:
         return self._outcomes
 
     async def compactions(self) -> int:
@@ -155,6 +157,12 @@ def begin_load(group: Group, rate: int, seconds: float, new_keys: range = range(
     group.ask_each({number: ("begin_load", rate / size, seconds, new_keys[number::size]) for number in MEMBERS})
 
 
+def end_load(group: Group) -> list[Outcomes]:
+    # A long answer blocks its member until it is read. So ask for none while the calls of others need that member.
+    group.ask_all(MEMBERS, "end_load")
+    return group.ask_all(MEMBERS, "outcomes")
+
+
 def sleep_until(moment: float) -> None:
     time.sleep(max(0.0, moment - time.monotonic()))
 
@@ -173,7 +181,7 @@ def overload(seconds: float, rates: Sequence[int] = OVERLOAD_RATES) -> Iterator[
             term = max(group.ask_all(MEMBERS, "term"))
             begin_load(group, rate, seconds)
             time.sleep(seconds)
-            outcomes = group.ask_all(MEMBERS, "end_load")
+            outcomes = end_load(group)
             figures = (
                 rate,
                 sum(each.answer_rate for each in outcomes),
@@ -202,7 +210,7 @@ def compaction(records: int, seconds: float = 60.0, rate: int = 15_000) -> Itera
                 sleep_until(began + share * seconds)
                 group.ask(number, "compact")
             sleep_until(began + seconds)
-            outcomes = group.ask_all(MEMBERS, "end_load")
+            outcomes = end_load(group)
             figures = (
                 *(quantile_ms(outcomes, share) for share in (0.5, 0.99, 1)),
                 sum(group.ask_all(MEMBERS, "compactions")) - before,
