@@ -8,7 +8,7 @@ import logging
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable, Iterator
 from datetime import date
-from itertools import chain, takewhile
+from itertools import chain
 from typing import Any, Self
 
 from .errors import SnapshotError, StorageError
@@ -23,6 +23,7 @@ _MAX_FROZEN_BYTES = 4 << 20
 _MAX_JOINED_BYTES = 256 << 20
 """How much is joined for a `restore` that reads one piece. It may want only the header of a state that fills a disk."""
 
+_CONTAINERS = (dict, list, set, deque)
 _MUTABLE_COLLECTIONS: tuple[type, ...] = (list, deque, set, type({}.keys()), type({}.values()))
 
 
@@ -142,8 +143,10 @@ def take_snapshot(machine: Any) -> Pieces:
 
 def attributes_of(machine: Any) -> list[Any]:
     """Returns the current values of a machine's attributes."""
+    if isinstance(machine, _CONTAINERS):  # `get_referents` would list all its items
+        return list(getattr(machine, "__dict__", {}).values())
     # After one call of `vars(machine)`, CPython would take longer for each `self.name` in each later command.
-    parts = takewhile(lambda part: part is not type(machine), gc.get_referents(machine))
+    parts = gc.get_referents(machine)
     return [value for part in parts for value in (list(part.values()) if _is_dict_of(machine, part) else [part])]
 
 
@@ -152,7 +155,8 @@ def _is_dict_of(machine: Any, part: Any) -> bool:
     if type(part) is not dict or not isinstance(name := next(iter(part), None), str):
         return False
     try:
-        object.__getattribute__(machine, name)
+        if not any(name in vars(base) for base in type(machine).__mro__):  # a key of the data must run no property
+            object.__getattribute__(machine, name)
     except AttributeError:
         return False
     return part is getattr(machine, "__dict__", None)
@@ -172,12 +176,16 @@ def pieces_of(machine: Any, result: Any, method: str, before: list[Any]) -> Piec
     return Pieces(result, name, is_live=uses_yield(machine) or _has_no_copy(result, machine, before))
 
 
+def _may_be_copy(value: Any) -> bool:
+    kind = type(value)  # `isinstance` would ask a proxy, which may raise
+    return bool(value) if kind in _CONTAINERS else not issubclass(kind, int | float | date | None)
+
+
 def _has_no_copy(result: Any, machine: Any, before: list[Any]) -> bool:
     """Returns whether `result` is a new generator that has only the machine, as in `return self.rows()`."""
     if not inspect.isgenerator(result) or inspect.getgeneratorstate(result) != inspect.GEN_CREATED:
         return False
-    values = [value for value in attributes_of(machine) if not isinstance(value, int | float | date)]
-    if Counter(map(id, values)) - Counter(map(id, before)):
+    if Counter(map(id, filter(_may_be_copy, attributes_of(machine)))) - Counter(map(id, before)):
         return False  # the call has left a copy for it, as in `self.copy = list(self.items)`
     code = result.gi_code
     is_nested = code.co_qualname.endswith(f"<locals>.{code.co_name}")

@@ -65,7 +65,7 @@ class StateMachine(ABC):
         If the method itself uses `yield`, all of it runs in that thread, and this member applies nothing until it has
         ended. That needs no copy, but its callers wait meanwhile. The same holds if it returns a new generator that
         was given nothing but `self`, as in `return self.rows()`, unless this call has assigned a copy to `self`.
-        Any value except a number or a date counts as a copy.
+        Any value except a number, a date, None or an empty list, dict or set counts as a copy.
 
         If the method or the iterable raises, the node warns, keeps its log, and tries again later.
         """

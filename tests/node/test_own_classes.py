@@ -6,6 +6,7 @@ import asyncio
 import logging
 import sqlite3
 import threading
+import weakref
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from datetime import datetime
@@ -17,7 +18,7 @@ import pytest
 import raftfast
 from node_cluster import meet, until
 from raftfast import CommandFailed, Node, Rejected, SnapshotError, blocking
-from raftfast.machine_calls import call_restore, take_snapshot
+from raftfast.machine_calls import attributes_of, call_restore, take_snapshot
 from raftfast.metrics import NodeCollector
 from raftfast.testing import Cluster, Simulation
 
@@ -166,6 +167,8 @@ class Generators(Notes):
         (Generators.started, False),
         (lambda self: self.with_attribute("copy", list(self.notes)), False),
         (lambda self: self.with_attribute("copy", self.notes), False),
+        (lambda self: self.with_attribute("pending", []), True),
+        (lambda self: self.with_attribute("pending", None), True),
         (lambda self: self.with_attribute("taken_at", 1.5), True),
         (lambda self: self.with_attribute("taken_at", datetime.now()), True),
         (lambda self: self.given(list(self.notes)), False),
@@ -179,13 +182,17 @@ def test_commands_wait_only_for_a_generator_that_cannot_have_a_copy(
     snapshot: Any, is_live: bool, slots: tuple[str, ...], look: Any
 ) -> None:
     machine = type("Own", (Generators,), {"snapshot": snapshot, "__slots__": slots})()
+    machine.notes.append(b"note")
+    machine.owner = weakref.proxy(Notes())
     look(machine)
     assert take_snapshot(machine).is_live is is_live
 
 
-@pytest.mark.parametrize("key", ["other", "notes", 1])
+@pytest.mark.parametrize("key", ["other", "notes", "average", 1])
 def test_new_value_in_a_dict_of_the_machine_is_no_copy(key: object) -> None:
     class Flushing(Notes):
+        average = property(lambda self: 1 / len(self.notes))
+
         def snapshot(self) -> Iterator[bytes]:
             self.table[key] = [b"new"]
             return super().snapshot()
@@ -193,6 +200,12 @@ def test_new_value_in_a_dict_of_the_machine_is_no_copy(key: object) -> None:
     machine = Flushing()
     machine.table = {key: []}
     assert take_snapshot(machine).is_live
+
+
+def test_items_of_a_machine_that_is_a_dict_are_no_attributes() -> None:
+    machine = type("Table", (Notes, dict), {})()
+    machine["key"] = b"value"
+    assert attributes_of(machine) == [machine.notes]
 
 
 def test_snapshot_does_not_ask_for_the_dict_of_a_machine() -> None:
