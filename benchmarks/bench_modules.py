@@ -17,7 +17,7 @@ from report import NODES_CONF, SNAPSHOTS, WIRE_CODEC, place
 
 # On a busy machine, the wall clock favours the compiled code, because only a short round escapes preemption.
 # Reading the processor's clock is a system call, so a round must be much longer than that.
-pytestmark = pytest.mark.benchmark(timer=time.thread_time, min_time=0.005, max_time=0.3)
+pytestmark = pytest.mark.benchmark(timer=time.thread_time, min_time=0.005, max_time=0.08, min_rounds=2)
 
 FIELDS = ("leader_id", "term", "prev_log_index", "prev_log_term", "leader_commit", "terms", "lines", "round")
 

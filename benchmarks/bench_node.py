@@ -56,7 +56,7 @@ def test_load(benchmark: Any, clusters: dict[str, Cluster], load: str, twin: str
     what, outstanding, count = LOADS[load]
     place(benchmark, WHOLE_CLUSTER, f"3 members: {load}", twin)
     benchmark.extra_info["count"] = count
-    benchmark.pedantic(CLOCK.run, (clusters[twin], what, outstanding, count), rounds=10)
+    benchmark.pedantic(CLOCK.run, (clusters[twin], what, outstanding, count), rounds=3)
 
 
 def test_command_takes_a_limited_number_of_function_calls() -> None:

@@ -8,7 +8,20 @@ import pytest
 
 import report
 
+PASSES = 6
+
 _results = pytest.StashKey[list[dict[str, Any]]]()
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Repeats each file's measurements for the report, because a shared processor can be slow for seconds."""
+    if "benchmark" in metafunc.fixturenames and not _has_further_options(metafunc.config):
+        metafunc.fixturenames.append("pass_number")
+        metafunc.parametrize("pass_number", range(PASSES), scope="module")
+
+
+def _has_further_options(config: pytest.Config) -> bool:
+    return any(arg.startswith("--benchmark-") and arg != "--benchmark-only" for arg in config.invocation_params.args)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -28,7 +41,7 @@ def pytest_benchmark_group_stats(config: pytest.Config, benchmarks: list[dict[st
 
     Its further options, such as `--benchmark-compare-fail`, work on those groups. So they get its tables instead.
     """
-    if any(arg.startswith("--benchmark-") and arg != "--benchmark-only" for arg in config.invocation_params.args):
+    if _has_further_options(config):
         return None
     config.stash[_results] = benchmarks
     return []

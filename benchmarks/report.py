@@ -30,7 +30,8 @@ def lines(results: list[Result]) -> Iterator[str]:
     sections: dict[str, dict[str, dict[str, Result]]] = {heading: {} for heading in HEADINGS}
     for result in results:
         heading, _, task = result["group"].partition(": ")
-        sections[heading].setdefault(task, {})[result["name"]] = result
+        row = sections[heading].setdefault(task, {})
+        row[result["name"]] = min(result, row.get(result["name"], result), key=lambda each: each["min"])
     yield "A figure is the best round, in processor time. A ratio says how many times as fast the compiled code is."
     yield ""
     yield _line("", "compiled", "pure Python", "times as fast", "beside other packages")

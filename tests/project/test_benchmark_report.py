@@ -68,6 +68,10 @@ def test_rows_stand_below_their_headings_and_a_larger_ratio_is_better() -> None:
     ]
 
 
+def test_row_has_the_best_of_all_passes() -> None:
+    assert cells(*(result("snapshots: write", "pure", seconds) for seconds in (2, 1, 3)))[1] == ["write", "1 s"]
+
+
 @pytest.mark.parametrize(
     ("seconds", "shown"),
     [(5e-8, "50 ns"), (999.6e-6, "1 ms"), (0.9994, "999 ms"), (0.9996, "1 s"), (1.15, "1.15 s"), (61.0, "61 s")],
@@ -89,7 +93,7 @@ def output_of_benchmarks(folder: Path, *arguments: str) -> str:
 def test_command_of_the_readme_ends_with_the_report_and_skips_nothing(tmp_path: Path) -> None:
     (tmp_path / "google.py").write_text("__path__ = []")  # hides protobuf, which the extra `test` lacks
     shown = output_of_benchmarks(tmp_path, "-k", "truncate or test_protobuf or bench_programs or function_calls")
-    assert re.search(r"\nring buffer\n  merge and truncate 64 entries .* [\d.]+\n\n=+ 2 passed, \d+ deselected", shown)
+    assert re.search(r"\nring buffer\n  merge and truncate 64 entries .* [\d.]+\n\n=+ 12 passed, \d+ deselected", shown)
     assert "skipped" not in shown.lower()
 
 
