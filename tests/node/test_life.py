@@ -264,6 +264,7 @@ def test_events_end_if_the_node_never_runs(run, tmp_path: Path, how: str) -> Non
             if how == "refused":
                 assert isinstance(await error_of(node.start()), StorageError)
             elif how == "cancelled":
+                asyncio.get_running_loop().set_task_factory(None)  # an eager start may already have elected a leader
                 starting = asyncio.ensure_future(node.start())
                 await asyncio.sleep(0)
                 node._run._starting.cancel()  # before its first step
