@@ -95,7 +95,7 @@ def test_receiver_of_a_snapshot_recovers_whichever_disk_call_fails(run, tmp_path
 
 @pytest.mark.slow
 def test_sender_of_a_snapshot_recovers_whichever_disk_call_fails(run, tmp_path: Path) -> None:
-    """The only voter ends if its disk fails. After a restart it has all commands, and the newcomer gets them all."""
+    """The leader ends if its disk fails. After a restart it has all commands, and the newcomer gets them all."""
     tried: Counter[str] = Counter()
 
     async def one(folder: Path) -> bool:
@@ -115,7 +115,8 @@ def test_sender_of_a_snapshot_recovers_whichever_disk_call_fails(run, tmp_path: 
                 assert isinstance(leader.failure, StorageError)
                 await leader.close()
                 (leader,) = await cluster.start(0)
-                await cluster.until(lambda: leader.status().leader_id == leader.node_id, "it leads again")
+                # The newcomer may have become a voter before the failure, and can then win the election.
+                await cluster.until(lambda: leader.status().leader_id is not None, "it knows a leader")
             await joined(cluster, leader, newcomer)
             await leader.propose(b"after")
             await cluster.converge()
