@@ -9,7 +9,6 @@ from unittest.mock import patch
 import pytest
 
 from raftfast import Config
-from raftfast.core.calls import pace
 from raftfast.core.calls.catch_up import CatchUp
 from raftfast.core.calls.cost import Cost
 from raftfast.core.calls.pace import Pace
@@ -81,7 +80,7 @@ BROKEN = {
     "forgets slow commands": (Cost, "_add", lambda *_: None, "mixed_costs", "load"),
     "never asks for time": (CatchUp, "tick", lambda *_, **__: None, "late_process", "stays behind"),
     "renewals count when applied": (NodeFacts, "applies_late", False, "late_process", "its lock"),
-    "no timing": (pace, "_fitting", lambda *_: 1024, "peak", "load"),
+    "no timing": (Cost, "on_sample", lambda *_: None, "peak", "load"),
     "renewals queue": (UnsentCalls, "overtaking", lambda *_: nullcontext(), "peak", "its lock"),
     "takes all": (FollowerRules, "_can_take", lambda raft, lines: raft.has_space(lines), "slow_voter", "bytes of log"),
     "sends while behind": (Member, "_is_far_behind", lambda *_: False, "voter_far_behind", "holds up a lock"),

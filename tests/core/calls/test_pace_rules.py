@@ -79,8 +79,9 @@ def test_window_fades_while_single_commands_go_on() -> None:
     assert proposer.window < 150
 
 
-def test_window_that_cheap_commands_have_earned_shrinks_with_the_first_slow_ones() -> None:
-    assert Proposer().apply(5000, CHEAP).apply(100, 0.01, is_own=False).window <= 20
+def test_window_that_cheap_commands_have_earned_holds_few_slow_ones() -> None:
+    proposer = Proposer().apply(5000, CHEAP).apply(100, 0.01, is_own=False)
+    assert proposer.pace.weight([b"x"] * 21) > proposer.window
 
 
 def test_window_of_few_commands_is_not_rounded_down() -> None:
@@ -103,10 +104,12 @@ def test_entry_is_limited_by_the_clock_too() -> None:
     assert pace.next_entry() == 4
 
 
-def test_slow_commands_fill_the_window_of_cheap_ones_by_their_time() -> None:
+@pytest.mark.parametrize(("proposers", "count"), [(1, 10), (5, 6)])
+def test_slow_commands_fill_the_window_of_cheap_ones_by_their_time(proposers: int, count: int) -> None:
     proposer = Proposer().apply(1000, CHEAP)
+    proposer.pace.proposers = proposers
     proposer.pace.cost.on_slow(b"S", 0.02)
-    assert proposer.pace.weight([b"S"] * 5) == pytest.approx(proposer.window, abs=1)
+    assert proposer.pace.weight([b"S"] * count) == pytest.approx(proposer.window, abs=1)
     assert proposer.pace.weight([b"x"] * 10) == 10
 
 
@@ -121,6 +124,27 @@ def test_cheap_list_after_slow_commands_soon_gets_the_whole_window(slow: int, ch
     pace.cost.on_sample(1, CHEAP, CHEAP)
     assert pace.weight(commands) == 100
     assert pace.cost.fitting(commands, pace.entry_seconds)[0] < 5
+
+
+@pytest.mark.parametrize(("slow", "seconds", "most"), [(1, 0.02, 2), (10, 0.02, 4), (5, 0.1, 7)])
+def test_cheap_list_between_slow_commands_needs_few_round_trips(slow: int, seconds: float, most: int) -> None:
+    proposer = Proposer().apply(5000, CHEAP).apply(slow, seconds)
+    pace = proposer.pace
+    unsent = [b"x"] * 2000
+    round_trips = 0
+    while unsent:
+        entries = []
+        while unsent and (limit := pace.next_entry()):
+            count, _ = pace.cost.fitting(unsent[:limit], pace.entry_seconds)
+            weight = pace.weight(unsent[:count])
+            entries.append((count, weight))
+            pace.in_flight += weight
+            del unsent[:count]
+        for count, weight in entries:
+            pace.in_flight -= weight
+            proposer.apply(count, CHEAP)
+        round_trips += 1
+    assert round_trips <= most
 
 
 def test_time_in_which_committed_entries_wait_counts_as_busy() -> None:

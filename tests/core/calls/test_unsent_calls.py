@@ -151,9 +151,8 @@ def test_entry_is_patient_only_if_all_its_calls_are(order: str, is_patient: bool
 def test_slow_commands_get_small_entries_and_weigh_more() -> None:
     calls = Calls()
     calls.pace.cost.has_kinds = True
-    calls.pace.cost.on_sample(1, 1 / 1024, 0.0)
     calls.pace.cost.on_slow(b"S", 1 / 64)
-    calls.pace._window = 1000
+    calls.pace._window = 210  # for T / 5, of which one slow command takes a thirteenth
     calls.wait(b"S a")
     assert calls.take_newest()[2] == 16
     calls.wait(b"S b S c")

@@ -8,7 +8,9 @@ from __future__ import annotations
 import math
 from itertools import repeat
 
-__all__ = ["SLOW_COMMAND", "Cost"]
+__all__ = ["RAW_KIND", "SLOW_COMMAND", "Cost"]
+
+RAW_KIND = b""
 
 SLOW_COMMAND = 0.0002
 """Seconds from which a command counts as slow. A full window of cheaper ones is harmless."""
@@ -57,7 +59,7 @@ class Cost:
         self.recent.add(count, seconds, seconds)
         self.processor.add(count, processor_seconds, seconds)
         if not self.has_kinds and (self.slow or seconds > count * SLOW_COMMAND):
-            self._add(b"", count, seconds)
+            self._add(RAW_KIND, count, seconds)
 
     def on_slow(self, kind: bytes, seconds: float) -> None:
         """Takes the time of a typed command that was slow. `on_entry` counts it."""

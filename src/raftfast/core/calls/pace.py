@@ -6,7 +6,7 @@ import math
 
 from raftfast.config import Config
 
-from .cost import Cost
+from .cost import RAW_KIND, Cost
 
 __all__ = ["LONG_STEP", "Pace"]
 
@@ -29,7 +29,10 @@ _GROWTH = 4
 """An entry may be this many times as large as a step that was measured."""
 
 _MIN_SAMPLE = 0.001
-"""Shorter steps are added up before they change the limits, because the arithmetic would slow a single caller."""
+"""Shorter steps are added up before they change the limits, because the arithmetic would slow a single caller.
+
+After slow raw commands each step counts, or the window would stay narrow although they have become cheap.
+"""
 
 _MAX_BUSY_SHARE = 0.7
 """The share of its time for which a node applies commands while another process asks for time to catch up."""
@@ -41,7 +44,7 @@ _SATURATED_SHARE = 0.85
 _ENTRY_TIME = 1 / 50  # of an entry by the clock: smaller entries don't help a process that lacks a core
 _NOTICEABLE_WAIT = 1 / 15  # of a new call, from which the node is overloaded
 _TARGET_DELAY = 1 / 15  # of an answer, by the backlog
-_WINDOW_TIME = 1 / 10  # of the shares of all proposers together, and at most of the earned part
+_WINDOW_TIME = 1 / 10  # of the shares of all proposers together, and of the slow commands in an earned part
 _RECENT_TIME = 1 / 2  # in which the earned part, the delay and the busy share fade
 _MAX_ANSWER_TIME = 1 / 2  # to allow for a call, which may be far cheaper than the measured ones
 _IDLE_TIME = 3 / 4  # without an answer, which counts as a rest
@@ -108,8 +111,8 @@ class Pace:
 
     def weight(self, commands: list[bytes]) -> int:
         """Returns for how many commands of the window an entry counts."""
-        each = max(self.cost.recent.each, _WINDOW_TIME * self._config.node_timeout / self._window)
-        return max(len(commands), int(self.cost.slow_seconds(commands) / each))
+        allowed = _WINDOW_TIME * self._config.node_timeout * (1 + 1 / self.proposers)
+        return max(len(commands), int(self._window * self.cost.slow_seconds(commands) / allowed))
 
     def is_overloaded(self, pending: int) -> bool:
         """Returns whether a call behind `pending` commands of this node would wait noticeably."""
@@ -154,7 +157,7 @@ class Pace:
             self._new_commands += count
             self._new_seconds += seconds
             self._new_processor_seconds += processor_seconds
-            if self._new_seconds > _MIN_SAMPLE or _GROWTH * count > self._step_commands:
+            if self._new_seconds > _MIN_SAMPLE or _GROWTH * count > self._step_commands or RAW_KIND in self.cost.slow:
                 self._update(count, now)
 
     def tick(self, last_applied: int, last_index: int, now: float) -> None:
@@ -192,8 +195,7 @@ class Pace:
         self._set_limits()
 
     def _set_limits(self) -> None:
-        most = _fitting(_WINDOW_TIME * self._config.node_timeout, self.cost.recent.each, math.inf)
-        earned = self._earned = max(0.0, min(self._earned, most))
+        earned = self._earned = max(0.0, self._earned)
         self._window = round(min(self._share, _MAX_COLD_COMMANDS + _GROWTH * earned) + earned)
         self._entry_commands = round(min(self._step_commands, self._window, _MAX_COLD_COMMANDS / 4 + _GROWTH * earned))
         if self._updated_at > self._answered_at + _IDLE_TIME * self._config.node_timeout:
@@ -201,6 +203,6 @@ class Pace:
             self._entry_commands = min(self._entry_commands, _MAX_RESTED_COMMANDS)
 
 
-def _fitting(allowed: float, each: float, most: float = _MAX_COMMANDS) -> float:
-    """Returns how many commands of `each` seconds take `allowed` seconds: from 1 to `most`."""
-    return max(1.0, min(most, allowed / each)) if each > 0 else most
+def _fitting(allowed: float, each: float) -> float:
+    """Returns how many commands of `each` seconds take `allowed` seconds: from 1 to `_MAX_COMMANDS`."""
+    return max(1.0, min(_MAX_COMMANDS, allowed / each)) if each > 0 else _MAX_COMMANDS
