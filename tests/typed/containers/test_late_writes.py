@@ -12,14 +12,17 @@ import pytest
 
 from raftfast import Config, Node, NodeClosed
 from raftfast.node.internals import engine_of, tables_of
-from raftfast.testing import Simulation
+from raftfast.testing import CALM, Simulation
+from raftfast.testing.scenarios.client_runs import ClientSimulation
 from raftfast.testing.scenarios.late_writes import ENDINGS, QUEUE, LateWrites
 from raftfast.testing.scenarios.queue_model import Model, ModelledRouters
 from raftfast.testing.scenarios.service import Service
 from raftfast.typed.containers.dicts import SharedDict
+from raftfast.typed.containers.locks import Lock
 from raftfast.typed.containers.queues.queues import SharedQueue
+from raftfast.typed.containers.queues.stopping import hand_back
 from raftfast.typed.containers.tables.tables import Tables
-from raftfast.typed.router import TABLES
+from raftfast.typed.router import TABLES, Router
 
 
 @pytest.fixture
@@ -52,7 +55,7 @@ def test_lease_outlasts_the_writes_of_its_holder(holders: Any, ending: str, stop
         assert not service.young_leases.older
 
 
-@pytest.mark.parametrize("is_late", [False, True], ids=["write in the clean-up", "node that catches up"])
+@pytest.mark.parametrize("is_late", [False, True], ids=["write in the clean-up", "node without a leader"])
 def test_stop_with_a_job_sends_the_waiting_writes(holders: Any, monkeypatch: pytest.MonkeyPatch, is_late: bool) -> None:
     _, _, service = holders
     simulation = service.node.simulation
@@ -64,6 +67,7 @@ def test_stop_with_a_job_sends_the_waiting_writes(holders: Any, monkeypatch: pyt
     with monkeypatch.context() as patch:
         patch.setattr(service.member.proposals.pace, "next_entry", lambda: 0)
         patch.setattr(Service, "is_ready", not is_late)
+        patch.setattr(Service, "is_connected", not is_late)
         service.node.stop_gracefully(100.0)
         if not is_late:
             assert simulation.run_until(lambda: not service.young_leases.sent, 1.0)  # the job is handed back
@@ -71,6 +75,51 @@ def test_stop_with_a_job_sends_the_waiting_writes(holders: Any, monkeypatch: pyt
         simulation.run_for(2.0)
     assert simulation.run_until(write.done, 5.0)
     assert write.exception() is None
+
+
+@pytest.mark.parametrize("is_client", [False, True], ids=["member", "client"])
+@pytest.mark.parametrize("is_cut_off", [False, True], ids=["late", "cut off"])
+def test_stop_with_a_lock_sends_the_waiting_writes_if_it_reaches_the_leader(is_client: bool, is_cut_off: bool) -> None:
+    command = TABLES + Tables.write.encode("other", {}, {"": ""}, 0.0)
+    simulation = ClientSimulation(
+        1,
+        3,
+        clients=1,
+        state_machine=lambda: Router(None),
+        command=lambda _: command,
+        config=Config(node_timeout=1.0),
+        faults=CALM,
+    )
+    simulation.is_healed = True  # so that the client gets no faults
+    simulation.form()
+    simulation.run_for(2.0)
+    leader = simulation.leader()
+    node = simulation.clients[0] if is_client else next(each for each in simulation.nodes if each is not leader)
+    service = Service(node, itertools.count(1 << 40).__next__)
+    lease = service.loop.create_task(Lock(service.access, "lock:x", 30.0).acquire())
+    assert simulation.run_until(lease.done, 5.0)
+    if is_cut_off:
+        for other in simulation.nodes:
+            if other is not node:
+                other.crash()
+    else:
+        node.command_seconds = 0.05
+        for _ in range(60):
+            simulation.propose(leader, command)
+            simulation.run_for(0.01)
+    assert simulation.run_until(lambda: not service.is_ready, 5.0)
+    status = SharedDict(service.access, "dict:status", int)
+    writes = [service.loop.create_task(status.set(str(number), 1)) for number in range(40)]
+    stop = service.loop.create_task(hand_back(service.access.tables, service, 8.0))
+    is_stopped = simulation.run_until(stop.done, 0.5 if is_cut_off else 7.0)
+    simulation.run_for(1.0)
+    errors = [write.exception() for write in writes if write.done()]
+    service.loop.end()
+    assert is_stopped
+    if is_cut_off:
+        assert [error.may_take_effect for error in errors] == [False] * 40
+    else:
+        assert len(leader.state_machine.tables.table("dict:status")) == 40
 
 
 @pytest.mark.parametrize("ending", ["none", "fails", "failed", "finishes", "finished"])

@@ -44,7 +44,7 @@ async def hand_back(tables: JobTables, facts: NodeFacts, patience: float) -> Non
     deadline = began + max(patience, timeout)
 
     def is_sent() -> bool:  # later calls don't count, because a program may never stop calling
-        return facts.unsent_since() > began + timeout if facts.is_ready or jobs else not errands.owed
+        return facts.unsent_since() > began + timeout if facts.is_connected or jobs else not errands.owed
 
     def is_settled() -> bool:
         return not (errands.owed or any(any(workers.undelivered()) for workers in all_workers))
