@@ -147,3 +147,31 @@ def test_election_ends_although_a_sync_takes_longer_than_t(slow: str, seconds: f
 
     world.until(has_committed, 40 * T)
     assert raft.current_term <= term + most_terms
+
+
+def test_voters_whose_disks_have_hung_do_not_wait_for_a_candidate_that_has_gone() -> None:
+    world = formed("abcde")
+    for name in "cde":
+        world[name].disk_held = True
+    world["a"].propose(b"x")
+    world.run(4 * T)
+    world["a"].crash()
+    world.run(10 * T)
+    assert {world[name].member.raft.voted_for for name in "cde"} == {world["b"].member.node_id}
+    world["b"].crash()
+    world.run(2 * T)
+    for name in "cde":
+        world[name].disk_held = False
+    world.until(lambda: any(world[name].member.raft.is_leader for name in "cde"), 2 * T)
+
+
+def test_split_vote_on_hung_disks_is_repeated_soon_after_they_are_back() -> None:
+    world = formed()
+    world["a"].crash()
+    for name in "bc":
+        world[name].disk_held = True
+        world[name].member.raft._begin_election(transfer=False)
+    world.run(4 * T)
+    for name in "bc":
+        world[name].disk_held = False
+    world.until(lambda: any(world[name].member.raft.is_leader for name in "bc"), 2 * T)

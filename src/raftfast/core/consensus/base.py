@@ -115,6 +115,8 @@ class RaftState:
         self._election_deadline = 0.0
         self._request_votes_at = 0.0
         self._granted: set[str] = set()
+        self._refused: set[str] = set()
+        """The voters that have refused this node their vote in the current term."""
         self._transfer_election = False
         self._timeout_now_term = 0
         self._leader_round: int | None = None

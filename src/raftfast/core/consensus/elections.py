@@ -53,6 +53,7 @@ class Elections(RaftState):
         self._durability.drop_scheduled_acks()
         self.role = Role.PRE_CANDIDATE if keeps_asking else Role.FOLLOWER
         self._granted.clear()
+        self._refused.clear()
 
     def _step_down(self) -> None:
         """Gives up leadership within the term, and keeps the vote. **(stricter, PROTOCOL 4)**"""
@@ -143,6 +144,13 @@ class Elections(RaftState):
     def _vote_timeout(self) -> float:
         """Returns how long an election may take. After two have failed, the disks of others may need more time."""
         return self._election_timeout() * min(max(self._leaderless_terms, 1), 4)
+
+    @property
+    def _is_election_lost(self) -> bool:
+        """Whether this node has voted for a candidate that has gone, or for itself without a chance to win."""
+        if self.voted_for == self.node_id:
+            return not is_majority(self.voters, {self.node_id, *self._granted, *(self._linked - self._refused)})
+        return self.voted_for is not None and self.voted_for not in self._linked
 
     def _request_votes(self) -> None:
         """Asks every voter that has not granted its vote yet, again if necessary (PROTOCOL 4)."""
@@ -248,6 +256,8 @@ class Elections(RaftState):
         elif self.role is Role.CANDIDATE and message.granted and message.term == self.current_term:
             self._granted.add(sender)  # a set of ids, so each voter counts once **(stricter)**
             self._count_votes()
+        elif self.role is Role.CANDIDATE and message.term == self.current_term:
+            self._refused.add(sender)
 
     def observe_term(self, term: int, now: float, link: int | None) -> None:
         """Takes the term of a member's message that the core does not handle itself.

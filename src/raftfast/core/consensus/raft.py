@@ -205,6 +205,8 @@ class Raft(FollowerRules):
             self._election_deadline = now + self._vote_timeout() + 2 * min(now - writes.progressed_at, 2 * timeout)
             if self.disk_stalled:
                 writes.drop_promises()  # peers keep asking, so the answers would pile up
+        elif self.leader_id is None and self._election_deadline > now + 2 * timeout and self._is_election_lost:
+            self._election_deadline = now + self._election_timeout() - timeout  # nobody needs the time for slow disks
 
     def propose(self, entries: Sequence[bytes], now: float) -> int:
         """Appends all entries (`<TYPE>[ <data>]`, without a term) or none, and returns the index of the first.
