@@ -14,6 +14,8 @@ __all__ = ["YoungLeases"]
 class _Lease(Protocol):
     def _set_timers(self, sent: float) -> None: ...
 
+    def _has_lapsed(self) -> bool: ...
+
 
 class YoungLeases:
     """The leases of one run of a node that have no timers yet. All get theirs when the first of them needs one."""

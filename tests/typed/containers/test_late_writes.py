@@ -78,8 +78,8 @@ def test_stop_with_a_job_sends_the_waiting_writes(holders: Any, monkeypatch: pyt
 
 
 @pytest.mark.parametrize("is_client", [False, True], ids=["member", "client"])
-@pytest.mark.parametrize("is_cut_off", [False, True], ids=["late", "cut off"])
-def test_stop_with_a_lock_sends_the_waiting_writes_if_it_reaches_the_leader(is_client: bool, is_cut_off: bool) -> None:
+@pytest.mark.parametrize("trouble", ["late", "late, and the lock is lost", "cut off"])
+def test_stop_of_an_unready_holder_sends_its_writes_only_if_it_is_just_late(is_client: bool, trouble: str) -> None:
     command = TABLES + Tables.write.encode("other", {}, {"": ""}, 0.0)
     simulation = ClientSimulation(
         1,
@@ -98,7 +98,7 @@ def test_stop_with_a_lock_sends_the_waiting_writes_if_it_reaches_the_leader(is_c
     service = Service(node, itertools.count(1 << 40).__next__)
     lease = service.loop.create_task(Lock(service.access, "lock:x", 30.0).acquire())
     assert simulation.run_until(lease.done, 5.0)
-    if is_cut_off:
+    if trouble == "cut off":
         for other in simulation.nodes:
             if other is not node:
                 other.crash()
@@ -108,15 +108,18 @@ def test_stop_with_a_lock_sends_the_waiting_writes_if_it_reaches_the_leader(is_c
             simulation.propose(leader, command)
             simulation.run_for(0.01)
     assert simulation.run_until(lambda: not service.is_ready, 5.0)
+    simulation.run_for(0.3)  # the window closes at the next heartbeat
+    if "lost" in trouble:
+        lease.result()._hold_until(0.0, service)
     status = SharedDict(service.access, "dict:status", int)
     writes = [service.loop.create_task(status.set(str(number), 1)) for number in range(40)]
     stop = service.loop.create_task(hand_back(service.access.tables, service, 8.0))
-    is_stopped = simulation.run_until(stop.done, 0.5 if is_cut_off else 7.0)
+    is_stopped = simulation.run_until(stop.done, 7.0 if trouble == "late" else 0.5)
     simulation.run_for(1.0)
     errors = [write.exception() for write in writes if write.done()]
     service.loop.end()
     assert is_stopped
-    if is_cut_off:
+    if trouble != "late":
         assert [error.may_take_effect for error in errors] == [False] * 40
     else:
         assert len(leader.state_machine.tables.table("dict:status")) == 40

@@ -43,8 +43,12 @@ async def hand_back(tables: JobTables, facts: NodeFacts, patience: float) -> Non
     began = facts.clock()
     deadline = began + max(patience, timeout)
 
-    def is_sent() -> bool:  # later calls don't count, because a program may never stop calling
-        return facts.unsent_since() > began + timeout if facts.is_connected or jobs else not errands.owed
+    def is_sent() -> bool:
+        # The writes of a lost lock could replace those of its next holder.
+        is_holding = facts.is_connected and not any(lease._has_lapsed() for lease in leases)
+        if facts.is_ready or is_holding or jobs:
+            return facts.unsent_since() > began + timeout  # later calls don't count: a program may never stop calling
+        return not errands.owed
 
     def is_settled() -> bool:
         return not (errands.owed or any(any(workers.undelivered()) for workers in all_workers))
