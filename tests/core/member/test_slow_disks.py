@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from client_wiring import add_client
+from raftfast import Role
 from raftfast.core.consensus.durability import Durability
 from raftfast.runtime.procedures import send_calls
 from raftfast.runtime.ready import is_ready
@@ -175,3 +176,29 @@ def test_split_vote_on_hung_disks_is_repeated_soon_after_they_are_back() -> None
     for name in "bc":
         world[name].disk_held = False
     world.until(lambda: any(world[name].member.raft.is_leader for name in "bc"), 2 * T)
+
+
+@pytest.mark.parametrize("trouble", ["rival", "cut"])
+def test_nobody_gives_up_an_election_that_only_waits_for_a_disk(trouble: str) -> None:
+    world = formed("abcde")
+    world["a"].crash()
+    world.settle()
+    for name in "bcde":
+        world[name].disk_held = True
+        world[name].member.raft._election_deadline = float("inf")  # the test chooses the candidates
+    for name in "be" if trouble == "rival" else "b":
+        world[name].member.raft._begin_election(transfer=False)
+    world.run(2 * T)
+    world["b"].disk_held = False
+    world.run(2 * T)
+    if trouble == "cut":
+        world.part("b", "c")
+        world.cut_all(world["c"], world["b"])
+        world.run(0.2 * T)
+    world["c"].disk_held = False
+    world["e"].disk_held = trouble != "rival"
+    world.run(1.2 * T)
+    assert Role.PRE_CANDIDATE not in {world[name].member.raft.role for name in "bcde"}
+    world.heal()
+    world["d"].disk_held = False
+    world.until(lambda: world["b"].member.raft.is_leader, T)

@@ -114,6 +114,8 @@ class RaftState:
         self._term_leader: str | None = None  # the leader seen in this term; kept while we campaign ourselves
         self._election_deadline = 0.0
         self._request_votes_at = 0.0
+        self._vote_asked_at = 0.0
+        """When the candidate that has this node's vote last asked for it."""
         self._granted: set[str] = set()
         self._refused: set[str] = set()
         """The voters that have refused this node their vote in the current term."""

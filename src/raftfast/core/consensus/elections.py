@@ -147,10 +147,13 @@ class Elections(RaftState):
 
     @property
     def _is_election_lost(self) -> bool:
-        """Whether this node has voted for a candidate that has gone, or for itself without a chance to win."""
+        """Whether this node has voted for a candidate that has gone, or for itself and has all answers."""
         if self.voted_for == self.node_id:
-            return not is_majority(self.voters, {self.node_id, *self._granted, *(self._linked - self._refused)})
-        return self.voted_for is not None and self.voted_for not in self._linked
+            # A rival may still win as long as a voter has not answered.
+            return self.reaches_majority and self._linked & self.voters <= self._granted | self._refused
+        # A live candidate keeps asking until the vote is durable, even if this node can't dial it.
+        is_silent = self._durability.progressed_at - self._vote_asked_at > self.config.node_timeout / 2
+        return self.voted_for is not None and self.voted_for not in self._linked and is_silent
 
     def _request_votes(self) -> None:
         """Asks every voter that has not granted its vote yet, again if necessary (PROTOCOL 4)."""
@@ -232,6 +235,7 @@ class Elections(RaftState):
         )
         if granted:
             self.voted_for = sender
+            self._vote_asked_at = self.now
             self.role = Role.FOLLOWER
             self.leader_id = None
             self._election_deadline = self.now + self._vote_timeout()
