@@ -111,7 +111,7 @@ class Pace:
 
     def weight(self, commands: list[bytes]) -> int:
         """Returns for how many commands of the window an entry counts."""
-        allowed = _WINDOW_TIME * self._config.node_timeout * (1 + 1 / self.proposers)
+        allowed = _WINDOW_TIME * self._config.node_timeout * (1 + 1 / self.proposers)  # the earned part and one share
         return max(len(commands), int(self._window * self.cost.slow_seconds(commands) / allowed))
 
     def is_overloaded(self, pending: int) -> bool:

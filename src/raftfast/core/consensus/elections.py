@@ -147,7 +147,7 @@ class Elections(RaftState):
 
     @property
     def _is_election_lost(self) -> bool:
-        """Whether this node has voted for a candidate that has gone, or for itself and has all answers."""
+        """Whether the candidate that has this node's vote is unlikely to win. That may be this node itself."""
         if self.voted_for == self.node_id:
             # A rival may still win as long as a voter has not answered.
             return self.reaches_majority and self._linked & self.voters <= self._granted | self._refused

@@ -206,7 +206,7 @@ class Raft(FollowerRules):
             if self.disk_stalled:
                 writes.drop_promises()  # peers keep asking, so the answers would pile up
         elif self.leader_id is None and self._election_deadline > now + 2 * timeout and self._is_election_lost:
-            self._election_deadline = now + self._election_timeout() - timeout  # nobody needs the time for slow disks
+            self._election_deadline = now + self._election_timeout() - timeout  # a lost election waits for no disk
 
     def propose(self, entries: Sequence[bytes], now: float) -> int:
         """Appends all entries (`<TYPE>[ <data>]`, without a term) or none, and returns the index of the first.
