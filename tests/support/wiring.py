@@ -232,6 +232,8 @@ class Host:
         if severity >= logging.WARNING:
             self.warnings.append(text)
 
+    def wake_watchers(self) -> None: ...
+
     def turn_is_over(self) -> bool:
         self.member.raft.check()
         return not self.wiring.steady

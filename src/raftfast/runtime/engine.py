@@ -69,7 +69,8 @@ class Engine(NodeFacts):
         """Done as soon as the node begins to end, for any reason."""
         self.overloaded_checks = 0
         """How often `Node.overloaded` was true."""
-        self._watching: list[asyncio.Future[None]] = []
+        self._awaiting_turn: list[asyncio.Future[None]] = []
+        self._awaiting_change: list[asyncio.Future[None]] = []
         self.clock = self.loop.time
         self.processor_clock = time.thread_time
         watch_collector()
@@ -147,6 +148,7 @@ class Engine(NodeFacts):
         opened.member.take_over(self.member, self.clock(), keeps_state=opened.keeps_state)
         self._drive(opened)
         self.schedule()
+        self.wake_watchers()  # so that they watch the new driver
 
     # ------------------------------------------------------------------ Pub/Sub
 
@@ -245,13 +247,11 @@ class Engine(NodeFacts):
 
         self.workers[worker].submit(work).add_done_callback(ended)
 
+    def wake_watchers(self) -> None:
+        _wake_all(self._awaiting_change)
+
     def turn_is_over(self) -> bool:
-        watching = self._watching
-        self._watching = []
-        for future in watching:
-            if not future.done():
-                future.set_result(None)
-        return bool(watching)
+        return _wake_all(self._awaiting_turn)
 
     def node_fails(self, error: BaseException) -> None:
         if isinstance(error, RaftError):
@@ -266,6 +266,7 @@ class Engine(NodeFacts):
             self._timers.popitem()[1].cancel()
         if not self.is_client:
             self.loop.remove_reader(self._writer)
+        self.wake_watchers()
         self.turn_is_over()
         if not self.closing.done():
             self.closing.set_result(None)
@@ -276,9 +277,21 @@ class Engine(NodeFacts):
         """Waits for the end of the next whole turn, or of the node. Afterwards something may have changed."""
         if not self.member.closed:
             future = self.loop.create_future()
-            self._watching.append(future)
+            self._awaiting_turn.append(future)
             self.driver.leave_path()
             await future
+
+    async def change(self) -> None:
+        """Waits until the node may have changed, or has ended. Unlike `turn`, it leaves the node on its steady path."""
+        if not self.member.closed:
+            future = self.loop.create_future()
+            self._awaiting_change.append(future)
+            driver = self.driver  # a take-over replaces it
+            driver.add_watcher()
+            try:
+                await future
+            finally:
+                driver.remove_watcher()
 
     async def run_procedure(self, procedure: Procedure[_Result]) -> _Result:
         """Resumes a procedure after each turn until it returns. Cancelling the caller aborts the procedure."""
@@ -335,3 +348,13 @@ class Engine(NodeFacts):
             last_first.callback(self.driver.close_folder)
             for worker in (self.workers["state"], self.workers["disk"]):
                 last_first.callback(worker.shutdown, True)
+
+
+def _wake_all(futures: list[asyncio.Future[None]]) -> bool:
+    """Completes the futures and empties the list. Returns whether it had any."""
+    had_any = bool(futures)
+    for future in futures:
+        if not future.done():
+            future.set_result(None)
+    futures.clear()
+    return had_any

@@ -121,8 +121,14 @@ class World(Protocol):
     def log(self, severity: int, text: str, /) -> None:
         """Writes a line to the node's log. The severities are those of `logging`."""
 
+    def wake_watchers(self) -> None:
+        """Lets the callers of `Driver.add_watcher` check their condition.
+
+        It is called after each whole turn. On the steady path, it is called after messages and after applied entries.
+        """
+
     def turn_is_over(self) -> bool:
-        """Lets waiting callers check their condition.
+        """Resumes the procedures and callers that wait for a whole turn.
 
         Returns whether there are any; the next turn must then be a whole one.
         """

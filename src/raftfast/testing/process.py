@@ -31,6 +31,7 @@ from .invariants import MachineWatch
 from .machine import WatchedMachine
 from .network import End
 from .simulated_disk import DiskFault, SimulatedDisk
+from .watcher import Watcher
 from .worker import SimulatedWorker
 
 if TYPE_CHECKING:
@@ -185,6 +186,7 @@ class SimulatedNode:
         self._held: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         self._held_timer: int | None = None
         self._procedures: list[Procedure[Any]] = []
+        self._watcher = Watcher(self.number)
         self.before_stop: Procedure[None] | None = None
         """The procedure that this process's service runs at a graceful stop, before its node ends."""
         self._thread = DiskThread(self.disk, self.run, self._report_offload_progress)
@@ -649,6 +651,9 @@ class SimulatedNode:
 
     is_over = is_time_up  # the name that releases 0.1 to 0.3 have exported
 
+    def wake_watchers(self) -> None:
+        self._watcher.wake(self.driver)
+
     def turn_is_over(self) -> bool:
         if self.member is not None:
             self._checks.check_turn(self, self.member)
@@ -696,6 +701,8 @@ class SimulatedNode:
             self._deliver_messages(end, messages)
         if part and not end.closed:
             self._thread.on_partial_frame(end, part)
+        if self.member is not None:
+            self._watcher.after_read(self.driver)
 
     def _deliver_messages(self, end: End, messages: list[Message]) -> None:
         if end.closed:
