@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -23,7 +24,8 @@ from raftfast.typed.values.encoding import (
 )
 from raftfast.typed.values.freeing import free
 from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceReader, PieceWriter
-from raftfast.typed.values.shapes import Refused, TooLarge
+from raftfast.typed.values.retyped import Retyped, watched
+from raftfast.typed.values.shapes import Refused, TooLarge, shown
 from raftfast.typed.values.trees import common_tree
 from raftfast.version import since
 
@@ -39,6 +41,8 @@ _SMALL_BYTES = 50_000
 """Size of a state that the pure codec writes in about two milliseconds."""
 
 _WRITER = PieceWriter(codec, PIECE_BYTES)
+
+_log = logging.getLogger("raftfast.node")
 
 
 class Plan:
@@ -63,6 +67,7 @@ class Plan:
         self.commands = self.specs()
         self.fields: dict[str, Form] = {}
         self.values: dict[str, Any] = {}
+        self._reported: set[tuple[str, Retyped]] = set()
         for field in hints:
             self.fields[field] = form_in(hints, field, f"{name}.{field}")
             self.values[field] = self.fields[field].copy(initial(field), f"{name}.{field}")
@@ -76,6 +81,16 @@ class Plan:
             verb.encode(): CommandSpec(self.name, verb, method.of(version), agreed, unwritten)
             for verb, method in self.methods.items()
         }
+
+    def warn_of_retyped(self, field: str, kind: Retyped) -> None:
+        """Logs once that a field holds a kind of value that a restored member does not have."""
+        if (field, kind) not in self._reported:
+            self._reported.add((field, kind))
+            _log.warning(
+                "%s.%s holds a value of the class %s, which a snapshot restores as %s. A command that relies on the "
+                "difference can lose its effect after a restart, and make the members differ: %s",
+                *(self.name, field, shown(kind.written), kind.read, kind.cure),
+            )
 
     def program(self, initial: dict[str, Any], level: int = since.LATEST_VALUES) -> Program:
         """Describes the class for the members of a cluster at this level. `initial` has the fields of a new state."""
@@ -293,6 +308,8 @@ class ClusterSchema:
         """Does the second stage of `write`."""
         try:
             yield from _WRITER.joined(parts)
+        except SnapshotError:  # a ValueError of the first stage, whose text is complete
+            raise
         except (Refused, ValueError) as error:
             raise SnapshotError(f"a field can't be written: {error}") from None
 
@@ -309,7 +326,8 @@ class ClusterSchema:
                 if name in self._left_out and _is_same(form, values[name], self._left_out[name]):
                     continue
                 yield packed(f'{comma}"{name}":')
-                yield from form.at(self.level).parts(values[name], f"{self._plan.name}.{name}")
+                parts = form.at(self.level).parts(values[name], f"{self._plan.name}.{name}")
+                yield from watched(parts, partial(self._plan.warn_of_retyped, name))
             except (TypeError, ValueError) as error:
                 raise SnapshotError(f"a field can't be written: {error}") from None
             comma = ","

@@ -6,7 +6,7 @@ import binascii
 import re
 from collections import deque
 from collections.abc import Callable
-from datetime import date, datetime, time, timedelta
+from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from enum import Flag
 from pathlib import Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath
@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+from .retyped import FIXED_OFFSET, note
 from .shapes import (
     ChoiceShape,
     CollectionShape,
@@ -56,14 +57,25 @@ def _zone_named(key: str) -> ZoneInfo | None:
         return None
 
 
+def _is_fixed(zone: tzinfo) -> bool:
+    """Returns whether a time zone has the same offset on all days."""
+    try:
+        return zone.utcoffset(None) is not None
+    except Exception:  # a class of the program need not expect None
+        return False
+
+
 def _write_time(value: datetime | time) -> str:
     """Returns ISO 8601, followed by the name of the zone as in RFC 9557: `2026-03-28T09:00:00+01:00[Europe/Berlin]`."""
     text = value.isoformat()
     zone = value.tzinfo
     if isinstance(zone, ZoneInfo) and zone.key and _zone_named(zone.key):
         text = f"{text}[{zone.key}]"
-    elif type(value) is time and zone is not None and value.utcoffset() is None:
-        raise Refused("must have a ZoneInfo or a fixed offset", ValueError)
+    elif zone is not None and type(zone) is not timezone:
+        if type(value) is time and value.utcoffset() is None:
+            raise Refused("must have a ZoneInfo or a fixed offset", ValueError)
+        if not _is_fixed(zone):
+            note(zone, FIXED_OFFSET)
     return text + _FOLD if value.fold else text
 
 

@@ -272,7 +272,8 @@ def store_as(
     - A `tzinfo` of pytz, dateutil or pydantic is read as a `timezone` with the same offset. A `ZoneInfo` is stored by
       its name, so a member whose time zone database lacks that zone can't read the value.
 
-    If a command puts such a value into a container, it changes its type only at a restart.
+    If a command puts such a value into a container or a record, it changes its type only when a member restores a
+    snapshot. A node that writes one logs a warning, once for each field and class.
     """
     if not isinstance(kind, type):
         raise TypeError(f"store_as() needs a class, not {kind!r}")

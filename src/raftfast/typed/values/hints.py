@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 import sys
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
 from enum import Enum, Flag
 from typing import Any, Literal, NamedTuple, get_args, get_origin
@@ -127,6 +127,11 @@ def _unsupported(hint: Any, scope: Scope) -> TypeError:
         "TextIO",
     ):
         advice = "it is no data, so store a name or the content in its place"
+    elif issubclass(kind, defaultdict):
+        advice = (
+            "a local read of a missing key would add it on one member only. Use a dict, as in "
+            "`self.tags.setdefault(key, []).append(tag)`, or `Counter[str]` for counts"
+        )
     elif inspect.isabstract(kind) or getattr(kind, "_is_protocol", False) or kind.__name__ == "BaseModel":
         advice = "name the classes of its values, as in `Cat | Dog`"
     else:

@@ -17,6 +17,7 @@ from types import ModuleType
 from typing import Any, TypeAlias
 
 from .records import RecordShape
+from .retyped import NOTED
 from .shapes import (
     CollectionShape,
     ConvertedShape,
@@ -145,11 +146,13 @@ class PieceWriter(_Pass):
         if shape.prefers_exact:
             return shape.name_of(value, depth)
         *others, last = shape.candidates(value)
+        noted = NOTED.kinds
         for each in others:
             try:
                 for _ in self.parts(shape.alternatives[each], value, depth):
                     pass
             except Refused:
+                NOTED.kinds = noted
                 continue
             return each
         return last

@@ -16,6 +16,8 @@ from json.encoder import encode_basestring
 from json.scanner import make_scanner
 from typing import Any, NamedTuple, TypeAlias
 
+from .retyped import PLAIN, note
+
 __all__ = [
     "ABSENT",
     "ChoiceShape",
@@ -207,8 +209,10 @@ class ScalarShape(Shape):
         if kind is not self.kind:
             if not isinstance(value, self._accepted):
                 raise Refused(must_be(self.name, value))
-            kind = next(each for each in (bool, int, float, str) if isinstance(value, each))
-            budget.coerced += kind is not type(value)
+            kind = bool if isinstance(value, bool) else int if isinstance(value, int) else self.kind
+            if kind is not type(value):
+                budget.coerced += 1
+                note(value, PLAIN[kind])
         if kind is str:
             budget.left -= len(value)
             if budget.left < 0:
@@ -250,8 +254,10 @@ class TextShape(Shape):
         self._takes_subclasses = takes_subclasses
 
     def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
-        if type(value) is not self.kind and not (self._takes_subclasses and isinstance(value, self.kind)):
-            raise Refused(must_be(self.name, value))  # a datetime is a date, but would lose its time
+        if type(value) is not self.kind:
+            if not (self._takes_subclasses and isinstance(value, self.kind)):
+                raise Refused(must_be(self.name, value))  # a datetime is a date, but would lose its time
+            note(value, PLAIN[self.kind])
         if isinstance(value, bytes) and len(value) > budget.left:
             raise TooLarge
         text = self.to_text(value)
@@ -304,6 +310,7 @@ class ChoiceShape(Shape):
             if found is None:
                 found = self._equal[value]
                 budget.coerced += 1
+                note(value, f"a member of {self.name}" if self.head == "enum" else "the equal value of its Literal")
         except (KeyError, TypeError):
             reason = "is missing" if value is ABSENT else f"must be one of {self.name}, not {value!r:.80}"
             raise Refused(reason, ValueError) from None
@@ -357,8 +364,10 @@ class CollectionShape(Shape):
         self.is_set = kind in (set, frozenset)
 
     def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
-        if not isinstance(value, self.kind):
-            raise Refused(must_be(self.kind.__name__, value))
+        if type(value) is not self.kind:
+            if not isinstance(value, self.kind):
+                raise Refused(must_be(self.kind.__name__, value))
+            note(value, PLAIN[self.kind])
         budget.open(len(value), depth)
         texts = _write_items([self.item] * len(value), value, depth - 1, budget)
         return f"[{','.join(sorted(texts) if self.is_set else texts)}]"
@@ -398,6 +407,8 @@ class TupleShape(Shape):
     def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
         if not isinstance(value, tuple) or len(value) != len(self.items):
             raise Refused(must_be(f"a tuple of {len(self.items)}", value))
+        if type(value) is not tuple:
+            note(value, PLAIN[tuple])
         budget.open(len(value), depth)
         return f"[{','.join(_write_items(self.items, value, depth - 1, budget))}]"
 
@@ -427,8 +438,10 @@ class DictShape(Shape):
         self.name = f"dict[{key.name},{item.name}]"
 
     def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
-        if not isinstance(value, dict):
-            raise Refused(must_be("dict", value))
+        if type(value) is not dict:
+            if not isinstance(value, dict):
+                raise Refused(must_be("dict", value))
+            note(value, PLAIN[dict])
         budget.open(len(value), depth)
         colon = ":" if self.is_object else ","
         texts = []

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Any
 
+from .retyped import NOTED
 from .shapes import (
     ConvertedShape,
     Lacking,
@@ -15,6 +16,7 @@ from .shapes import (
     Shape,
     SizeBudget,
     TooDeep,
+    TooLarge,
     Unreadable,
     check_opened,
     must_be,
@@ -85,23 +87,28 @@ class UnionShape(Shape):
         furthest = None
         inexact = None
         coerced = budget.coerced
+        noted = NOTED.kinds
         for name in names:
             try:
                 budget.coerced = coerced
                 text = self.alternatives[name].write(value, depth, budget)
-            except TooDeep:
+            except (TooDeep, TooLarge):
+                NOTED.kinds = noted
                 raise
             except Refused as refused:
+                NOTED.kinds = noted
                 if furthest is None or len(refused.path) > len(furthest.path):
                     furthest = refused
                 continue
             if budget.coerced == coerced or not self.prefers_exact:
                 return name, text
-            inexact = inexact or (name, text)
+            inexact = inexact or (name, text, NOTED.kinds)
+            NOTED.kinds = noted
         if inexact is None:
             raise furthest or Refused(must_be(self._wanted(), value))
         budget.coerced = coerced + 1
-        return inexact
+        name, text, NOTED.kinds = inexact
+        return name, text
 
     def name_of(self, value: Any, depth: int) -> str:
         """Returns the name of the alternative for a value. Writes the value only if its class does not tell."""
