@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from client_wiring import cluster_with_client
+from client_wiring import add_client, cluster_with_client
+from raftfast.config import Config
 from raftfast.core.calls.proposals import ClientSession
 from raftfast.core.metadata.entries import DelVoter
 from raftfast.errors import Dropped, Expired, Rejected, StorageError
@@ -97,6 +98,30 @@ def test_renewals_reads_and_clients_do_not_wait_behind_unsent_commands() -> None
     assert renewal.ok
     assert proposals.calls.may_overtake(100)
     assert len(host.machine.applied) < 50
+
+
+LIMITS = [{"max_pending": 4}, {"max_pending_bytes": 4 * batch.measure(b"x" * 1000)}]
+
+
+def member_and_client(member: str, limit: dict[str, int]) -> tuple[Wiring, Host, Host]:
+    """Returns a member with these limits, and its client with the default ones. Both have opened their sessions."""
+    world = cluster(**limit)
+    client = add_client(world, member, config=Config(node_timeout=1.0))
+    world.done(world[member].propose(b"member"))
+    world.done(wait(client, b"client"))
+    return world, world[member], client
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_client_does_not_wait_behind_the_import_of_its_member(name: str, limit: dict[str, int]) -> None:
+    world, member, client = member_and_client(name, limit)
+    parts = [wait(member, *[b"x" * 1000] * 4) for _ in range(30)]
+    with client.member.proposals.calls.overtaking(world.now):
+        renewal = client.propose(b"renewal")
+    world.done(renewal)
+    world.done(parts[-1])
+    assert int(renewal.result) < 20
 
 
 def test_calls_that_are_given_up_while_they_wait_are_never_sent() -> None:

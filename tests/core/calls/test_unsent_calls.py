@@ -191,7 +191,7 @@ def test_renewals_pass_all_limits_and_take_nothing_from_the_window() -> None:
 
 
 @pytest.mark.parametrize("limit", [{"max_pending": 4}, {"max_pending_bytes": 4 * batch.measure(b"x" * 1000)}])
-def test_no_call_and_no_client_passes_a_list_that_waits_for_the_limit(limit: dict[str, int]) -> None:
+def test_only_clients_pass_a_list_that_waits_for_the_limit(limit: dict[str, int]) -> None:
     calls = Calls(**limit)
     word = b"x" * 1000 + b" "
     calls.wait(word)
@@ -202,7 +202,7 @@ def test_no_call_and_no_client_passes_a_list_that_waits_for_the_limit(limit: dic
     assert calls.may_overtake(1)
     calls.entries()
     assert calls.is_overloaded
-    assert not calls.may_overtake(1)
+    assert calls.may_overtake(1)
     assert (calls.longest_wait(2.0), calls.disruptions) == (2.0, 2)
     calls.decide()
     assert calls.admit_waiting(2.0)
@@ -213,8 +213,6 @@ def test_no_call_and_no_client_passes_a_list_that_waits_for_the_limit(limit: dic
     assert (short.token.error, calls.unsent_total) == (calls.error, 1)
     calls.error = None
     calls.entries()
-    assert not calls.may_overtake(1)
-    calls.decide()
     assert calls.may_overtake(1)
     calls.error = Busy()
     assert not calls.may_overtake(1)

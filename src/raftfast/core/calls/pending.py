@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from raftfast.core.histogram import Histogram
@@ -15,7 +16,7 @@ from raftfast.hot import batch as hot_batch
 
 from .pace import Pace
 
-__all__ = ["ClientSession", "PendingProposals", "Proposal"]
+__all__ = ["ClientSession", "Forwarded", "PendingProposals", "Proposal"]
 
 
 class ClientSession:
@@ -64,11 +65,21 @@ class ClientSession:
         return proposal
 
 
+@dataclass(slots=True)
+class Forwarded:
+    """How many of a member's open proposals are entries of its clients, and their size."""
+
+    count: int = 0
+    nbytes: int = 0
+
+
 class Proposal:
     """One entry of this node. It is frozen: a repeated send carries the same bytes."""
 
     caller: Any = None
     """The future of a command of a user's session; None for all other entries."""
+    counted_in: Forwarded | None = None
+    """The sum that includes a client's entry while it is open; None for all other entries."""
 
     def __init__(self, key: bytes, entry: bytes, token: Any, deadline: float) -> None:
         self.key = key
@@ -158,6 +169,9 @@ class PendingProposals:
         self._intake.nbytes -= proposal.nbytes
         if proposal.client is not None:
             proposal.client.outstanding.discard(proposal.sequence)
+        elif (forwarded := proposal.counted_in) is not None:
+            forwarded.count -= proposal.count
+            forwarded.nbytes -= proposal.nbytes
 
     def succeed(self, key: bytes, result: Any, now: float) -> None:
         """Ends the oldest proposal under `key` and answers its caller. Ignores keys of other nodes."""

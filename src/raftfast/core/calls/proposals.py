@@ -216,7 +216,12 @@ class Proposals:
 
         The client has its own pace, so the entry does not wait behind the calls of this node.
         """
-        self._count_and_append(self._single_proposal(key, entry, token, now))
+        proposal = self._single_proposal(key, entry, token, now)
+        forwarded = self.calls.forwarded
+        forwarded.count += proposal.count
+        forwarded.nbytes += proposal.nbytes
+        proposal.counted_in = forwarded
+        self._count_and_append(proposal)
 
     def close_session(self, client_id: str, now: float) -> None:
         """Adds the entry that closes a session. It takes no capacity from the callers. Needs level 3."""

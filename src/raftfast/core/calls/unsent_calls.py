@@ -1,6 +1,7 @@
 """Accepts or refuses the calls of this node, and keeps them in order until they can be sent (PROTOCOL 6.6).
 
-A call first waits in `waiting` if it would exceed the capacity (`max_pending`), and then in a `CallQueue`.
+A call first waits in `waiting` if it would exceed the capacity (`max_pending`), and then in a `CallQueue`. The
+entries that a member forwards for its clients have a capacity of their own, so that neither side shuts the other out.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from raftfast.hot import batch as hot_batch
 
 from .call_queue import Call, CallQueue, Submitted
 from .pace import Pace
-from .pending import Proposal
+from .pending import Forwarded, Proposal
 from .shedding import Shedding
 
 __all__ = ["MAX_BATCH_BYTES", "UnsentCalls", "dropped"]
@@ -78,6 +79,9 @@ class UnsentCalls:
         """Whether the commands of `intake.submit` are patient, as those of typed state are. See `Call`."""
         self.waiting: OrderedDict[Any, _Waiting] = OrderedDict()
         """Callers that wait because of `max_pending`, by token."""
+        self._waiting_entries: OrderedDict[Any, None] = OrderedDict()
+        """The tokens in `waiting` that stand for entries of clients. These don't wait for the others."""
+        self.forwarded = Forwarded()
         self._waits = 0
         self._refused = 0
         self._has_long_wait = False
@@ -170,24 +174,38 @@ class UnsentCalls:
     def check_capacity(self, count: int, nbytes: int, *, overtakes: bool = False) -> None:
         """Raises Busy if this many more commands and bytes would exceed the limits.
 
-        The calls in the queue don't count for a proposal that `overtakes` them.
+        The entries of clients don't count. Nor do the calls in the queue, for a proposal that `overtakes` them.
         """
+        pending = self.intake.count - self.forwarded.count
+        pending_bytes = self.intake.nbytes - self.forwarded.nbytes
+        if overtakes:
+            pending -= self.queue.count
+            pending_bytes -= self.queue.nbytes
+        self._check_limits(count, nbytes, pending, pending_bytes)
+
+    def _check_forwarded(self, count: int, nbytes: int) -> None:
+        self._check_limits(count, nbytes, self.forwarded.count, self.forwarded.nbytes)
+
+    def _check_limits(self, count: int, nbytes: int, pending: int, pending_bytes: int) -> None:
         intake = self.intake
-        pending = intake.count - self.queue.count if overtakes else intake.count
-        pending_bytes = intake.nbytes - self.queue.nbytes if overtakes else intake.nbytes
         if pending and count > intake.max_count - pending:
             raise Busy(f"{pending} proposals are pending")
         if pending and nbytes > intake.max_bytes - pending_bytes:
             raise Busy(f"{pending_bytes} bytes of proposals are pending")
 
     def may_overtake(self, nbytes: int) -> bool:
-        """Returns whether a client's entry fits ahead of this node's calls. Raises any refusal except Busy."""
+        """Returns whether a client's entry may be forwarded at once. Raises any refusal except Busy."""
         try:
             self._refuse()
-            self.check_capacity(1, nbytes, overtakes=True)
+            self._check_forwarded(1, nbytes)
         except Busy:
             return False
-        return bool(self.queue.calls) or not self.waiting  # a long list of this node may need all of `max_pending`
+        return not self._waiting_entries
+
+    def forward_later(self, token: Any, nbytes: int, add: Callable[[float], object], now: float) -> None:
+        """Lets a client's entry wait as in `admit`, but only behind the entries of clients."""
+        self._waiting_entries[token] = None
+        self._begin_wait(token, _Waiting(1, nbytes, add, now))
 
     def admit(
         self, token: Any, count: int, nbytes: int, add: Callable[[float], object], now: float, *, wait: bool
@@ -204,36 +222,48 @@ class UnsentCalls:
             if not wait:
                 self._refused += count
                 raise
-            self.waiting[token] = _Waiting(count, nbytes, add, now)
-            self._waits += 1
-            self.intake.is_held = True  # later callers queue behind those that wait
+            self._begin_wait(token, _Waiting(count, nbytes, add, now))
         else:
             add(now)
+
+    def _begin_wait(self, token: Any, waiting: _Waiting) -> None:
+        self.waiting[token] = waiting
+        self._waits += 1
+        self.intake.is_held = True  # later callers queue behind those that wait
 
     def admit_waiting(self, now: float) -> bool:
         """Accepts as many waiting callers as the capacity allows. Returns whether there were any."""
         self._gather(self.queue, now)
         before = len(self.waiting)
-        while self.waiting:
-            token, (count, nbytes, add, since) = next(iter(self.waiting.items()))
-            if not token.done():
-                try:
-                    self._refuse()
-                    self.check_capacity(count, nbytes)
-                except Busy:
-                    break
-                except RaftError as error:
-                    self._answer((token, None, error))
-                else:
-                    add(now)
-                    self._gather(self.queue, since)
-                    del self.waiting[token]
-                    continue
-            self._end_wait(token)
+        for tokens in (self._waiting_entries, self.waiting):
+            while tokens and self._admit_or_end(next(iter(tokens)), now):
+                pass
         return len(self.waiting) < before
+
+    def _admit_or_end(self, token: Any, now: float) -> bool:
+        """Returns False if the caller must go on waiting."""
+        count, nbytes, add, since = self.waiting[token]
+        if not token.done():
+            check = self._check_forwarded if token in self._waiting_entries else self.check_capacity
+            try:
+                self._refuse()
+                check(count, nbytes)
+            except Busy:
+                return False
+            except RaftError as error:
+                self._answer((token, None, error))
+            else:
+                add(now)
+                self._gather(self.queue, since)
+                del self.waiting[token]
+                self._waiting_entries.pop(token, None)
+                return True
+        self._end_wait(token)
+        return True
 
     def _end_wait(self, token: Any) -> None:
         self._refused += self.waiting.pop(token).commands
+        self._waiting_entries.pop(token, None)
 
     def enqueue(self, token: Any, commands: list[bytes], size: int, now: float, *, as_list: bool) -> Call:
         """Accepts one part of the commands from `intake.cut` when there is capacity.
