@@ -54,6 +54,9 @@ __all__ = [
 DIAL_TIMED_OUT = "no connection in time"
 """The reason of a dial that ran out of time. The next dial gets more (PROTOCOL 1.1)."""
 
+ADDRESS_TAKEN_OVER = "a process of another cluster has its address"
+"""The reason for closing a link that was dialled by name. The dialer then forgets the name's addresses (PROTOCOL 9)."""
+
 MAX_ADDRESS_BYTES = 2048
 """Maximum length of the address in HELLO and HI (PROTOCOL 1)."""
 

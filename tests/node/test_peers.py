@@ -9,6 +9,7 @@ import asyncio
 import inspect
 import random
 import shutil
+import socket
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -281,6 +282,26 @@ def test_cluster_works_again_after_all_nodes_restarted_with_new_addresses(run, t
                 assert nodes[0].members == tuple(names)
                 for number in range(3):
                     await peers.kill(number)
+
+    run(main())
+
+
+def test_free_node_does_not_join_the_cluster_at_the_last_address_of_a_name(run, tmp_path: Path, fake_names) -> None:
+    async def main() -> None:
+        async with Peers(tmp_path, 1, node_timeout=ELECTIONS) as other:
+            await other.start(0)
+            fake_names.addresses["gone"] = [HOST]
+            await names.look_up("gone")
+            fake_names.errors["gone"] = socket.EAI_AGAIN
+            with pytest.raises(socket.gaierror):
+                await names.look_up("gone")
+            own = f"{HOST}:{unused_ports(1)[0]}"
+            peers = [own, other.names[0].replace(HOST, "gone")]
+            settings = {"peers": peers, "listen": own, "config": other.config, "ready_timeout": 0.3}
+            node = Node(tmp_path / "free", state_machine=Journal(), **settings)
+            with pytest.raises(TimedOut, match="the look-up has failed"):
+                await node.start()
+            assert other[0].members == tuple(other.names)
 
     run(main())
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -11,6 +12,7 @@ import pytest
 from recorder import CONFIG, Recorder
 
 from platforms import linux_only
+from raftfast.messages import ADDRESS_TAKEN_OVER
 from raftfast.runtime.net import Dialer, PeerAuth, listen, names
 
 pytestmark = linux_only  # the loopback of macOS has only one IPv4 address
@@ -77,6 +79,51 @@ def test_last_address_is_not_dialled_if_another_peer_has_it_now(run, fake_names)
             dialer.want({"heir": ("heir", port), "gone": ("gone", port)})
             await ours.until(lambda: len(ours.failed) > 2 or len(ours.opened) > 1)
             assert [link.key for link in ours.opened] == ["heir"]
+
+    run(main())
+
+
+@pytest.mark.parametrize(
+    ("look_up_error", "dial_error", "is_kept"),
+    [
+        (socket.EAI_NONAME, ConnectionRefusedError, False),
+        (socket.EAI_NONAME, TimeoutError, True),
+        (socket.EAI_AGAIN, ConnectionRefusedError, True),
+    ],
+)
+def test_last_address_is_forgotten_only_if_name_and_process_are_gone(
+    run, fake_names, monkeypatch, look_up_error, dial_error, is_kept
+) -> None:
+    async def fail(loop, new_protocol, ip, port) -> None:
+        raise dial_error
+
+    async def main() -> None:
+        ours = Recorder()
+        fake_names.addresses["a"] = [FIRST]
+        await names.look_up("a")
+        fake_names.errors["a"] = look_up_error
+        with pytest.raises(socket.gaierror):
+            await names.look_up("a")
+        monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", fail)
+        async with dialer_and_port(ours) as (dialer, port):
+            dialer.want({"a": ("a", port)})
+            await ours.until(lambda: ours.failed)
+
+    run(main())
+    assert names.last_addresses("a") == ([FIRST] if is_kept else [])
+
+
+def test_last_address_is_forgotten_if_another_cluster_has_it(run, fake_names) -> None:
+    async def main() -> None:
+        ours = Recorder()
+        fake_names.addresses["a"] = [FIRST]
+        async with dialer_and_port(ours) as (dialer, port):
+            dialer.want({"a": ("a", port)})
+            await ours.until(lambda: ours.opened)
+            fake_names.errors["a"] = socket.EAI_AGAIN
+            ours.opened[0].close(ADDRESS_TAKEN_OVER)
+            await ours.until(lambda: ours.failed or len(ours.opened) > 1)
+            assert len(ours.opened) == 1
 
     run(main())
 

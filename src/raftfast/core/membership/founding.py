@@ -30,6 +30,12 @@ __all__ = ["Founding"]
 _SPLIT_SECONDS = 30.0
 """Seconds for which the greeting of another cluster counts, and between two errors about it."""
 
+_REDIAL_SECONDS = 2.0
+"""Seconds within which a name that leads to this node is dialled again, not counting the dial itself."""
+
+_OUTDATED_SECONDS = 300.0
+"""Seconds for which a name server may go on answering with an old address."""
+
 
 class Founding:
     """The part of a node that founds a cluster. Once that has begun, it only notices a second one among `peers`."""
@@ -44,8 +50,8 @@ class Founding:
         self._began_without_peers = myself is not None and not myself.name
         """Whether this node may have founded its cluster earlier, when it was started without `peers`."""
         self._knows_cluster_until = 0.0
-        self._own_names: set[str] = set()
-        """The entries of `peers` that were dialled and led back to this node."""
+        self._own_names: dict[str, tuple[float, float]] = {}
+        """The entries of `peers` that lead back to this node: since when, and when a dial has last shown that."""
         self._foreign_ip = ""
         """The address of the only entry of `peers`, if it leads to this node but is not its own."""
         self._unanswered: dict[str, str] = {}
@@ -67,13 +73,36 @@ class Founding:
         if context.names.listed == (name,) and not (info.peer_ip == address.ip or is_loopback(info.peer_ip)):
             self._foreign_ip = info.peer_ip
             return
-        is_second = context.name in self._own_names
-        self._own_names.add(name)
-        if context.name != name and not is_second:
+        self._expire_own_names(now)
+        since, _ = self._own_names.get(name, (now, now))
+        self._own_names[name] = (since, now)
+        if context.name not in self._own_names and now - since >= self._wait_for_name(name):
             context.log(f"this node is {name}")
             self._lifecycle.set_address(address.named(name), now)
             self._greet_anew("this node knows its name now")
             self._peers.members_changed = True
+
+    def _wait_for_name(self, name: str) -> float:
+        """Returns for how many seconds `name` must lead to this node before the node takes it.
+
+        The node may only have got the former address of that name. Nothing but time tells this from a folder that was
+        moved to another host. The node dials its present name meanwhile, and keeps it if it leads here too.
+        """
+        context = self._context
+        if not context.name:
+            return 0.0
+        if name in self._peers.names_of_others():
+            return _OUTDATED_SECONDS
+        return self._redial_timeout if context.name in context.names.listed else 0.0
+
+    @property
+    def _redial_timeout(self) -> float:
+        return _REDIAL_SECONDS + self._context.config.node_timeout
+
+    def _expire_own_names(self, now: float) -> None:
+        """Forgets the names that have not led to this node lately."""
+        oldest = now - self._redial_timeout
+        self._own_names = {name: times for name, times in self._own_names.items() if times[1] >= oldest}
 
     def on_dial_failed(self, key: str, reason: str) -> None:
         """Records why dialling `key` failed, or why its link ended."""
@@ -175,6 +204,9 @@ class Founding:
         """
         context = self._context
         names = context.names.listed
+        if self._own_names:
+            self._expire_own_names(now)
+            self._peers.dial_own_name(any(name != context.name for name in self._own_names))
         if self._began_without_peers and context.raft.last_applied == context.raft.log.last_index:
             self._began_without_peers = False
             if phase_of(context.raft, context.sessions, has_peers=False) is Phase.ALONE:
@@ -193,7 +225,7 @@ class Founding:
                 self._lifecycle.give_up("the founding was only partly written", now)
                 return
             context.raft.lead_founding(now)
-        answers = {info.target or "": info for info in self._links.outbound.values() if info.target in names}
+        answers = {info.target or "": info for info in self._links.outbound.values() if info.target in names[1:]}
         # Members have no founders, and so do not count. They will invite this node.
         if len(answers) == len(names) - 1 and all(info.founders == names for info in answers.values()):
             self._decide(answers, now)

@@ -6,15 +6,17 @@ links and the addresses that nodes announced. Nothing is stored.
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from raftfast.core.context import Context
 from raftfast.core.metadata.entries import NodeInfo, NodeJoin, parse_entry
 from raftfast.core.origin import place_of
 from raftfast.core.phase import Phase
 from raftfast.core.replication.cluster_changes import PendingChanges
 from raftfast.core.replication.links import NO_CLUSTER, LinkInfo, Links
-from raftfast.errors import EntryError
+from raftfast.errors import EntryError, ParseError
 from raftfast.hot import nodesconf
-from raftfast.messages import AppendEntries, AppendEntriesAck, InstallSnapshot, Message, Removed
+from raftfast.messages import ADDRESS_TAKEN_OVER, AppendEntries, AppendEntriesAck, InstallSnapshot, Message, Removed
 from raftfast.records import Address
 
 __all__ = ["Peers"]
@@ -41,11 +43,25 @@ class Peers:
         """Members that are dialled by their own names now."""
         self._other_addresses: dict[str, float] = {}
         """Members that announce another address than the state has, and when to propose that for them."""
+        self._dials_own_name = False
+        self._recognized: dict[str, str | None] = {}
+        """For each entry of `peers`, the last free node there whose greeting had a name of this cluster."""
         self.reread()
 
     def __contains__(self, node_id: object) -> bool:
         """Returns whether the applied state, or a NODE_JOIN that is not applied yet, names the node."""
         return node_id in self._context.state.nodes or node_id in self.tail
+
+    def names_of_others(self) -> set[str]:
+        """Returns the names of all other nodes. After a start, some of them are only in the log."""
+        context = self._context
+        names = {node_id: node.name for node_id, node in context.state.nodes.items()}
+        for _, line in context.raft.log.cluster_lines(context.raft.last_applied + 1, context.raft.log.last_index + 1):
+            with suppress(EntryError, ParseError):  # such an entry has no effect, which is reported when it is applied
+                entry = parse_entry(line.split(b" ", 1)[1])
+                if isinstance(entry, (NodeJoin, NodeInfo)):
+                    names[entry.node_id] = nodesconf.parse_address(entry.address).name
+        return {name for node_id, name in names.items() if name and node_id != context.node_id}
 
     def serves(self, info: LinkInfo) -> bool:
         """Returns whether Raft messages on the link are handled (PROTOCOL 9)."""
@@ -104,14 +120,40 @@ class Peers:
         The leader does so at the greeting, other members after T.
         """
         context = self._context
-        if not (info.founders and info.cluster == "joining" and context.phase.is_inside) or info.node_id in self:
+        if not self._is_free(info) or (info.is_named and not self._stands_for_name(info)):
             return
-        if info.is_named and info.address and info.address.name in set(context.names.listed) - {info.target}:
-            return  # the dialled name has led to its former address, which another peer has now
         if context.raft.is_leader or now - info.opened_at > context.config.node_timeout:
             join = self.invitation(info)
             if join is not None and nodesconf.parse_address(join.address).name:
                 self._changes.add_wanted(join.encode(), now)
+
+    def _is_free(self, info: LinkInfo) -> bool:
+        """Returns whether the link's peer waits for a cluster, and this node could invite it."""
+        is_waiting = bool(info.founders) and info.cluster == "joining"
+        return is_waiting and self._context.phase.is_inside and info.node_id not in self
+
+    def _stands_for_name(self, info: LinkInfo) -> bool:
+        """Returns whether a free peer is the process that was dialled, and has not just got its former address.
+
+        A peer with another name is invited on the link that it dials itself, so an alias does no harm.
+        """
+        target = info.target or ""
+        if not self._names_in(info).isdisjoint(self._context.names.listed):
+            self._recognized[target] = info.node_id  # its later greetings have no list
+        is_ours = self._recognized.get(target) == info.node_id or info.node_id in self._links.inbound
+        return is_ours and info.address is not None and info.address.name in ("", target)
+
+    def _is_of_another_cluster(self, info: LinkInfo) -> bool:
+        """Returns whether the peer is free, has only names that this cluster lacks, and does not dial this node."""
+        if not self._is_free(info) or info.node_id in self._links.inbound:
+            return False
+        names = self._names_in(info)
+        return bool(names) and names.isdisjoint({*self._context.names.listed, *self.names_of_others()})
+
+    @staticmethod
+    def _names_in(info: LinkInfo) -> set[str]:
+        """Returns the names in a free peer's greeting. It leaves out its `peers` once it has heard of a cluster."""
+        return {*info.founders, info.address.name if info.address else ""} - {"", "-"}
 
     # ------------------------------------------------------------------ the rest of the log
 
@@ -159,8 +201,15 @@ class Peers:
         more.
         """
         for info in list(self._links.outbound.values()):
-            is_late = now - info.opened_at > self._context.config.joiner_timeout
-            if info.is_named and is_late and info.node_id not in self:
+            if not info.is_named or info.node_id in self:
+                continue
+            age = now - info.opened_at
+            if age > self._context.config.node_timeout and self._is_of_another_cluster(info):
+                # That process founds no cluster of its own as long as members of this one dial it.
+                text = f"{info.target} leads to {info.peer_ip}, where a process with other `peers` waits for a cluster"
+                self._context.report(f"{text}: it is not added", once=text)
+                self._links.close(info, ADDRESS_TAKEN_OVER)
+            elif age > self._context.config.joiner_timeout:
                 # Nothing is sent to an unknown node, so this link would never show that another process has taken over
                 # the name.
                 self._links.close(info, "the name is dialled again")
@@ -221,6 +270,11 @@ class Peers:
 
     # ------------------------------------------------------------------ targets
 
+    def dial_own_name(self, is_wanted: bool) -> None:
+        """Sets whether this node also dials its own name. If another name leads here, its own may lead to a member."""
+        self.members_changed |= is_wanted != self._dials_own_name
+        self._dials_own_name = is_wanted
+
     def publish_members(self) -> None:
         """Tells Raft who the members are, and the node whom to dial."""
         context = self._context
@@ -236,7 +290,8 @@ class Peers:
         context = self._context
         heard = self._links.heard_addresses
         named = context.names.targets()
-        named.pop(context.name, None)
+        if not self._dials_own_name:
+            named.pop(context.name, None)
         # A joiner that its log names dials all members, because the cluster may have moved or forgotten it.
         if context.node_id not in self:
             return named

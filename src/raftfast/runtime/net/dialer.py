@@ -17,13 +17,13 @@ from typing import Protocol
 
 from raftfast.config import Config
 from raftfast.errors import NodeClosed
-from raftfast.messages import DIAL_TIMED_OUT
+from raftfast.messages import ADDRESS_TAKEN_OVER, DIAL_TIMED_OUT
 from raftfast.runtime import descriptors
 from raftfast.runtime.tasks import start_task
 
 from .handshake import ANOTHER_SECRET, CLOSED, Handshake
 from .link import BEFORE_HI, Link, LinkOwner, call_owner, reason_of
-from .names import is_shared, last_addresses, leads_elsewhere_too, look_up
+from .names import forget, is_gone, is_shared, is_unconfirmed, last_addresses, leads_elsewhere_too, look_up
 from .peer_auth import PeerAuth
 from .stats import LinkStats
 
@@ -133,6 +133,8 @@ class Dialer:
         self.stats = LinkStats()
         self.own_addresses: list[tuple[str, int]] = []
         """A host name that leads to one of these addresses is dialled only if it leads nowhere else."""
+        self.needs_confirmed_addresses: Callable[[], bool] = lambda: False
+        """Returns whether a name's last addresses must not be dialled after a look-up has failed."""
         self._owner = owner
         self._config = config
         self._rng = rng
@@ -262,6 +264,8 @@ class Dialer:
         if link.opened:
             target.misses.pop(link.peer_ip, None)
             await link.watch(self._config)
+            if link.close_reason == ADDRESS_TAKEN_OVER:
+                forget(target.address[0])
             is_mute = link.unanswered and (link.close_reason or "").endswith(BEFORE_HI)
             self._log_hint(target, f"closed the link{BEFORE_HI}" if is_mute else "")
             return
@@ -323,6 +327,8 @@ class Dialer:
                 if not isinstance(error, TimeoutError):  # a refusal takes no time from the other addresses
                     misses[ip] -= 1
                 if ip == ips[-1]:
+                    if is_gone(host) and not isinstance(error, TimeoutError):
+                        forget(host)  # the process has gone with its name, and any other may get the address
                     raise
 
     async def addresses_of(self, host: str, port: int) -> list[str]:
@@ -330,7 +336,8 @@ class Dialer:
         ips = last_addresses(host)
         # Another peer may have got the address. Two links to that peer would replace each other without end.
         links = (each.link for each in self._wanted.values() if each.link and each.address[1] == port)
-        if ips in ([], [host]) or any(link.peer_ip in ips and link.close_reason is None for link in links):
+        is_taken = any(link.peer_ip in ips and link.close_reason is None for link in links)
+        if ips in ([], [host]) or is_taken or (is_unconfirmed(host) and self.needs_confirmed_addresses()):
             ips = await look_up(host)
         else:
             with contextlib.suppress(OSError):  # `look_up` logs it

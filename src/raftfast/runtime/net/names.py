@@ -16,7 +16,16 @@ from functools import partial
 from .link import reason_of
 from .threads import in_own_thread
 
-__all__ = ["is_ours", "is_shared", "last_addresses", "leads_elsewhere_too", "look_up"]
+__all__ = [
+    "forget",
+    "is_gone",
+    "is_ours",
+    "is_shared",
+    "is_unconfirmed",
+    "last_addresses",
+    "leads_elsewhere_too",
+    "look_up",
+]
 
 _MAX_LOOKUPS = 256
 """Maximum number of names that are looked up at the same time."""
@@ -31,6 +40,8 @@ _lookups: dict[str | None, Future[list[str]]] = {}
 """Look-ups that have not ended, by name. All callers that ask for the same name share one."""
 _last_found: dict[str | None, list[str]] = {}
 """The last answer for each name, the newest last. A forked child keeps them."""
+_last_errors: dict[str | None, int | None] = {}
+"""The error number for each name in `_last_found` whose last look-up has failed."""
 _quiet_until = 0.0
 
 
@@ -56,6 +67,27 @@ def last_addresses(host: str) -> list[str]:
     """Returns what `look_up` last found for a host in this process, or an empty list. Does not wait."""
     with _guard:
         return [host] if _is_ip(host) else _last_found.get(host, [])
+
+
+def is_unconfirmed(host: str) -> bool:
+    """Returns whether a look-up of a host has failed since its last addresses were found."""
+    return host in _last_errors
+
+
+def is_gone(host: str) -> bool:
+    """Returns whether that look-up has said that there is no such name. Some resolvers say so if no server answers."""
+    return _last_errors.get(host) == socket.EAI_NONAME
+
+
+def forget(host: str) -> None:
+    """Drops the last addresses of a host."""
+    with _guard:
+        _drop(host)
+
+
+def _drop(host: str | None) -> None:
+    _last_found.pop(host, None)
+    _last_errors.pop(host, None)
 
 
 def is_shared(ips: list[str]) -> bool:
@@ -102,13 +134,16 @@ def _getaddrinfo(host: str | None) -> list[str]:
         found = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         ips = list(dict.fromkeys(socket.getnameinfo(each[4], _AS_NUMBERS)[0] for each in found))
         with _guard:
-            _last_found.pop(host, None)
+            _drop(host)
             _last_found[host] = ips
             if len(_last_found) > _MAX_REMEMBERED:
-                del _last_found[next(iter(_last_found))]
+                _drop(next(iter(_last_found)))
         return ips
     except OSError as error:
-        if host in _last_found:  # otherwise the dial fails, and reports the reason
+        with _guard:
+            if was_found := host in _last_found:
+                _last_errors[host] = error.errno
+        if was_found:  # otherwise the dial fails, and reports the reason
             _warn(host, reason_of(error))
         raise
     finally:
