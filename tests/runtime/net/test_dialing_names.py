@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import random
 import socket
 from collections.abc import AsyncIterator
@@ -182,6 +183,26 @@ def test_ipv4_is_dialled_first(run, fake_names, monkeypatch) -> None:
 
     run(main())
     assert dialled[:4] == [FIRST, "::1"] * 2
+
+
+@pytest.mark.parametrize("unusable", [errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL, errno.ENETUNREACH])
+@pytest.mark.parametrize("usable", [FIRST, "::1"])
+def test_error_of_a_dial_is_that_of_an_address_that_the_machine_can_use(
+    run, fake_names, monkeypatch, usable, unusable
+) -> None:
+    async def fail(loop, new_protocol, ip, port) -> None:
+        raise OSError(errno.ECONNREFUSED if ip == usable else unusable, "")
+
+    async def main() -> None:
+        ours = Recorder()
+        fake_names.addresses["a"] = ["::1", FIRST]
+        monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", fail)
+        async with dialer_and_port(ours) as (dialer, port):
+            dialer.want({"a": ("a", port)})
+            await ours.until(lambda: ours.failed)
+            assert ours.failed[0] == ("a", "Connection refused")
+
+    run(main())
 
 
 def test_distant_host_with_many_addresses_is_reached(run, fake_names, monkeypatch) -> None:

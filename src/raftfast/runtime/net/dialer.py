@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import itertools
 import logging
 import random
@@ -39,6 +40,9 @@ _LOOK_UP_SHARE = 1 / 15
 """The share of a dial's time after which a name's last addresses are used."""
 _DESCRIPTORS_PER_DIAL = 4
 """Descriptors needed for a dial: one for the link, the others temporarily for name resolution."""
+
+_UNUSABLE_ADDRESS = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL, errno.ENETUNREACH)
+"""The errors of a machine that lacks IPv6 or IPv4. They say nothing about the peer."""
 
 _NO_COMMON_SECRET = "it has no common secret with this node"
 _CLOSED_AT_PROOF = (
@@ -306,7 +310,7 @@ class Dialer:
             raise ConnectionError(_NO_COMMON_SECRET if no_common else reason)
 
     async def _connect_tcp(self, new_protocol: Callable[[], asyncio.Protocol], target: _Target) -> None:
-        """Connects to the first address of a target that accepts. Raises the error of the last one.
+        """Connects to the first address of a target that accepts. Raises the error of the last usable one.
 
         The addresses share the time of a first dial. TCP needs only one round trip, and repeats a lost SYN ever more
         rarely. So a longer wait would only find a peer later when a partition ends.
@@ -317,6 +321,7 @@ class Dialer:
         # IPv4 comes first, because a node announces the address of its first link, and may listen only on IPv4.
         ips = sorted(ips, key=lambda ip: (misses[ip], ":" in ip))
         shares = min(len(ips), 2) if target.doublings else len(ips)  # a small share may be less than a round trip
+        errors: list[OSError] = []
         for ip in ips:
             misses[ip] += 1
             try:
@@ -326,10 +331,11 @@ class Dialer:
             except OSError as error:
                 if not isinstance(error, TimeoutError):  # a refusal takes no time from the other addresses
                     misses[ip] -= 1
-                if ip == ips[-1]:
-                    if is_gone(host) and not isinstance(error, TimeoutError):
-                        forget(host)  # the process has gone with its name, and any other may get the address
-                    raise
+                if not errors or error.errno not in _UNUSABLE_ADDRESS:
+                    errors.append(error)
+        if is_gone(host) and not any(isinstance(error, TimeoutError) for error in errors):
+            forget(host)  # the process has gone with its name, and any other may get the address
+        raise errors.pop()
 
     async def addresses_of(self, host: str, port: int) -> list[str]:
         """Looks up a host. Returns its last addresses if that fails or is slow; a later dial gets a late answer."""
