@@ -38,20 +38,39 @@ def shield_from_cancelled_scope() -> AbstractContextManager[object]:
     return nullcontext()
 
 
-async def join_task(task: asyncio.Task[_T]) -> _T:
-    """Does `await task`. A scope of anyio then cancels the task once, and not at each `await` of its clean-up."""
+async def join_task(task: asyncio.Task[_T], clean_up_seconds: float) -> _T:
+    """Does `await task`. A scope of anyio then cancels the task once, and leaves it `clean_up_seconds` to end.
+
+    After that the scope cancels each `await` of the task. Code that is written for anyio may need that to end at all.
+    """
+    await _wait_until_cancelled(task, None)
+    if not task.done():
+        with shield_from_cancelled_scope():
+            await _wait_until_cancelled(task, clean_up_seconds)
+    return await task
+
+
+async def _wait_until_cancelled(task: asyncio.Task[Any], seconds: float | None) -> None:
+    """Returns when `task` has ended, after `seconds`, or when it has got a cancellation of the caller."""
 
     class Waiter(asyncio.Future[None]):
         def cancel(self, msg: Any = None) -> bool:
             # Not when the caller wakes: a task that has lost its lock must not take another step.
             return task.cancel(msg) and (self.cancelled() or super().cancel(msg))
 
+    def wake(_: object = None) -> None:
+        if not waiter.done():
+            waiter.set_result(None)
+
     waiter = Waiter()
-    task.add_done_callback(lambda _: None if waiter.done() else waiter.set_result(None))
+    task.add_done_callback(wake)
+    timer = None if seconds is None else task.get_loop().call_later(seconds, wake)
     try:
         await waiter
     except asyncio.CancelledError:
-        if not waiter.cancelled():  # the task had ended before
+        # If the wait had ended before, the task has not got this cancellation yet.
+        if not (waiter.cancelled() or task.cancel()):
             raise
-    with shield_from_cancelled_scope():
-        return await task
+    finally:
+        if timer is not None:
+            timer.cancel()

@@ -10,7 +10,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-from raftfast import Job, Lease, Node, blocking
+from raftfast import Config, Job, Lease, Node, blocking
 
 
 @pytest.mark.parametrize("has_block", [True, False], ids=["async with", "close"])
@@ -66,6 +66,28 @@ def test_cancel_scope_of_anyio_lets_a_singleton_clean_up(run, tmp_path: Path) ->
                 await node.singleton("report", work, ttl=3600)
             assert scope.cancelled_caught
             assert seen == ["cleaned up"]
+            async with node.lock("report"):
+                pass
+
+    run(main())
+
+
+def test_cancel_scope_of_anyio_ends_a_singleton_whose_clean_up_waits_forever(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async def work(lease: Lease) -> None:
+            try:
+                scope.cancel()
+                await anyio.sleep_forever()
+            finally:
+                try:
+                    await anyio.sleep_forever()
+                finally:
+                    await anyio.sleep_forever()
+
+        async with Node(tmp_path, config=Config(node_timeout=0.2)) as node:
+            with anyio.CancelScope() as scope:
+                await node.singleton("report", work, ttl=3600)
+            assert scope.cancelled_caught
             async with node.lock("report"):
                 pass
 

@@ -29,6 +29,9 @@ __all__ = ["as_exception", "call_in_task", "context_of_exit", "log_error_after_c
 
 _H = TypeVar("_H", bound=Held)
 
+_CLEAN_UP_TIMEOUTS = 3
+"""Node timeouts for which a cancelled scope of anyio lets a function clean up. A last write needs no longer."""
+
 _log = logging.getLogger("raftfast.node")
 
 
@@ -52,7 +55,7 @@ async def call_in_task(title: str, function: Callable[[_H], Awaitable[object]], 
     caller = asyncio.current_task() or task
     cancellations = caller.cancelling()
     try:
-        error = await join_task(task)
+        error = await join_task(task, _CLEAN_UP_TIMEOUTS * held._facts.config.node_timeout)
     except asyncio.CancelledError as cancelled:
         error = None if task.cancelled() else stop_in(task.result())
         if error is None and caller.cancelling() > cancellations:
