@@ -68,7 +68,9 @@ class Lease(Held):
     async def release(self) -> None:
         """Releases the lock. The next task in the queue gets it after the writes that this process has begun.
 
-        If the cluster can't be reached, the node goes on trying. The lock is free after its time to live at the latest.
+        While those writes are queued, the lock stays taken, also beyond its time to live. If the cluster can't be
+        reached, the node goes on trying, and the lock is free one time to live after its last renewal.
+
         If the body of `async with` calls this, it goes on without the lock. If another task does, the body is cancelled
         within the time to live.
         """
