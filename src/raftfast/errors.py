@@ -204,7 +204,7 @@ class MeetError(RaftError):
 
 
 class NotLinearizable(RaftError):
-    """No leader confirmed the read in time, so the result might be stale (PROTOCOL 5.6)."""
+    """The read might be stale: no leader confirmed it in time, or this node is too far behind (PROTOCOL 5.6)."""
 
 
 class StorageError(RaftError):

@@ -44,6 +44,20 @@ def test_read_waits_for_its_own_number_and_index() -> None:
     assert [first.ok, second.ok] == [True, True]
 
 
+def test_late_read_blames_the_leader_only_if_none_has_confirmed_it() -> None:
+    confirmed, unconfirmed = Token(), Token()
+    config = Config()
+    barriers = Barriers(config, lambda answer: answer[0].set_exception(answer[2]), lambda count, nbytes: None)
+    barriers.intake.submit(b"", confirmed)
+    barriers.gather(0.0)
+    barriers.on_confirmed(barriers.begin_request(), 7)
+    barriers.intake.submit(b"", unconfirmed)
+    barriers.gather(0.0)
+    barriers.expire(config.proposal_timeout)
+    assert str(confirmed.error) == "this node is too far behind"
+    assert str(unconfirmed.error) == "no leader confirmed the read in time"
+
+
 def test_read_is_confirmed_only_by_the_current_leader() -> None:
     """PROTOCOL 5.6: a former leader may send a late answer."""
     world = Wiring("abc")

@@ -36,6 +36,10 @@ class _Waiting:
         self.is_forwarded = is_forwarded
 
 
+def _late_read(is_behind: bool) -> NotLinearizable:
+    return NotLinearizable("this node is too far behind" if is_behind else "no leader confirmed the read in time")
+
+
 class Barriers:
     """This node's reads: waiting to be sent, sent, or confirmed and waiting for their index to be applied.
 
@@ -127,26 +131,26 @@ class Barriers:
         self.waiting += former.waiting
         self.confirmed_reads += former.confirmed_reads
 
-    def expire(self, now: float) -> None:
-        """Answers the reads that no leader has confirmed in time with an error."""
+    def expire(self, now: float, *, is_behind: bool = False) -> None:
+        """Answers the reads whose time is over with an error. `is_behind`: this node sends none until it catches up."""
         if not self.is_idle:
-            self._fail_until(now, now, lambda: NotLinearizable("no leader confirmed the read in time"))
+            self._fail_until(now, now, lambda is_confirmed: _late_read(is_confirmed or is_behind))
 
     def fail_all(self, error: Exception) -> None:
         """Answers all reads with an error, because the node is closed or reset."""
         self.intake.is_held = True
-        self._fail_until(float("inf"), 0.0, lambda: error)
+        self._fail_until(float("inf"), 0.0, lambda is_confirmed: error)
 
-    def _fail_until(self, deadline: float, now: float, error: Callable[[], Exception]) -> None:
-        """Answers the reads whose time is over at `deadline` with an error."""
+    def _fail_until(self, deadline: float, now: float, error: Callable[[bool], Exception]) -> None:
+        """Answers the reads whose time is over at `deadline` with `error(is_confirmed)`."""
 
-        def live(batch: list[_Waiting]) -> list[_Waiting]:
+        def live(batch: list[_Waiting], *, is_confirmed: bool = False) -> list[_Waiting]:
             for read in batch:
                 if read.deadline <= deadline:
-                    self._answer((read.token, None, error()))
+                    self._answer((read.token, None, error(is_confirmed)))
             return [read for read in batch if read.deadline > deadline]
 
         self.gather(now)
         self.waiting = live(self.waiting)
         self.asked = {number: left for number, batch in self.asked.items() if (left := live(batch))}
-        self.confirmed_reads = [(index, live(batch)) for index, batch in self.confirmed_reads]
+        self.confirmed_reads = [(index, live(batch, is_confirmed=True)) for index, batch in self.confirmed_reads]
