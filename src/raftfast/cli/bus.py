@@ -277,6 +277,10 @@ class Bus:
     def dial_failed(self, key: str, reason: str) -> None:
         self._fail_question(key, _NOT_OURS if "no common secret" in reason else reason)
 
+    def fail(self, error: MemoryError) -> None:
+        for key in list(self._wanted):
+            self._fail_question(key, "this command has run out of memory")
+
     def link_opened(self, link: Link) -> None:
         key = link.key or ""
         self._opened_at[key] = self._loop.time()

@@ -57,6 +57,9 @@ class Recorder:
         self.closed.append((link, reason))
         self.on_closed(link)
 
+    def fail(self, error: MemoryError) -> None:
+        self._note("out of memory")
+
     def dial_failed(self, key: str, reason: str) -> None:
         self._note("failed")
         self.failed.append((key, reason))

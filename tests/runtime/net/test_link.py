@@ -647,3 +647,23 @@ def test_repr_of_a_link_shows_its_peer_and_state(run: Any) -> None:
         await link.wait_released()
 
     run(main())
+
+
+@pytest.mark.parametrize("is_taken_back", [False, True], ids=["in the owner", "after an offload"])
+def test_owner_is_told_of_a_memory_error(run: Any, monkeypatch: pytest.MonkeyPatch, is_taken_back: bool) -> None:
+    def run_out(*_: object) -> None:
+        raise MemoryError
+
+    async def main() -> None:
+        owner = Recorder()
+        link, _ = open_link(owner)
+        if is_taken_back:
+            monkeypatch.setattr(Link, "data_received", run_out)
+            link.take_back(wire.encode(HELLO))
+        else:
+            owner.on_messages = run_out
+            link.data_received(wire.encode(HELLO))
+        await owner.until(lambda: owner.closed)
+        assert owner.told[-2:] == ["out of memory", "closed"]
+
+    run(main())

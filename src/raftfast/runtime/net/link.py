@@ -52,6 +52,8 @@ class LinkOwner(Protocol):
     with a reason for people. They are never called from inside a method of the link, so the owner may send and close
     while it iterates over links. They should not raise: exceptions go to the event loop's exception handler, and the
     link is cut.
+
+    `fail` is called if the process runs out of memory while it handles a link. A new link would fare no better.
     """
 
     def link_opened(self, link: Link, /) -> None: ...
@@ -59,6 +61,8 @@ class LinkOwner(Protocol):
     def link_messages(self, link: Link, messages: list[Message], /) -> None: ...
 
     def link_closed(self, link: Link, reason: str, /) -> None: ...
+
+    def fail(self, error: MemoryError, /) -> None: ...
 
 
 class Link(wire.LinkBase, asyncio.Protocol):
@@ -221,7 +225,10 @@ class Link(wire.LinkBase, asyncio.Protocol):
 
     def _read_again(self, data: bytes) -> None:
         if data:
-            self.data_received(data)
+            try:
+                self.data_received(data)
+            except MemoryError as error:  # the event loop passes it to `connection_lost` only for its own reads
+                self.on_owner_error(error)
         if self.cipher is not None and self.cipher.end_reason is not None:
             self.close(self.cipher.end_reason)
         if self._transport is not None and not self._transport.is_closing():
@@ -303,6 +310,8 @@ class Link(wire.LinkBase, asyncio.Protocol):
         if self.close_reason is None:
             lost = f"lost: {reason_of(exc)}" if exc is not None else "closed"
             self.close_reason = f"{lost}{BEFORE_HI if self.unanswered else ''}"
+        if isinstance(exc, MemoryError):
+            call_owner(self._owner.fail, exc)
         self._report_closed()
         self._transport = None
         self._release()
@@ -315,7 +324,10 @@ class Link(wire.LinkBase, asyncio.Protocol):
         self.abort("send buffer limit")
 
     def on_owner_error(self, error: Exception) -> None:
-        report_owner_error(self._owner.link_messages, error)
+        if isinstance(error, MemoryError):
+            call_owner(self._owner.fail, error)
+        else:
+            report_owner_error(self._owner.link_messages, error)
         self.abort("its owner failed")
 
     def on_protocol_error(self, data: bytes, fault: ProtocolError) -> None:
