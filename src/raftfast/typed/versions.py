@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 from raftfast.errors import Dropped, InvariantViolation, RaftError, Rejected
@@ -23,7 +24,8 @@ from raftfast.runtime.facts import NodeFacts
 
 from .agreement_delay import AgreementDelay
 from .client_programs import ClientPrograms, digest_of
-from .containers.tables.tables import Tables, Write
+from .containers.tables.job_tables import JobTables
+from .containers.tables.tables import Write
 from .program_names import Programs, log_changes, name_of
 from .router import AGREED, PROGRAM
 from .state.commands import CommandSpec
@@ -45,7 +47,7 @@ _log = logging.getLogger("raftfast.node")
 class Versions:
     """The programs that the members of this node's cluster have published."""
 
-    def __init__(self, tables: Tables, facts: NodeFacts, state: State) -> None:
+    def __init__(self, tables: JobTables, facts: NodeFacts, state: State) -> None:
         """Starts publishing the program of `state`."""
         self._tables = tables
         self._facts = facts
@@ -94,6 +96,13 @@ class Versions:
 
     async def encode(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Returns a command as all members can read it. Raises Rejected if it uses something that one of them lacks."""
+        if self._forms.agreed is not None and not self._recording.locked():
+            with suppress(Lacking):
+                return self._encode(spec, args, kwargs)
+        with self._tables.waiting_calls.waiting(self._facts):
+            return await self._encode_once_agreed(spec, args, kwargs)
+
+    async def _encode_once_agreed(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         give_up_at = self._facts.clock() + self._facts.config.proposal_timeout + 2 * _RETRY_SECONDS
         if self._recording.locked():
             async with self._recording:

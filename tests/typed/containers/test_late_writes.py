@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from raftfast import Config, Node, NodeClosed
+from raftfast import Config, Dropped, Node, NodeClosed, State, command
 from raftfast.node.internals import engine_of, tables_of
 from raftfast.testing import CALM, Simulation
 from raftfast.testing.scenarios.client_runs import ClientSimulation
@@ -22,6 +24,7 @@ from raftfast.typed.containers.locks import Lock
 from raftfast.typed.containers.queues.queues import SharedQueue
 from raftfast.typed.containers.queues.stopping import hand_back
 from raftfast.typed.containers.tables.tables import Tables
+from raftfast.typed.containers.tables.waiting_calls import WaitingCalls
 from raftfast.typed.router import TABLES, Router
 
 
@@ -152,5 +155,58 @@ def test_stop_fails_the_calls_for_which_it_has_no_time_and_then_ends_leases(run,
         else:
             assert tables.table("excused:jobs")
             assert list(jobs) == ["export"] or [each.ttl for each in tables.table("held:jobs").values()] == [2]
+
+    run(main())
+
+
+class Rows(State):
+    count: int = 0
+
+    @command
+    def insert(self) -> None:
+        self.count += 1
+
+
+@pytest.mark.parametrize("ending", ["returns", "raises", "gives up its ending", "stops"])
+@pytest.mark.parametrize("kind", ["lock", "job"])
+def test_lease_outlasts_the_first_typed_calls_of_a_cluster(run, tmp_path: Path, kind: str, ending: str) -> None:
+    """These calls wait for the agreement on the program, outside the node's queue."""
+
+    async def main() -> None:
+        async with Node(tmp_path, bus_port=0, state=Rows()) as node:
+            jobs = node.queue("jobs", str)
+            await jobs.put("export")
+            held = await (node.lock("x", ttl=1000).acquire() if kind == "lock" else jobs.claim(1000, max_attempts=1))
+            counts: list[int] = []
+            tables_of(node).listen("lock:x" if kind == "lock" else "held:jobs", lambda: counts.append(state.count))
+            state = node.state
+            writes = asyncio.gather(*[state.insert() for _ in range(200)])
+            await asyncio.sleep(0)
+            if ending != "stops":
+                with suppress(ValueError, TimeoutError):
+                    async with asyncio.timeout(0 if ending == "gives up its ending" else None), held:
+                        if ending == "raises":
+                            raise ValueError
+        await writes
+        assert set(counts) == (set() if (kind, ending) == ("lock", "stops") else {200})
+
+    run(main())
+
+
+def test_end_of_a_lease_gives_up_waiting_for_the_agreement_only_in_an_outage(run) -> None:
+    async def main() -> None:
+        config = SimpleNamespace(proposal_timeout=0.0)
+        facts: Any = SimpleNamespace(loop=asyncio.get_running_loop(), config=config, is_ready=True)
+        calls = WaitingCalls()
+        with calls.waiting(facts):
+            ending = asyncio.create_task(calls.until_proposed())
+            for _ in range(20):
+                await asyncio.sleep(0)
+            assert not ending.done()
+        with calls.waiting(facts):
+            await ending  # a later call does not hold it up
+            facts.is_ready = False
+            with pytest.raises(Dropped):
+                await calls.until_proposed()
 
     run(main())

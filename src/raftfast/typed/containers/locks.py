@@ -85,6 +85,8 @@ class Lease(Held):
         tables.waiting_leases[self] = None  # so that a node that closes now removes the entry
         try:
             facts = self._access.running()
+            if tables.waiting_calls.ends:
+                await tables.waiting_calls.until_proposed()
             has_next = len(tables.table(self._name)) > 1
             # Any other undecided command may be a write of this holder, which the next one must see.
             if has_next and not facts.has_more_undecided(hand_over.open_commands(), self._disruptions):
@@ -249,6 +251,7 @@ async def _remove_left_entries(tables: JobTables) -> None:
     while left:
         name = next(iter(left))
         keys = list(islice(left[name], _MAX_REMOVED))
+        await tables.waiting_calls.until_proposed()
         with suppress(EntryError):  # the name is too long, as its caller was told; the other locks must go on
             await tables.write(name, {}, dict.fromkeys(keys), 0.0)
         rest = left.pop(name)

@@ -480,6 +480,9 @@ class Job(Held, Generic[T]):
         sending.add_done_callback(lambda _: self._stop_renewing())
 
     def _send_confirmation(self) -> Awaitable[bool]:
+        return self._access.tables.waiting_calls.then(self._confirm)
+
+    def _confirm(self) -> Awaitable[bool]:
         offer = self._offer
         if offer.fetch.ticket:  # it has level 4
             return self._workers.confirmations.confirm(offer.key, self.token, rejoins=offer.fetch.leaves_line)
@@ -507,13 +510,14 @@ class Job(Held, Generic[T]):
         """Returns the call that ends the attempt. Repeating it has no effect."""
         workers = self._workers
         offer = self._offer
+        then = self._access.tables.waiting_calls.then
         is_stopped = not isinstance(error, Exception) or self._is_stopped
         if (released := workers.released) is not None:
             to_front = is_stopped or isinstance(error, LeaseLost)
-            return partial(released.put_back, offer.key, offer.text, self.token, to_front=to_front)
+            return partial(then, partial(released.put_back, offer.key, offer.text, self.token, to_front=to_front))
         pause = self._pause_if_stopped if is_stopped else self._policy.pause_after(self._counted)
         text = "".join(format_exception_only(error)).strip()[:_MAX_ERROR_LENGTH]
-        return partial(self._access.tables.fail_job, workers.queue, offer.key, self.token, pause, text)
+        return partial(then, partial(self._access.tables.fail_job, workers.queue, offer.key, self.token, pause, text))
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

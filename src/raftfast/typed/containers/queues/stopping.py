@@ -42,12 +42,14 @@ async def hand_back(tables: JobTables, facts: NodeFacts, patience: float) -> Non
     timeout = facts.config.node_timeout
     began = facts.clock()
     deadline = began + max(patience, timeout)
+    waiting = tables.waiting_calls.ends.copy()
 
     def is_sent() -> bool:
         # The writes of a lost lock could replace those of its next holder.
         is_holding = facts.is_connected and not any(lease._has_lapsed() for lease in leases)
         if facts.is_ready or is_holding or jobs:
-            return facts.unsent_since() > began + timeout  # later calls don't count: a program may never stop calling
+            # Later calls don't count: a program may never stop calling.
+            return facts.unsent_since() > began + timeout and all(end.done() for end in waiting)
         return not errands.owed
 
     def is_settled() -> bool:

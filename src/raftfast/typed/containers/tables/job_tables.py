@@ -22,6 +22,7 @@ from .hand_over import HandOver
 from .job_moves import LINE_TTL, RECEIPT, JobMoves, Turn, names_of
 from .retries import FIRST, RetryPolicy
 from .tables import Tables, Write
+from .waiting_calls import WaitingCalls
 from .watchers import Listener
 
 __all__ = ["JobTables", "NewJob"]
@@ -68,6 +69,7 @@ class JobTables(JobMoves):
     def _begin_process(self) -> None:
         """Sets what a forked child must not share with its parent."""
         self.hand_over = HandOver()
+        self.waiting_calls = WaitingCalls()
         self.new_ticket = _tickets().__next__
         self.process = self.new_ticket()
         """The name of this process in the lines of queues."""
