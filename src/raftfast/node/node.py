@@ -443,7 +443,7 @@ class Node(MembershipCalls, Shared[S]):
                 raise TypeError("the condition can't wait: let it read the local copy, without `async` and `await`")
             if found:
                 return found
-            await engine.turn()
+            await engine.change()
 
     async def _read_index(self) -> int:
         """Does the same as `barrier`. Returns the log index up to which the reads had to wait."""

@@ -29,6 +29,23 @@ async def test_members_and_clients_wake_when_the_state_or_a_dict_changes(tmp_pat
 
 
 @on_a_loop
+async def test_pending_wait_leaves_the_node_on_its_steady_path(tmp_path: Path) -> None:
+    async with site(tmp_path) as s:
+        nodes = [*s.members, await s.client()]
+        waits = [asyncio.create_task(node.wait_for(bool)) for node in nodes]
+        await asyncio.sleep(0)
+        steady = set()
+        for number in range(40):
+            await s.members[0].state.add(str(number))
+            steady.update(node for node in nodes if node._engine.driver._path is not None)
+        assert steady == set(nodes)
+        for wait in waits:
+            wait.cancel()
+        await asyncio.wait(waits)
+        assert [node._engine.driver._watchers for node in nodes] == [0] * 4
+
+
+@on_a_loop
 async def test_wait_ends_with_an_error_of_the_condition_or_with_the_node(tmp_path: Path) -> None:
     async with site(tmp_path, 1) as s:
         (node,) = s.members
