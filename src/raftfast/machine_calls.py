@@ -13,7 +13,16 @@ from typing import Any, Self
 
 from .errors import SnapshotError, StorageError
 
-__all__ = ["LiveSnapshot", "Pieces", "attributes_of", "call_restore", "pieces_of", "take_snapshot", "uses_yield"]
+__all__ = [
+    "LiveSnapshot",
+    "Pieces",
+    "SnapshotCalls",
+    "attributes_of",
+    "call_restore",
+    "pieces_of",
+    "take_snapshot",
+    "uses_yield",
+]
 
 _log = logging.getLogger("raftfast.node")
 
@@ -35,6 +44,10 @@ class Pieces:
         self.method = method
         self.is_live = is_live
         """Whether the unread pieces come from the state itself. No command may be applied as long as they do."""
+        self.is_lazy = not isinstance(source, list)
+        """Whether code of the state machine still has to run to give the unread pieces."""
+        self.is_closed = False
+        self.read_count = 0
         self._source = source
         self._fixed: Iterable[bytes] = ()
         self._frozen: deque[Any] = deque()
@@ -75,9 +88,10 @@ class Pieces:
                     memoryview(piece).release()
                 except TypeError:
                     raise SnapshotError(f"{self.method}() must give bytes, not {type(piece).__name__}") from None
+            self.read_count += 1
             yield piece
         self._source = ()
-        self.is_live = False
+        self.is_live = self.is_lazy = False
 
     def _thaw(self) -> Iterator[Any]:
         if self._error is not None:
@@ -99,7 +113,8 @@ class Pieces:
                 source.close()
             except Exception:
                 _log.exception("closing the result of %s() has failed", self.method)
-        self.is_live = False
+        self.is_live = self.is_lazy = False
+        self.is_closed = True
 
 
 class LiveSnapshot(Pieces):
@@ -122,12 +137,50 @@ class LiveSnapshot(Pieces):
     def _read_ahead(self) -> Iterator[Any]:
         yield from self._source
         self._source = ()
-        self.is_live = False
+        self.is_live = self.is_lazy = False
 
     def __iter__(self) -> Iterator[bytes]:
         """Returns the pieces, once. Freezes first if nobody has."""
         self.freeze()
         return chain(self._fixed, self._finish(self._thaw()))
+
+
+class SnapshotCalls:
+    """Owns the rule that a node calls `snapshot` only after the last result was read or closed.
+
+    Two results may share something, such as a copy in an attribute or a temporary file. The second call would then
+    change what the first result gives. So whoever wants a snapshot waits while `is_busy`, and closes what it gets.
+    """
+
+    def __init__(self) -> None:
+        self._results: list[Pieces] = []
+        self.read_on_loop: Callable[[], None] | None = None
+        """Reads one more piece of a result that no worker reads. The node calls it, so that a slow caller holds up
+        nothing. None if there is no such result."""
+
+    @property
+    def open_results(self) -> list[Pieces]:
+        """The results that are not closed yet. Only a digest that can't wait makes them more than one."""
+        return [pieces for pieces in self._results if not pieces.is_closed]
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the next call has to wait."""
+        return bool(self.open_results)
+
+    @property
+    def read_count(self) -> int:
+        """A number that grows while the open results are read."""
+        return sum(pieces.read_count for pieces in self._results)
+
+    def take(self, machine: Any) -> Pieces:
+        """Calls `machine.snapshot`, and raises what that raises."""
+        return self.add(take_snapshot(machine))
+
+    def add(self, pieces: Pieces) -> Pieces:
+        """Adds the result of a method that may have called `snapshot`, and returns it."""
+        self._results = [*self.open_results, pieces]
+        return pieces
 
 
 def uses_yield(machine: Any) -> bool:

@@ -7,7 +7,15 @@ from collections.abc import Callable, Iterable
 
 from .machine_calls import LiveSnapshot, call_restore, uses_yield
 
-__all__ = ["LeveledMachine", "LiveSnapshot", "Replacement", "StateMachine", "needs_pause", "prepare_restore"]
+__all__ = [
+    "LeveledMachine",
+    "LiveSnapshot",
+    "Replacement",
+    "StateMachine",
+    "has_user_snapshot",
+    "needs_pause",
+    "prepare_restore",
+]
 
 
 class StateMachine(ABC):
@@ -61,6 +69,9 @@ class StateMachine(ABC):
         The call itself must be quick, because it runs on the event loop. The iterable is read once, in another thread,
         while commands go on. So copy in the call what they may change, including mutable values. If the node stops
         reading early, it closes the iterator. Equal states should give equal bytes.
+
+        The node calls the method again only after the last result was read or closed. `Node.state_digest` is the one
+        exception: it stops waiting for a result that has given no piece for half a `node_timeout`.
 
         If the method itself uses `yield`, all of it runs in that thread, and this member applies nothing until it has
         ended. That needs no copy, but its callers wait meanwhile. The same holds if it returns a new generator that
@@ -140,6 +151,10 @@ class LeveledMachine(StateMachine):
         """Returns whether `snapshot` would return live pieces now."""
         return False
 
+    def has_user_snapshot(self) -> bool:
+        """Returns whether `snapshot` and `restore` call those of a user's class."""
+        return False
+
     def may_read_unchecked(self) -> bool:
         """Returns whether `read_snapshot` may get a snapshot that is still arriving, and may be damaged."""
         return False
@@ -159,6 +174,11 @@ def prepare_restore(machine: StateMachine, pieces: Iterable[bytes]) -> Replaceme
         return machine.read_snapshot(pieces)
     call_restore(machine, pieces)
     return Replacement()
+
+
+def has_user_snapshot(machine: StateMachine | None) -> bool:
+    """Returns whether a user has written the machine's `snapshot` and `restore`."""
+    return machine.has_user_snapshot() if isinstance(machine, LeveledMachine) else machine is not None
 
 
 def needs_pause(machine: StateMachine | None) -> bool:

@@ -14,7 +14,7 @@ from raftfast.config import Config
 from raftfast.errors import SnapshotError
 from raftfast.hot import log as hot_log
 from raftfast.hot import nodesconf
-from raftfast.machine_calls import take_snapshot
+from raftfast.machine_calls import SnapshotCalls
 from raftfast.messages import Module, Publish
 from raftfast.records import Address, NodeRecord, OpenSlots, StoredState
 from raftfast.statemachine import LeveledMachine, StateMachine
@@ -90,6 +90,7 @@ class Context:
         self.installing = False
         """Whether a snapshot is being installed. Nothing is applied meanwhile."""
         self.pause = ApplyPause(config)
+        self.snapshot_calls = SnapshotCalls()
         self.older_clients = OlderClients()
         self.orders = Orders()
         self.answers: list[Answer] = []
@@ -250,17 +251,19 @@ class Context:
         """Returns the whole state as of the last applied entry.
 
         It copies the node lines and starts the state machine's snapshot. It must not be called while a snapshot is
-        being installed.
+        being installed, or while `snapshot_calls.is_busy`. The caller closes the pieces.
         """
         index = self.raft.last_applied
         if index < self.ahead.index:
             raise SnapshotError("the log has not caught up with the state yet")
-        pieces = None
-        if self.state_machine is not None:
-            table = map(session_part, [self.sessions.copy()])  # encoded when it is read: the results may take gigabytes
-            pieces = take_snapshot(self.state_machine).prepend(table)
         term = self.raft.log.term_at(index)
-        return Capture(index, term, node_lines(self.state), pieces, self.image(), pieces is not None and pieces.is_live)
+        lines = node_lines(self.state)
+        image = self.image()
+        pieces = None
+        if self.state_machine is not None:  # last, because an error after this would leave the pieces open for good
+            table = map(session_part, [self.sessions.copy()])  # encoded when it is read: the results may take gigabytes
+            pieces = self.snapshot_calls.take(self.state_machine).prepend(table)
+        return Capture(index, term, lines, pieces, image, pieces is not None and pieces.is_live)
 
     # ------------------------------------------------------------------ answers, log and events
 

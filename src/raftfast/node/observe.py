@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterator
-from contextlib import closing
 
 from raftfast.core.consensus import Standing
 from raftfast.core.member import Member
-from raftfast.core.metadata.snapshot_format import node_lines
-from raftfast.machine_calls import Pieces, take_snapshot
 from raftfast.messages import Role
 from raftfast.records import NodeRecord
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import holding_back, waits_for
 from raftfast.status import LinkStatus, PeerStatus, Status
 from raftfast.typed.program_names import Programs
+
+from .digest import digest_steps
 
 __all__ = ["digest_steps", "folder_of", "members_of", "status_of", "unjoined_at"]
 
@@ -133,24 +131,3 @@ def leader_of(member: Member) -> str | None:
     """Returns the name of the leader as in `members_of`, or None if this node follows none."""
     leader = member.state.nodes.get(member.raft.leader_id or "")
     return None if leader is None else leader.place
-
-
-def digest_steps(member: Member) -> Iterator[str]:
-    """Computes a digest of the current cluster metadata and state machine in steps.
-
-    Yields an empty text after each piece of state, and the digest last: 40 hex digits.
-    """
-    lines = node_lines(member.state, with_stamps=False)  # an election changes no data
-    digest = hashlib.sha1(lines, usedforsecurity=False)
-    pieces = Pieces(()) if member.state_machine is None else take_snapshot(member.state_machine)
-
-    def steps() -> Iterator[str]:
-        with closing(pieces):
-            for piece in pieces:
-                digest.update(piece)
-                yield ""
-        yield digest.hexdigest()
-
-    if pieces.is_live:
-        pieces.freeze()
-    return iter(list(steps())) if pieces.is_live else steps()  # commands are applied between two steps

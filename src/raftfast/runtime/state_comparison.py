@@ -95,7 +95,7 @@ class Comparison:
         compared_state = getattr(self._member.state_machine, "compared_state", None)
         if compared_state is None or self._engine.driver.states_running or self._member.installing:
             return False
-        if self._member.raft.last_applied < self._member.ahead.index:
+        if self._member.snapshot_calls.is_busy or self._member.raft.last_applied < self._member.ahead.index:
             return False
         try:
             before = attributes_of(self._member.state_machine)
@@ -107,6 +107,7 @@ class Comparison:
         except Exception as error:
             self._report(error)
             return False
+        self._member.snapshot_calls.add(pieces)
         began = self._engine.clock()
 
         def done(digest: bytes | Exception) -> None:

@@ -12,8 +12,8 @@ from hashlib import blake2b
 from itertools import chain
 
 from raftfast.errors import InvariantViolation, RaftError, SnapshotError
-from raftfast.machine_calls import LiveSnapshot, take_snapshot, uses_yield
-from raftfast.statemachine import LeveledMachine, Replacement, StateMachine, prepare_restore
+from raftfast.machine_calls import LiveSnapshot, Pieces, take_snapshot, uses_yield
+from raftfast.statemachine import LeveledMachine, Replacement, StateMachine, has_user_snapshot, prepare_restore
 from raftfast.typed.router import Router, state_command
 from raftfast.typed.state.own_errors import MARK
 from raftfast.typed.state.state import State
@@ -105,6 +105,9 @@ class WatchedMachine(LeveledMachine):
         """Whether snapshots are read from the live state, as those of a large `State` are."""
         self.uses_reserve = False
         """Whether every command may use the disk's reserve, as those of locks may, although it frees nothing."""
+        self._results: list[tuple[Pieces, list[Pieces]]] = []
+        """Each unread result of `snapshot`, with the results of the calls after it."""
+        self._unread: _Unread | None = None
 
     def apply(self, index: int, command: bytes) -> bytes:
         """Applies one command. Its index must be higher than those applied before."""
@@ -131,9 +134,13 @@ class WatchedMachine(LeveledMachine):
             raise MachineFault(f"apply({index}, {excerpt(inner)}) returned {answer!r}, which is neither bytes nor None")
         self.index = index
         self.digest = blake2b(b"%d " % index + command + result, digest_size=16, key=self.digest).digest()
-        if self._watch.applied(index, command, self.digest, result):
+        if self._watch.applied(index, command, self.digest, result) and not self._is_being_read():
             self.compare_state()
         return result
+
+    def _is_being_read(self) -> bool:
+        """Returns whether a comparison would have to read a result of the machine's `snapshot` before the node does."""
+        return self._unread is not None and self._state_of is None and any(each.is_lazy for each, _ in self._results)
 
     def makes_room(self, command: bytes) -> bool:
         """Returns whether the run or the machine under test lets the command use the disk's reserve."""
@@ -147,18 +154,37 @@ class WatchedMachine(LeveledMachine):
 
     def _state(self, machine: StateMachine) -> bytes:
         name = "snapshot()" if self._state_of is None else "digest"
+        if self._state_of is None:
+            self._finish_reading()
         try:
             return b"".join(map(bytes, take_snapshot(machine))) if self._state_of is None else self._state_of(machine)
         except Exception as error:
             raise MachineFault(f"{name} raised {error!r} after the command at index {self.index}") from error
 
+    def _finish_reading(self) -> None:
+        """Keeps the node's rule for the simulator's own calls of the machine's `snapshot`."""
+        if self._unread is not None:
+            self._unread.read_all()
+            self._unread = None
+
     def snapshot(self) -> Iterable[bytes]:
         """Returns the hash and the machine's state, both as of now."""
         state = self.compare_state()
         head = b"%d %s%s\n" % (self.index, self.digest.hex().encode(), b" " * self._watch.padding())
+        later: list[Pieces] = []
         if self.needs_pause():
-            return LiveSnapshot((), self._live(head, self.index, state))
-        return self._copied(head, state)
+            result: Pieces = LiveSnapshot((), _in_turn(self._live(head, self.index, state), later))
+        else:
+            result = Pieces(_in_turn(self._copied(head, state), later))
+        self._results = [(earlier, after) for earlier, after in self._results if earlier.is_lazy]
+        for _, after in self._results:
+            after.append(result)
+        self._results.append((result, later))
+        return result
+
+    def has_user_snapshot(self) -> bool:
+        """Returns the answer of the machine under test."""
+        return has_user_snapshot(self.inner)
 
     def needs_pause(self) -> bool:
         """Returns whether snapshots are live ones."""
@@ -170,9 +196,12 @@ class WatchedMachine(LeveledMachine):
         yield from self._copied(head, state)
 
     def _copied(self, head: bytes, state: bytes) -> Iterator[bytes]:
+        self._finish_reading()
         try:
             taken = take_snapshot(self.inner)
-            pieces = list(map(bytes, taken)) if taken.is_live else taken
+            pieces: Iterable[bytes] = list(map(bytes, taken)) if taken.is_live else taken
+            if taken.is_lazy and has_user_snapshot(self.inner):
+                pieces = self._unread = _Unread(pieces)
         except Exception as error:
             raise MachineFault(f"snapshot() raised {error!r} after the command at index {self.index}") from error
         return self._stream(head, self.index, pieces, state if self._state_of is None else None)
@@ -219,6 +248,38 @@ class WatchedMachine(LeveledMachine):
                 "pieces must reset the machine to its initial state"
             )
         self.compare_state()
+
+
+def _in_turn(pieces: Iterator[bytes], later: list[Pieces]) -> Iterator[bytes]:
+    """Yields the pieces, and checks that the node has not called `snapshot` again. `later` has the results since.
+
+    The simulator's own checks may call it at any time, but they read their result at once.
+    """
+    if any(result.is_lazy for result in later):
+        raise MachineFault("the node has called snapshot() again before the last result was read or closed")
+    yield from pieces
+
+
+class _Unread:
+    """A result of the machine under test. It is read as late as possible, so that a missing copy shows."""
+
+    def __init__(self, pieces: Iterable[bytes]) -> None:
+        self._source = iter(pieces)
+        self._read: list[bytes] = []
+        self._error: Exception | None = None
+
+    def read_all(self) -> None:
+        """Reads the rest into memory. An error is kept for the node's reader."""
+        try:
+            self._read.extend(map(bytes, self._source))
+        except Exception as error:
+            self._error = error
+
+    def __iter__(self) -> Iterator[bytes]:
+        yield from self._source
+        yield from self._read
+        if self._error is not None:
+            raise self._error
 
 
 class _Watched(Replacement):

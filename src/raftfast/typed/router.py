@@ -188,6 +188,10 @@ class Router(dispatch.Dispatcher, LeveledMachine):
             return uses_yield(own)
         return self._conversion is not None or not own._inner.forms.is_small(vars(own))
 
+    def has_user_snapshot(self) -> bool:
+        """Returns whether the user's state has its own `snapshot` and `restore`."""
+        return self.own is not None and type(self.own).snapshot is not State.snapshot
+
     def snapshot(self) -> Iterable[bytes]:
         """Returns the size of the tables in bytes and LF, then the tables, then the user's own state."""
         own = self.own

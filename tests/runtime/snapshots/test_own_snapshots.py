@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftfast import StorageError
-from raftfast.node.observe import digest_steps
+from raftfast.node.digest import digest_steps
 from raftfast.runtime import procedures
 from wiring import Commands, Host, Wiring
 

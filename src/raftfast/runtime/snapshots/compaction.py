@@ -168,6 +168,10 @@ class Compaction:
     replay: ReplayTime
 
     in_progress: Attempt | None = None
+    next_in_line: Reason | None = None
+    """A compaction that only waits until the last result of `snapshot` is closed. It goes before other snapshots."""
+    _read_progress: tuple[int, float] = (0, 0.0)
+    """How many pieces of that result were read, and since when."""
     _owed: Reason | None = None
     """A compaction that was ordered or has failed. It is due whatever the figures say, and needs no new entry."""
     _wait: _Wait | None = None
@@ -181,7 +185,12 @@ class Compaction:
         """Starts a compaction that is owed. The member orders one by `wants_rewrite`, for example after it joined."""
         if wants_rewrite:
             self._owed = Reason.OUTDATED
-        if self._owed is not None:
+        if self.next_in_line is not None:
+            if not self._member.snapshot_calls.is_busy:
+                reason = self.next_in_line
+                self.next_in_line = None
+                self.start(reason)
+        elif self._owed is not None:
             self._start_staggered(self._owed)
         elif self.in_progress is None:
             self._rewriter.fill_ahead_if_due()
@@ -190,6 +199,8 @@ class Compaction:
         """Handles what depends on the time alone."""
         if self.in_progress is not None:
             self._warn_if_stalled(self.in_progress)
+        elif self.next_in_line is not None:
+            self._warn_if_held_up()
         if self._wait is not None or self.replay.seconds >= _MAX_REPLAY_SECONDS:
             self.start_if_due()
 
@@ -258,7 +269,7 @@ class Compaction:
         """Starts a compaction, unless callers would notice it and another member goes first. `tick` asks again."""
         member = self._member
         now = self._world.clock()
-        if member.installing:
+        if member.installing or self.next_in_line is not None:
             return
         if self._wait is None:
             if self.backoff.is_waiting:
@@ -275,21 +286,32 @@ class Compaction:
 
     def _claim_space(self) -> None:
         """Keeps commands from taking the disk space of a compaction that waits or is in progress."""
-        if self.in_progress is None and (self._wait is None or self.backoff.is_waiting):
+        if self.in_progress is None and self.next_in_line is None and (self._wait is None or self.backoff.is_waiting):
             self._space.release_claim()
         elif not self._member.installing:
             self._space.claim(self.size.expected())
 
     def start(self, reason: Reason = Reason.REQUEST) -> bool:
-        """Starts a compaction at once, if one is useful and possible now. Returns whether it has started."""
+        """Starts a compaction at once, if one is useful and possible now. Returns whether it has started.
+
+        If only the last result of `snapshot` is in its way, it starts in the turn after that is closed.
+        """
         if self._owed is None and not self._has_new_entries:
             return False
         if self.is_busy or self.backoff.is_waiting or self._obstacle() is not None:
             return False
+        calls = self._member.snapshot_calls
+        if calls.is_busy:
+            if self.next_in_line is None:
+                self._read_progress = (calls.read_count, self._world.clock())
+            self.next_in_line = reason
+            return False
         return self._capture(reason).error is None
 
     def force(self, reason: Reason) -> Attempt:
-        """Starts a compaction even if it drops nothing, or if one has just failed. The caller waits while `is_busy`.
+        """Starts a compaction even if it drops nothing, or if one has just failed.
+
+        The caller waits while this object or `snapshot_calls` is busy.
 
         Raises Rejected if the node is not a member, and StorageError if the state does not fit on the disk.
         """
@@ -311,7 +333,7 @@ class Compaction:
         member = self._member
         now = self._world.clock()
         attempt = Attempt(reason, member.raft.last_applied, began_at=now, progressed_at=now)
-        self._owed = None
+        self._owed = self.next_in_line = None
         capture = result_or_error(self._storage, member.capture)
         if isinstance(capture, Exception):
             self._fail(attempt, capture)
@@ -394,6 +416,15 @@ class Compaction:
         elif now - attempt.progressed_at >= _MAX_STALL_SECONDS:
             attempt.progressed_at = now
             self._activity.on_stalled(attempt.written_bytes, attempt.began_at)
+
+    def _warn_if_held_up(self) -> None:
+        now = self._world.clock()
+        count, since = self._read_progress
+        if count != self._member.snapshot_calls.read_count:
+            self._read_progress = (self._member.snapshot_calls.read_count, now)
+        elif now - since >= _MAX_STALL_SECONDS:
+            self._read_progress = (count, now)
+            self._activity.on_stalled(0, since)
 
     def discard_app(self, app: AppFile | None) -> None:
         """Removes an app state file that is not needed."""

@@ -55,6 +55,8 @@ class SnapshotIO:
         self._early = EarlyRestore(jobs, member)
         self._held: list[PieceWrite] = []
         """Pieces that wait for space on the disk."""
+        self._waiting_order: SnapshotOrder | None = None
+        """An order that waits until `snapshot` may be called again."""
         self._in_use: list[SnapshotFile] = []
         self._checks: defaultdict[str, SnapshotCheck] = defaultdict(SnapshotCheck)
         """The check of what is sent to each member."""
@@ -67,9 +69,14 @@ class SnapshotIO:
 
     def carry_out(self, orders: Orders) -> None:
         """Carries out a turn's orders about snapshots."""
-        if orders.build_snapshot is not None:
-            self._provide(orders.build_snapshot)
-            self.on_progress()
+        if self._member.snapshot_calls.read_on_loop is not None:
+            self._read_on_loop(orders)
+        order = orders.build_snapshot or self._waiting_order
+        if order is not None:
+            self._waiting_order = None
+            self._provide(order)
+            if self._waiting_order is None:
+                self.on_progress()
         for read in orders.piece_reads:
             self._read_piece(read)
         if orders.abandon_incoming:
@@ -82,6 +89,16 @@ class SnapshotIO:
             self._install(*orders.install)
         for handle in orders.release:
             self.release_snapshot(handle)
+
+    def _read_on_loop(self, orders: Orders) -> None:
+        """Reads a part of a digest's snapshot in each turn, because its caller may be slow or gone."""
+        calls = self._member.snapshot_calls
+        began = self._world.clock()
+        while calls.read_on_loop is not None:
+            calls.read_on_loop()
+            if self._world.is_time_up(began):
+                orders.busy = True
+                return
 
     def _provide(self, order: SnapshotOrder) -> None:
         """Opens the stored state if it will do, which costs neither a pause nor a second file. Otherwise builds."""
@@ -116,6 +133,9 @@ class SnapshotIO:
         if not may_write or (self._space.is_full and not order.is_for_member):
             reason = self._space.shortage or "it can't store its state now"
             snapshots.on_build_failed(f"it can't write a snapshot: {reason}", began)
+            return
+        if member.snapshot_calls.is_busy or self._compaction.next_in_line is not None:
+            self._waiting_order = order
             return
         try:
             capture = member.capture()

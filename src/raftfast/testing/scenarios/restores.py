@@ -155,7 +155,10 @@ class Restores:
             if member.raft.last_applied == len(truth.committed) - 1 and not member.installing:
                 node.note("backup")
                 capture = member.capture()
-                app = b"".join(capture.app_pieces or ())
+                app = b""
+                if capture.app_pieces is not None:
+                    app = b"".join(capture.app_pieces)
+                    capture.app_pieces.close()
                 head = BackupHead(capture.index, capture.term, member.raft.current_term, member.cluster_id, len(app))
                 return Backup(head, member.state.copy(), app, _copy_of(truth))
         return None
