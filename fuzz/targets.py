@@ -19,10 +19,11 @@ ROOT = Path(__file__).resolve().parents[1]
 VECTORS = ROOT / "tests" / "vectors"
 sys.path[:0] = [str(ROOT / "tests" / folder) for folder in ("hot", "support")]
 
-from nodesconf_cases import resealed  # noqa: E402
+from nodesconf_cases import crashed_file, resealed  # noqa: E402
 
 from codec_cases import CASES, ODD_TEXTS  # noqa: E402
 from raftfast.hot import batch_c, batch_py, log_c, log_py, nodesconf_c, nodesconf_py, wire_c, wire_py  # noqa: E402
+from raftfast.hot.nodesconf_parts import FileParts  # noqa: E402
 from raftfast.typed.containers.tables.expiry import Lifetimes  # noqa: E402
 from raftfast.typed.containers.tables.fifo import Fifo  # noqa: E402
 from raftfast.typed.containers.tables.job_tables import JobTables  # noqa: E402
@@ -257,6 +258,8 @@ def _node_line(line: bytes) -> None:
 
 def _file(data: bytes) -> None:
     conf = both(CONF, "parse", data)
+    for part_bytes in (1 + len(data) % 7, 8 + sum(data) % 700):
+        same(both(CONF, "parse_parts", FileParts.of(data, part_bytes)), conf)
     if isinstance(conf, tuple):
         if conf[0] is not nodesconf_py.ParseError:
             raise Difference(f"{conf} for bytes")
@@ -492,6 +495,7 @@ def seeds(module: str) -> Iterator[bytes]:
             yield bytes([first, *(1, 130, 8, 1), *(5, 140, 0, 0), *(6, 100, 0, 0), *(3, 5, 3, 3), *(8, 3, 9, 200)])
             yield bytes([first, *(0, 0, 0, 0), *(10, 3, 0, 0), *(11, 3, 1, 7), *(7, 2, 1, 1), *(4, 3, 1, 4)])
     else:
+        yield from (b"p" + data for seed in range(100) if len(data := crashed_file(Random(seed))) < 5000)
         for path in sorted((VECTORS / "nodesconf").glob("*.conf")):
             data = path.read_bytes()
             if len(data) < 5000:

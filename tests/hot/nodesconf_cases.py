@@ -5,11 +5,14 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Callable
+from random import Random
 
 from hypothesis import strategies as st
 
-from raftfast.hot import nodesconf_py
-from raftfast.records import NodeRecord
+from raftfast.hot import nodesconf, nodesconf_py
+from raftfast.hot.nodesconf_filled import SECTOR_BYTES
+from raftfast.records import NodeRecord, NodesConf
+from raftfast.testing.power_cut import FilledFile, after_power_cut
 
 ID, OTHER, SHARD = "a1" * 20, "b2" * 20, "c3" * 20
 
@@ -136,3 +139,67 @@ def resealed(data: bytes, crc64: Callable[..., int] = nodesconf_py.crc64) -> byt
         if line.strip(b"\0\n"):
             running = crc64(line, running)
     return b"".join(sealed)
+
+
+def written_file(rng: Random) -> tuple[bytes, bytes]:
+    """Returns a node's file before and after its last write. Two of three are filled."""
+    salt = rng.choice((0, rng.getrandbits(64) | 1, 1))
+    index = rng.choice((0, 41, (1 << 64) - 40))
+    term = rng.choice((1, 1000))
+    nodes = [
+        NodeRecord(f"{n:040}", "10.0.0.1", 7000 + n // 3, 17000, flags=("master",)) for n in range(rng.randrange(6))
+    ]
+    nodes.append(NodeRecord(ID, flags=("myself", "master")))
+    pairs = {"currentTerm": term, "lastApplied": index, "snapshotTerm": 1}
+    if salt:
+        pairs["fillSalt"] = f"{salt:016x}"
+    after = nodesconf.dump(NodesConf(tuple(nodes), pairs))
+    filled = FilledFile(after, salt)
+    for _ in range(rng.randint(1, 6)):
+        before = after
+        text = b""
+        if rng.random() < 0.4:
+            term += 1
+            text = nodesconf.appended_vars(term, rng.choice((ID, None)), salt or nodesconf.crc64(before))
+        for _ in range(rng.randint(0 if text else 1, 3)):
+            size = rng.choice((1, 30, 30, 700))
+            command = rng.choice((rng.randbytes(size).replace(b"\n", b"n"), bytes(size)))
+            index += 1
+            text += nodesconf.log_line(index, b"%d APP - %b" % (term, command))
+        if salt:
+            filled.append(text)
+        after = bytes(filled.data) if salt else before + text
+    return before, after
+
+
+def crashed_file(rng: Random) -> bytes:
+    """Returns a node's file that may have had a power cut, and may be damaged."""
+    before, data = written_file(rng)
+    if rng.random() < 0.5:
+        size = rng.choice((len(data), rng.randint(len(before), len(data))))
+        data = after_power_cut(before, data, size, lambda at: rng.random() < 0.5)
+    for _ in range(rng.choice((0, 0, 1, 1, 2))):
+        data = _damaged(rng, data)
+    return data
+
+
+def _damaged(rng: Random, data: bytes) -> bytes:
+    end = len(data.rstrip(b"\n"))
+    anywhere = rng.randint(0, end)
+    line = data.rfind(b"\n", 0, anywhere) + 1
+    next_line = data.find(b"\n", line) + 1
+    at = rng.choice((anywhere, line, next_line - 1, max(0, end - rng.randrange(120))))
+    sector = at - at % SECTOR_BYTES
+    blank = rng.choice((b"\0", b"\n"))
+    changes = (
+        (at, len(data), b""),
+        (at, len(data), blank * rng.choice((1, 2, 600))),
+        (at, at + 1, rng.choice((b"", blank, rng.randbytes(1)))),
+        (at, at, rng.choice((blank, b"\0\n", b"\r"))),
+        (sector, sector + SECTOR_BYTES, blank * SECTOR_BYTES),
+        (line, next_line, rng.choice((b"", data[line:next_line] * 2, data[line:next_line].upper()))),
+        (line + 4, line + 20, b"0" * 16),
+        (len(data), len(data), rng.choice((b"x", data[line:next_line]))),
+    )
+    start, stop, new = rng.choice(changes)
+    return data[:start] + new + data[stop:]

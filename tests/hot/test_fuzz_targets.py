@@ -66,6 +66,7 @@ def test_usual_commands_of_tables_do_what_their_methods_do_also_with_one_wrong_b
         ("wire", "decode", b"dWELCOME"),
         ("wire", "encode", b"dWELCOME"),
         ("nodesconf", "parse", b"p"),
+        ("nodesconf", "parse_parts", b"p"),
         ("nodesconf", "crc64", b"lx"),
         ("nodesconf", "parse_node_line", b"nx"),
     ],

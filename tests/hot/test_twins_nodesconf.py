@@ -29,7 +29,8 @@ VECTORS = {p.stem: p.read_bytes() for p in sorted((Path(__file__).parents[1] / "
 SMALL = [data for data in VECTORS.values() if 0 < len(data) < 5000]
 NODE_LINES = sorted({line for data in SMALL for line in data.splitlines() if re.match(rb"[0-9a-z]{40} ", line)})
 A = "a" * 40
-FUNCTIONS = [name for name in py.__all__ if not isinstance(getattr(py, name), type)]
+INTERNAL = ["parse_parts"]
+FUNCTIONS = [name for name in py.__all__ + INTERNAL if not isinstance(getattr(py, name), type)]
 
 
 def outcome(function, *args, **kwargs) -> str:
@@ -55,7 +56,7 @@ def test_twins_export_the_same_names():
         made_here = {
             name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__
         }
-        assert {name for name in made_here if not name.startswith("_")} <= set(py.__all__)
+        assert {name for name in made_here if not name.startswith("_")} <= {*py.__all__, *INTERNAL}
     for kind in (Address, NodeRecord, NodesConf, ParseError):
         assert getattr(c, kind.__name__) is getattr(py, kind.__name__) is kind
 

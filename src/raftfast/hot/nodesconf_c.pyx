@@ -30,6 +30,7 @@ from .nodesconf_lines import flags_column as _flags_column
 from .nodesconf_lines import flags_of as _flags_of
 from .nodesconf_lines import format_node_line as _format_any_node_line
 from .nodesconf_lines import parse_node_line as _parse_any_node_line
+from .nodesconf_parts import FileParts
 
 __all__ = [
     "Address",
@@ -167,7 +168,7 @@ cdef int fill_types() except -1:
 
 fill_types()
 
-# An entry from a log line. `line` points into the bytes of the file.
+# An entry from a log line. `line` points into a part of the file.
 cdef struct Entry:
     uint64_t index
     uint64_t term
@@ -309,7 +310,9 @@ cdef class _ParseState:
     """
 
     cdef object reader
-    cdef list entries
+    cdef list entry_terms
+    cdef list entry_lines
+    cdef object term  # `last_term` as an int, which the entries of that term share
     cdef list nodes
     cdef bytearray owned
     cdef Ids ids
@@ -322,10 +325,12 @@ cdef class _ParseState:
     cdef uint64_t last_term
     cdef uint64_t current_term
     cdef uint64_t salt
+    cdef Py_ssize_t lineno  # of the last line that was read
 
     def __cinit__(self, reader, size_t file_bytes):
         self.reader = reader
-        self.entries = reader.entries
+        self.entry_terms = reader.entry_terms
+        self.entry_lines = reader.entry_lines
         self.nodes = reader.nodes
         # The list can become long, and the collector does not see the records in it. Untracking the list saves the
         # collector from visiting it.
@@ -344,14 +349,15 @@ cdef class _ParseState:
         self.in_log = self.plain and current_term is not None and self.reader.next_index <= UINT64_MAX
         if self.in_log:
             self.next_index = self.reader.next_index
-            self.last_term = self.reader.last_term
+            self.term = self.reader.last_term
+            self.last_term = self.term
             self.current_term = current_term
         self.moved = False
         return 0
 
     cdef int save_to_reader(self) except -1:
         if self.moved:
-            self.reader.next_index = self.entries[len(self.entries) - 1][0] + 1
+            self.reader.next_index = <object>(self.next_index - 1) + 1  # the sum may not fit into 64 bits
             self.reader.last_term = self.last_term
             self.reader.appending = True
             self.moved = False
@@ -361,11 +367,10 @@ cdef class _ParseState:
         """Adds an entry if it follows the last one. Returns False if it does not."""
         if entry.index != self.next_index or not self.last_term <= entry.term <= self.current_term:
             return False
-        self.entries.append((
-            entry.index,
-            entry.term,
-            PyBytes_FromStringAndSize(<const char *>entry.line.at, entry.line.end - entry.line.at),
-        ))
+        if entry.term != self.last_term:
+            self.term = entry.term
+        self.entry_terms.append(self.term)
+        self.entry_lines.append(PyBytes_FromStringAndSize(<const char *>entry.line.at, entry.line.end - entry.line.at))
         self.in_log = entry.index != UINT64_MAX
         self.next_index = entry.index + 1
         self.last_term = entry.term
@@ -445,15 +450,18 @@ cdef inline bint is_no_node(Cursor c) noexcept nogil:
     ))
 
 
-cdef object read_file(object data, object reader):  # bytes, or a subclass
-    cdef const unsigned char *base = <const unsigned char *>PyBytes_AS_STRING(data)
+cdef Py_ssize_t read_part(_ParseState progress, object part, object offset) except -1:
+    """Reads the lines of the part that begins at `offset`, until the log has ended. Returns the size of the part."""
+    if not isinstance(part, bytes):
+        raise TypeError(f"a part must be bytes, not {type(part).__name__}")
+    cdef const unsigned char *base = <const unsigned char *>PyBytes_AS_STRING(part)
     cdef const unsigned char *found
-    cdef Py_ssize_t size = PyBytes_GET_SIZE(data), start = 0, end, lineno = 0
-    cdef _ParseState progress = _ParseState(reader, size)
+    cdef Py_ssize_t size = PyBytes_GET_SIZE(part), start = 0, end, lineno = progress.lineno
+    cdef object reader = progress.reader
     cdef Cursor c
     cdef Entry entry
     cdef NodeLine node
-    node.ports.at = node.ports.end = base
+    node.ports.at = node.ports.end = base  # never those of an earlier part, which is freed
     while start < size:
         found = <const unsigned char *>memchr(base + start, c"\n", size - start)
         end = size if found == NULL else found - base
@@ -474,11 +482,12 @@ cdef object read_file(object data, object reader):  # bytes, or a subclass
         if not is_no_node(c):
             progress.hand_over()
         progress.save_to_reader()
-        reader.line(c.at - base, end, lineno)
+        reader.line(PyBytes_FromStringAndSize(<const char *>c.at, c.end - c.at), offset + (c.at - base), lineno)
         if reader.has_ended:
             break
         progress.load_from_reader()
-    return progress.finish()
+    progress.lineno = lineno
+    return size
 
 
 def parse(data: bytes) -> NodesConf:
@@ -497,9 +506,24 @@ def parse(data: bytes) -> NodesConf:
     """
     if not isinstance(data, bytes):
         raise TypeError(f"parse needs bytes, not {type(data).__name__}")
-    if not data:
+    conf = parse_parts(FileParts.of(data))
+    return NodesConf(conf.nodes, conf.vars, tuple(conf.entries), conf.torn_tail, conf.warnings)
+
+
+def parse_parts(file: FileParts) -> NodesConf:
+    """Returns or raises what `parse` does for the bytes of `file`, but reads them in parts. Only raftfast uses it.
+
+    The entries are `LogEntries` instead of a tuple. Besides them, it holds one part or one long line at a time. If the
+    log ends before the file does, it also holds the rest of the file. Errors of `file.read` pass through.
+    """
+    if not file.size:
         return NodesConf()
-    return read_file(data, ConfReader(data, crc64))
+    reader = ConfReader(file, crc64)
+    cdef _ParseState progress = _ParseState(reader, file.size)
+    offset = 0
+    while offset < file.size and not reader.has_ended:
+        offset += read_part(progress, file.lines_at(offset), offset)
+    return progress.finish()
 
 
 def dump(conf: NodesConf) -> bytes:

@@ -1,4 +1,4 @@
-"""Reads and writes `nodes.conf` as a whole: `ConfReader` takes its lines one by one, `file_bytes` puts a file together.
+"""Reads and writes a whole `nodes.conf`: `ConfReader` takes its lines one by one, `file_bytes` puts a file together.
 
 Both twins share this module and pass in their own CRC-64. It has the rules about the order of lines, checksums, torn
 tails, and lines that may appear only once (NODESCONF A, 1.5 to 1.8; PROTOCOL 11). It opens no files and does not know
@@ -10,12 +10,15 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from typing import Any
 
 from raftfast.errors import ParseError
 from raftfast.records import SLOTS, NodeRecord, NodesConf
 
-from .nodesconf_filled import BLANK, SEAL, is_interrupted, is_seal
+from .nodesconf_entries import LogEntries
+from .nodesconf_filled import BLANK, SEAL, SECTOR_BYTES, is_interrupted, is_seal
 from .nodesconf_lines import U64_MAX, check_u64, decimal, entry_line, node_of, vars_line, vars_of
+from .nodesconf_parts import FileParts
 
 __all__ = ["ConfReader", "file_bytes"]
 
@@ -41,7 +44,7 @@ def _kind(line: bytes) -> str:
 
 
 class ConfReader:
-    """The state of reading one file, line by line and in order.
+    """The state of reading one file, line by line and in order. All positions count from the start of the file.
 
     Invariants:
     1. `next_index` is the index that the next log line must have. `last_term` is the lowest term that it may have.
@@ -55,15 +58,16 @@ class ConfReader:
        caller must then pass no more lines.
     """
 
-    def __init__(self, data: bytes, crc64: Crc64) -> None:
-        self.data = data
+    def __init__(self, file: FileParts, crc64: Crc64) -> None:
+        self.file = file
         self.crc64 = crc64
         self.nodes: list[NodeRecord] = []
         self.node_lines: dict[str, int] = {}
         self.vars: dict[str, int | str] = {}
-        self.entries: list[tuple[int, int, bytes]] = []
+        self.entry_terms: list[int] = []
+        self.entry_lines: list[bytes] = []
         self.warnings: list[str] = []
-        self.torn_from = len(data)
+        self.torn_from = file.size
         self.appending = False
         self.pending: tuple[int, int, bytes] | None = None
         self.next_index = 0
@@ -86,15 +90,15 @@ class ConfReader:
 
     # --- lines ----------------------------------------------------------------------------------------------------
 
-    def line(self, start: int, end: int, lineno: int) -> None:
-        """Reads the line at `data[start:end]`. `end` is the position of the line end, or the end of the data."""
-        raw = self.data[start:end]
+    def line(self, raw: bytes, start: int, lineno: int) -> None:
+        """Reads the line that begins at `start`. `raw` is its text without the line end."""
+        end = start + len(raw)
         try:
             if self.salt:
                 self._filled_line(raw, start, lineno)
             elif not raw.strip(b"\0"):
                 self._skip(start, end + 1)
-            elif end == len(self.data):
+            elif end == self.file.size:
                 self._last_line(raw, start, lineno)
             else:
                 self._whole_line(raw, start, lineno)
@@ -119,10 +123,12 @@ class ConfReader:
         self._end_log(start, start + len(raw), lineno)
 
     def _end_log(self, line: int, end: int, lineno: int) -> None:
-        """Ends the log of a filled file before the line `data[line:end]`. Raises ParseError if the file is damaged."""
+        """Ends the log of a filled file before the line from `line` to `end`. Raises ParseError if it is damaged."""
         start = line if self.pending is None else self.pending[0]
-        if not is_interrupted(self.data, start, line, end, self.salt, self.crc64):
-            what = "log line: CRC mismatch" if self.data.startswith(b"log ", line) else "the line is damaged"
+        base = start - start % SECTOR_BYTES
+        rest = self.file.read(base, self.file.size)  # it has no entries in memory, so nothing is held twice
+        if not is_interrupted(rest, start - base, line - base, end - base, self.salt, self.crc64, base):
+            what = "log line: CRC mismatch" if rest.startswith(b"log ", line - base) else "the line is damaged"
             raise ParseError(f"{what}, and no interrupted write explains it", lineno)
         self.torn_from = start
         self.pending = None
@@ -202,7 +208,8 @@ class ConfReader:
 
     def _crc_before(self, start: int) -> int:
         for first, end in (*self.gaps, (self.summed_from, start)):
-            self.crc = self.crc64(self.data[first:end], self.crc)
+            for part in self.file.parts(first, end):
+                self.crc = self.crc64(part, self.crc)
         self.gaps.clear()
         self.summed_from = start
         return self.crc
@@ -268,7 +275,7 @@ class ConfReader:
         """Adds the pairs of a vars line. Later values win. A new `currentTerm` without `votedFor` clears the vote."""
         known = self.vars
         before = self.current_term
-        if self.entries:
+        if self.entry_lines:
             for name in ("lastApplied", "snapshotTerm"):
                 if pairs.get(name, known.get(name)) != known.get(name):
                     raise ParseError(f"{name} must not change after log lines")
@@ -277,7 +284,7 @@ class ConfReader:
         known.update(pairs)
         if sum(name in known for name in _APP_NAMES) not in (0, len(_APP_NAMES)):
             raise ParseError("appSnapshot, appLength and appCrc must be given together")
-        if not self.entries:
+        if not self.entry_lines:
             self.next_index = int(known.get("lastApplied", 0)) + 1
             self.last_term = int(known.get("snapshotTerm", 0))
         term = self.current_term
@@ -295,7 +302,8 @@ class ConfReader:
             raise ParseError(f"term {term} at index {index} is below the previous term {self.last_term}")
         if term > self.current_term:
             raise ParseError(f"term {term} at index {index} is above currentTerm {self.current_term}")
-        self.entries.append((index, term, line))
+        self.entry_terms.append(term)
+        self.entry_lines.append(line)
         self.next_index = index + 1
         self.last_term = term
         self.appending = True
@@ -304,12 +312,12 @@ class ConfReader:
     # --- the end --------------------------------------------------------------------------------------------------
 
     def finish(self, settled: bool = False) -> NodesConf:
-        """Returns the content of the file after its last line.
+        """Returns the content of the file after its last line. Its entries are `LogEntries`.
 
         Pass `settled` if every id that a node line refers to is known to have a line.
         """
         if self.pending is not None and self.salt:
-            self._end_log(len(self.data), len(self.data), self.pending[1])
+            self._end_log(self.file.size, self.file.size, self.pending[1])
         elif self.pending is not None:
             self._check_torn_vars(*self.pending)
             self.torn_from = self.pending[0]
@@ -317,7 +325,7 @@ class ConfReader:
             raise ParseError("no line has the flag myself")
         if not settled:
             self._settle_references()
-        torn_tail = self.data[self.torn_from :].strip(BLANK if self.salt else b"")
+        torn_tail = self.file.read(self.torn_from, self.file.size).strip(BLANK if self.salt else b"")
         if self.current_term is not None and not self._has_crc:
             self.warnings.append("there is no crc line: node and vars lines were not checked")
         if self._unchecked:
@@ -326,7 +334,9 @@ class ConfReader:
             self.warnings.append(f"log lines with checksum 0 were not checked: {count}, beginning with line {first}")
         if torn_tail:
             self.warnings.append(f"a crash cut the end of the file short: {len(torn_tail)} bytes were dropped")
-        return NodesConf(tuple(self.nodes), self.vars, tuple(self.entries), torn_tail, tuple(self.warnings))
+        first_index = self.next_index - len(self.entry_lines)
+        entries: Any = LogEntries(first_index, self.entry_terms, self.entry_lines)  # programs get a tuple from `parse`
+        return NodesConf(tuple(self.nodes), self.vars, entries, torn_tail, tuple(self.warnings))
 
     def _check_torn_vars(self, start: int, lineno: int, line: bytes) -> None:
         """Raises ParseError if a complete vars line can't be read: with its line end, it is damaged and not torn."""
@@ -379,7 +389,7 @@ def file_bytes(
         raise TypeError(f"dump needs a NodesConf, not {type(conf).__name__}")
     if (conf.nodes, conf.vars, conf.entries) == ((), {}, ()):
         return b""  # the file of a new node, which `parse` reads as an empty NodesConf
-    check = ConfReader(b"", crc64)
+    check = ConfReader(FileParts.of(b""), crc64)
     check.has_myself = checked is not None
     text = checked or _node_lines(conf.nodes, node_line, check)
     if conf.vars:

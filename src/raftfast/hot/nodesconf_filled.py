@@ -36,6 +36,8 @@ SEAL = re.compile(rb"end (([0-9a-f]{16}) ([01])) ([0-9a-f]{16})")
 BLANK = b"\n\0"
 """The bytes of a sector that was not written: filler, or NULs if the write made the file longer."""
 
+_NOT_BLANK = re.compile(b"[^%b]" % BLANK)
+
 MAX_FILLER_BYTES = 256 << 10
 
 _MAX_SMALL_WRITE_BYTES = 32 << 10
@@ -100,16 +102,17 @@ def write_sealed(calls: File, fd: int, offset: int, text: bytes, salt: int, crc6
     return written
 
 
-def is_interrupted(data: bytes, start: int, line: int, end: int, salt: int, crc64: Crc64) -> bool:
+def is_interrupted(data: bytes, start: int, line: int, end: int, salt: int, crc64: Crc64, base: int) -> bool:
     """Returns whether an interrupted last write explains the first record of a file that is not valid.
 
-    The record begins at `start`, and its last line is `data[line:end]`. These differ only for a term and vote, which
-    have two lines. If the result is False, the file is damaged.
+    `data` is the file from the offset `base` on, at which a sector begins. The record begins at `data[start]`, and its
+    last line is `data[line:end]`. These differ only for a term and vote, which have two lines. If the result is False,
+    the file is damaged.
     """
     blank = BLANK
     own_seal = next((found for found in SEAL.finditer(data, start) if is_seal(found, salt, crc64)), None)
     if own_seal is not None:
-        if int(own_seal[2], 16) > start or data[own_seal.end() :].strip(BLANK):
+        if int(own_seal[2], 16) > base + start or _NOT_BLANK.search(data, own_seal.end()):
             return False  # a later write has begun, so this record was durable
         if own_seal[3] == b"0":
             blank = b"\n"
@@ -120,7 +123,7 @@ def is_interrupted(data: bytes, start: int, line: int, end: int, salt: int, crc6
             return True  # the power failed before this sector was written
     # A write can also end at any other byte, if it reaches a limit of the file's size.
     has_own_line_end = end < len(data) and data[end + 1 : end + 2] != b"\n"
-    if has_own_line_end or data[end:].strip(BLANK) or (own_seal is not None and own_seal.start() > start):
+    if has_own_line_end or _NOT_BLANK.search(data, end) or (own_seal is not None and own_seal.start() > start):
         return False
     begun = data[line:end].rstrip(b"\0")
     return any(begun.startswith(word) or word.startswith(begun) for word in _LINE_STARTS)

@@ -20,6 +20,7 @@ from .nodesconf_lines import (
     parse_node_line,
     vars_line,
 )
+from .nodesconf_parts import FileParts
 
 __all__ = [
     "Address",
@@ -137,17 +138,32 @@ def parse(data: bytes) -> NodesConf:
     """
     if not isinstance(data, bytes):
         raise TypeError(f"parse needs bytes, not {type(data).__name__}")
-    if not data:
+    conf = parse_parts(FileParts.of(data))
+    return NodesConf(conf.nodes, conf.vars, tuple(conf.entries), conf.torn_tail, conf.warnings)
+
+
+def parse_parts(file: FileParts) -> NodesConf:
+    """Returns or raises what `parse` does for the bytes of `file`, but reads them in parts. Only raftfast uses it.
+
+    The entries are `LogEntries` instead of a tuple. Besides them, it holds one part or one long line at a time. If the
+    log ends before the file does, it also holds the rest of the file. Errors of `file.read` pass through.
+    """
+    if not file.size:
         return NodesConf()
-    reader = ConfReader(data, crc64)
-    start = lineno = 0
-    while start < len(data) and not reader.has_ended:
-        end = data.find(b"\n", start)
-        if end < 0:
-            end = len(data)
-        lineno += 1
-        reader.line(start, end, lineno)
-        start = end + 1
+    reader = ConfReader(file, crc64)
+    offset = 0
+    lineno = 0
+    while offset < file.size and not reader.has_ended:
+        part = file.lines_at(offset)
+        start = 0
+        while start < len(part) and not reader.has_ended:
+            end = part.find(b"\n", start)
+            if end < 0:
+                end = len(part)
+            lineno += 1
+            reader.line(part[start:end], offset + start, lineno)
+            start = end + 1
+        offset += len(part)
     return reader.finish()
 
 

@@ -12,6 +12,7 @@ from dataclasses import replace
 
 from raftfast.errors import InvariantViolation, ParseError
 from raftfast.hot import nodesconf
+from raftfast.hot.nodesconf_parts import FileParts
 from raftfast.records import AppFile, HardState, NodeRecord, NodesConf, StoredState
 from raftfast.version import LEVELS, since
 
@@ -39,12 +40,13 @@ _MAX_STORED_INDEX = (1 << 63) - 1
 """Highest index of a stored state with which a node starts. It leaves half of the possible indexes for the log."""
 
 
-def parse(data: bytes) -> NodesConf:
-    """Parses the bytes of a `nodes.conf`. Raises ParseError, which says so if the text was converted."""
+def parse(file: FileParts) -> NodesConf:
+    """Parses a `nodes.conf`. Raises ParseError, which says so if the text was converted."""
     try:
-        return nodesconf.parse(data)
+        return nodesconf.parse_parts(file)
     except ParseError as error:
-        sign = next((sign for start, sign in _CONVERSIONS.items() if re.match(start, data)), None)
+        first_lines = file.lines_at(0)
+        sign = next((sign for start, sign in _CONVERSIONS.items() if re.match(start, first_lines)), None)
         if sign is None:
             raise
         cause = f"the file {sign}, so an editor, Git or a transfer in text mode has changed it"
@@ -61,10 +63,10 @@ def inspect(path: str | os.PathLike[str]) -> NodesConf:
     while True:
         try:
             with open(path, "rb") as file:
-                data = file.read()
+                data = file.read()  # not in parts, because a running node may change the file
             if not data and ".conf" not in os.path.basename(path):  # only a new node has an empty file
                 raise ParseError("the file is empty, so it is no backup")
-            return parse(data)
+            return parse(FileParts.of(data))
         except OSError as error:
             raise error_at(os.fspath(path), error) from error
         except ParseError as error:

@@ -16,10 +16,11 @@ from dataclasses import dataclass, replace
 from raftfast.errors import InvariantViolation, ParseError, StorageError
 from raftfast.hot import Writer, nodesconf
 from raftfast.hot.nodesconf_filled import MAX_FILLER_BYTES
+from raftfast.hot.nodesconf_parts import FileParts
 from raftfast.records import AppFile, HardState, NodesConf, StoredState
 
 from .conffile import head_of, log_texts, next_hard_state, parse, refusal_of, rewritten_hard_state, salt_of, stored_in
-from .disk import Disk, check_written, error_at, open_new, read_exactly, write_all
+from .disk import PIECE_BYTES, Disk, check_written, error_at, open_new, read_exactly, write_all
 from .folder import CONF_NAME, Folder, check_app, refuse_if_copied, refuse_if_lost
 from .log_file import ConfFile
 from .snapshot_files import IncomingSnapshot, SnapshotFile
@@ -171,15 +172,16 @@ class Storage(Folder):
             raise StorageError(f"{self.path} is not a regular file")
         if not self.disk.lock(fd):
             raise StorageError(f"{self.path} is in use by another process")
-        data = read_exactly(self.disk, fd, self.disk.size(fd), 0)
-        if claims and not data:
+        size = self.disk.size(fd)
+        if claims and not size:
             refuse_if_lost(self.directory, self.disk)
         if claims:
-            self.claim(is_fresh=not data)
-        if not data:
+            self.claim(is_fresh=not size)
+        if not size:
             return Loaded(None, None, _NO_STATE, None)
+        file = FileParts(lambda start, stop: read_exactly(self.disk, fd, stop - start, start), size, PIECE_BYTES)
         try:
-            conf = parse(data)
+            conf = parse(file)
         except ParseError as error:
             raise StorageError(f"{self.path}: {error}; the file was not changed") from error
         stored = _checked_state(self.directory, conf, self.disk)
@@ -477,6 +479,7 @@ class Storage(Folder):
                 new.copy_from(old, kept)
             for text in filter(None, texts):
                 new.add(text)
+                del text  # it may be as large as a command, and so may the next one
             new.finish()
             self._refuse_if_removed()  # the new file may be in a folder that has replaced ours since the first check
             self._is_unchanged = False

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from raftfast.errors import ParseError, StorageError
 from raftfast.hot import nodesconf
 from raftfast.hot.nodesconf_filled import BLANK, SEAL, SEAL_BYTES, seal
+from raftfast.hot.nodesconf_parts import FileParts
 
 from .conffile import parse
 from .disk import PIECE_BYTES, Disk, error_at, open_new, read_exactly, shorten, write_all
@@ -112,7 +113,7 @@ def _last_record(path: str, data: bytes) -> tuple[int, bytes, str] | None:
     A last line that only lacks its line end is completed, not dropped.
     """
     try:
-        parse(data)
+        parse(FileParts.of(data))
         return None
     except ParseError as error:
         fault = error
