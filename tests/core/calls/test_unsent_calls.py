@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftfast.config import Config
-from raftfast.core.calls.call_queue import Call
+from raftfast.core.calls.call_queue import WITHDRAWN, Call
 from raftfast.core.calls.pace import Pace
 from raftfast.core.calls.shedding import Shedding
 from raftfast.core.calls.unsent_calls import UnsentCalls
@@ -307,6 +307,51 @@ def test_call_is_skipped_only_if_it_has_waited_whole_until_its_timeout_is_near()
     calls.take_oldest(NEVER, 0.0)
     calls.wait(b"d").gives_up_at = 1.1
     assert calls.entries(1.0) == [b"a c", b"d"]
+
+
+def submit(calls: Calls, command: bytes, deadline: float | None = None, *, is_patient: bool = False) -> Caller:
+    calls.intake.is_held = False
+    caller: Caller = calls.submit(command, is_patient=is_patient)
+    if deadline is not None:
+        calls.deadlines[caller] = deadline
+    return caller
+
+
+def test_submitted_command_is_skipped_alone_if_it_has_waited_until_its_timeout_is_near() -> None:
+    calls = Calls()
+    calls.pace.cost.recent.each = 0.25
+    unsent = calls.deadlines
+    callers = [submit(calls, b"a", 2.0), submit(calls, b"b", 1.1), submit(calls, b"c"), submit(calls, b"d", 1.2)]
+    calls.queue_newest(0.0)
+    submit(calls, b"e", 1.1)
+    assert calls.entries(1.0) == [b"a c", b"e"]
+    assert list(unsent) == [callers[1], callers[3]]
+    assert (calls.unsent_total, calls.intake.count, calls.queue.nbytes) == (2, 3, 0)
+
+
+def test_withdrawn_command_is_not_sent_even_if_it_has_not_waited() -> None:
+    calls = Calls()
+    submit(calls, b"a")
+    submit(calls, b"b", WITHDRAWN).has_left = True
+    submit(calls, b"cancelled", 5.0).has_left = True
+    assert calls.take_newest() is None
+    assert calls.entries() == [b"a cancelled"]
+
+
+@pytest.mark.parametrize("patience", [[True, True], [True, False], [False, False], [False, True, True, False, True]])
+def test_commands_of_one_batch_keep_their_own_patience(patience: list[bool]) -> None:
+    calls = Calls()
+    for each in patience:
+        submit(calls, b"x", is_patient=each)
+    newest = calls.take_newest()
+    assert newest is not None
+    assert newest[1] is all(patience)
+    callers = [submit(calls, b"%d" % number, is_patient=each) for number, each in enumerate(patience)]
+    calls.tick(0.0)
+    calls.tick(3.0)
+    assert [caller.error is None for caller in callers] == patience
+    assert b" ".join(calls.entries(3.0)).split() == [b"%d" % number for number, each in enumerate(patience) if each]
+    assert calls.queue.nbytes == 0
 
 
 def test_calls_are_kept_apart_for_a_while_after_a_leader_had_no_space() -> None:

@@ -8,13 +8,20 @@ from __future__ import annotations
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from itertools import compress, repeat
+from typing import Any, TypeAlias
 
 from raftfast.core.orders import Answer
 from raftfast.errors import RaftError, partly_applied
 from raftfast.hot import batch as hot_batch
 
-__all__ = ["Call", "CallQueue", "Submitted", "error_of_many"]
+__all__ = ["WITHDRAWN", "Call", "CallQueue", "Deadlines", "Submitted", "error_of_many"]
+
+Deadlines: TypeAlias = dict[Any, float]
+"""When the `timeout` of each submitted command ends, by its future. A command is removed only when it is sent."""
+
+WITHDRAWN = -math.inf
+"""The deadline of a command whose caller was told that it has no effect."""
 
 
 def error_of_many(error: RaftError, errors: Iterable[BaseException | None]) -> RaftError:
@@ -65,6 +72,11 @@ class Call:
         if (self._is_withdrawn or self.began_at < now) and self.token.done():
             self._take(len(self.commands))
 
+    def drop_late(self, now: float, answer_time: Callable[[int], float]) -> None:
+        """Drops the commands whose `timeout` would end before their answer. `answer_time` is that of `Pace`."""
+        if not self.is_sent and self.gives_up_at <= now + answer_time(len(self.commands)):
+            self._take(len(self.commands))
+
     def move_to(self, batch: hot_batch.Batch, count: int) -> None:
         """Moves the first `count` commands to the batch, or all if there are fewer."""
         self.is_sent = True
@@ -96,25 +108,49 @@ class Call:
 
 
 class Submitted(Call):
-    """The commands that `Intake.submit` has joined. Each has its own future."""
+    """The commands that `Intake.submit` has joined. Each has its own future, and may have its own `timeout`."""
 
-    def __init__(self, batch: hot_batch.Batch, is_patient: bool) -> None:
-        super().__init__(None, batch.commands, batch.nbytes, False, is_patient)
-        self._waiters = batch.waiters
+    def __init__(
+        self, waiters: list[Any], commands: list[bytes], nbytes: int, is_patient: bool, deadlines: Deadlines
+    ) -> None:
+        super().__init__(None, commands, nbytes, False, is_patient)
+        self._waiters = waiters
+        self._deadlines = deadlines
+        if deadlines:
+            self.gives_up_at = min(self._each_deadline())
 
     @property
     def callers(self) -> int:
         return len(self._waiters)
 
+    def _each_deadline(self) -> Iterator[float]:
+        return map(self._deadlines.get, self._waiters, repeat(math.inf))
+
+    def _keep(self, is_kept: list[bool]) -> None:
+        self.commands = list(compress(self.commands, is_kept))
+        self._waiters = list(compress(self._waiters, is_kept))
+        self.nbytes = sum(map(hot_batch.measure, self.commands))
+
     def drop_given_up(self, now: float) -> None:
-        if self.began_at < now and any(waiter.done() for waiter in self._waiters):
-            self.commands = [
-                each for each, waiter in zip(self.commands, self._waiters, strict=True) if not waiter.done()
-            ]
-            self._waiters = [waiter for waiter in self._waiters if not waiter.done()]
-            self.nbytes = sum(map(hot_batch.measure, self.commands))
+        if self.began_at < now:
+            if any(waiter.done() for waiter in self._waiters):
+                self._keep([not waiter.done() for waiter in self._waiters])
+        elif self._deadlines and WITHDRAWN in self._each_deadline():
+            self._keep([deadline != WITHDRAWN for deadline in self._each_deadline()])
+
+    def drop_late(self, now: float, answer_time: Callable[[int], float]) -> None:
+        answer_at = now + answer_time(1)
+        if self.gives_up_at <= answer_at:
+            self._keep([deadline > answer_at for deadline in self._each_deadline()])
+            self.gives_up_at = min(self._each_deadline(), default=math.inf)
 
     def move_to(self, batch: hot_batch.Batch, count: int) -> None:
+        if deadlines := self._deadlines:
+            for waiter in self._waiters[:count]:
+                deadlines.pop(waiter, None)
+        self._move_to(batch, count)
+
+    def _move_to(self, batch: hot_batch.Batch, count: int) -> None:
         first, *others = self._waiters[:count]
         del self._waiters[:count]
         batch.add(first, *self._take(count))
@@ -122,7 +158,7 @@ class Submitted(Call):
 
     def give_up(self) -> Any:
         batch = hot_batch.Batch()
-        self.move_to(batch, len(self.commands))
+        self._move_to(batch, len(self.commands))
         return batch
 
 
@@ -212,17 +248,21 @@ class CallQueue:
         if len(call.commands) < count:
             self._end(call, count - len(call.commands), nbytes - call.nbytes)
 
+    def drop_late(self, call: Call, now: float, answer_time: Callable[[int], float]) -> None:
+        """Drops the commands of the call whose `timeout` is too near. Their callers raise their own errors."""
+        count = len(call.commands)
+        nbytes = call.nbytes
+        call.drop_late(now, answer_time)
+        if len(call.commands) < count:
+            self._end(call, count - len(call.commands), nbytes - call.nbytes)
+
     def fail(self, call: Call, error: Exception) -> None:
         """Drops the commands of the call, and answers them with `error`."""
-        self._answer((self.drop(call), None, error))
-
-    def drop(self, call: Call) -> Any:
-        """Drops the commands of the call, and returns the token that waits for them."""
         count = len(call.commands)
         nbytes = call.nbytes
         token = call.give_up()
         self._end(call, count, nbytes)
-        return token
+        self._answer((token, None, error))
 
     def _end(self, call: Call, count: int, nbytes: int) -> None:
         self.dropped += count

@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import chain, takewhile
+from itertools import chain, groupby, takewhile
 from typing import Any, NamedTuple
 
 from raftfast.config import Config
@@ -19,7 +19,7 @@ from raftfast.core.orders import Answer
 from raftfast.errors import Busy, Dropped, RaftError, StorageError
 from raftfast.hot import batch as hot_batch
 
-from .call_queue import Call, CallQueue, Submitted
+from .call_queue import WITHDRAWN, Call, CallQueue, Deadlines, Submitted
 from .pace import Pace
 from .pending import Forwarded, Proposal
 from .shedding import Shedding
@@ -93,6 +93,10 @@ class UnsentCalls:
             min(MAX_BATCH_BYTES, config.max_append_bytes - 128),
         )
         self.intake.is_held = True
+        self.deadlines: Deadlines = {}
+        """Those of the commands in `intake`. The caller of `submit` adds its own, and keeps this object to read it."""
+        self._patient: set[Any] = set()
+        """The futures of the commands in `intake` that are patient although `is_submit_patient` is false."""
         self.new: list[Call] = []
         """The calls since the last turn. Their time begins in the next one, because the loop may be blocked first."""
         self.queue = CallQueue(self.intake, answer)
@@ -265,6 +269,17 @@ class UnsentCalls:
         self._refused += self.waiting.pop(token).commands
         self._waiting_entries.pop(token, None)
 
+    def submit(self, command: bytes, *, is_patient: bool) -> Any:
+        """Does `intake.submit` if nothing can refuse the command or make it wait. Otherwise returns None."""
+        intake = self.intake
+        size = hot_batch.measure(command)
+        if intake.is_held or intake.count >= intake.max_count or size > intake.max_bytes - intake.nbytes:
+            return None
+        future = intake.submit(command)
+        if is_patient:
+            self._patient.add(future)
+        return future
+
     def enqueue(self, token: Any, commands: list[bytes], size: int, now: float, *, as_list: bool) -> Call:
         """Accepts one part of the commands from `intake.cut` when there is capacity.
 
@@ -302,7 +317,29 @@ class UnsentCalls:
 
     def _take_intake(self) -> None:
         for batch in self.intake.take_batches():
-            self.new.append(Submitted(batch, self.is_submit_patient))
+            self._add_batch(batch)
+        self._forget_marks()
+
+    def _add_batch(self, batch: hot_batch.Batch) -> None:
+        """Adds a batch of `intake` to the newest calls. It becomes several calls if only some commands are patient."""
+        patient = self._patient
+        if not patient or patient.issuperset(batch.waiters):
+            is_patient = self.is_submit_patient or bool(patient)
+            self.new.append(Submitted(batch.waiters, batch.commands, batch.nbytes, is_patient, self.deadlines))
+            return
+        end = 0
+        for is_patient, group in groupby(batch.waiters, patient.__contains__):
+            waiters = list(group)
+            start = end
+            end += len(waiters)
+            commands = batch.commands[start:end]
+            nbytes = sum(map(hot_batch.measure, commands))
+            self.new.append(Submitted(waiters, commands, nbytes, self.is_submit_patient or is_patient, self.deadlines))
+
+    def _forget_marks(self) -> None:
+        """Call it after `intake` was emptied."""
+        self.deadlines = {}
+        self._patient.clear()
 
     def _gather(self, queue: CallQueue, began_at: float) -> None:
         """Moves the newest calls to `queue`."""
@@ -346,10 +383,15 @@ class UnsentCalls:
             self.new.pop(0).move_to(batch, len(call.commands))
             return batch, call.is_patient, weight
         batch = self.intake.take_batches()[0]
-        if not (weight := self._weight_if_fitting(batch.commands)):
-            self.new.append(Submitted(batch, self.is_submit_patient))
+        weight = self._weight_if_fitting(batch.commands)
+        if not weight or (self.deadlines and WITHDRAWN in self.deadlines.values()):
+            self._add_batch(batch)
+            self._forget_marks()
             return None
-        return batch, self.is_submit_patient, weight
+        is_patient = self.is_submit_patient or len(self._patient) == batch.count
+        self.deadlines.clear()  # their callers see by this that the commands are sent
+        self._patient.clear()
+        return batch, is_patient, weight
 
     def _weight_if_fitting(self, commands: list[bytes]) -> int:
         pace = self._pace
@@ -403,14 +445,10 @@ class UnsentCalls:
 
     def _first(self, queue: CallQueue, now: float) -> Call | None:
         """Returns the next call to send. Skips those that have waited until their `timeout` is too near."""
-        while (call := queue.first(now)) is not None and call.gives_up_at < math.inf:
-            if (
-                call.is_sent
-                or call.began_at >= now
-                or now + self._pace.answer_time(len(call.commands)) < call.gives_up_at
-            ):
+        while (call := queue.first(now)) is not None and call.gives_up_at < math.inf and call.began_at < now:
+            queue.drop_late(call, now, self._pace.answer_time)
+            if call.commands:
                 break
-            queue.drop(call)
         return call
 
     def _deadline_of(self, call: Call, answered_at: float) -> float:
