@@ -35,8 +35,8 @@ from .severity import INFO, WARNING
 __all__ = ["Context"]
 
 
-_ENTRIES_PER_STEP = 50_000
-"""The number of log entries to load in one step, so that other threads can run in between."""
+_ENTRIES_PER_STEP = 1_000
+"""The number of log entries to load in one step. Other threads run in between, and a step needs little memory."""
 
 
 class Context:
