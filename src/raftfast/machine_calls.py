@@ -46,6 +46,8 @@ class Pieces:
         """Whether the unread pieces come from the state itself. No command may be applied as long as they do."""
         self.is_lazy = not isinstance(source, list)
         """Whether code of the state machine still has to run to give the unread pieces."""
+        self.relies_on_attribute = False
+        """Whether the pieces would be live, if the call had not assigned something that may be a copy."""
         self.is_closed = False
         self.read_count = 0
         self._source = source
@@ -152,7 +154,9 @@ class SnapshotCalls:
     change what the first result gives. So whoever wants a snapshot waits while `is_busy`, and closes what it gets.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, report: Callable[[str, str], None]) -> None:
+        """`report` logs a warning, unless it has logged one with the same key."""
+        self._report = report
         self._results: list[Pieces] = []
         self.read_on_loop: Callable[[], None] | None = None
         """Reads one more piece of a result that no worker reads. The node calls it, so that a slow caller holds up
@@ -175,7 +179,16 @@ class SnapshotCalls:
 
     def take(self, machine: Any) -> Pieces:
         """Calls `machine.snapshot`, and raises what that raises."""
-        return self.add(take_snapshot(machine))
+        pieces = take_snapshot(machine)
+        if pieces.relies_on_attribute:
+            self._report(
+                f"{pieces.method}() has assigned to an attribute, so the node assumes that its generator reads a copy. "
+                "If it reads the state itself, commands may be applied twice after a restart. Use `yield` in "
+                "snapshot() itself, or keep the copy in a local variable: "
+                "`items = list(self.items); return (encode(item) for item in items)`",
+                "snapshot with an attribute",
+            )
+        return self.add(pieces)
 
     def add(self, pieces: Pieces) -> Pieces:
         """Adds the result of a method that may have called `snapshot`, and returns it."""
@@ -226,7 +239,13 @@ def pieces_of(machine: Any, result: Any, method: str, before: list[Any]) -> Piec
         return Pieces(list(result), name)
     if not (isinstance(result, Iterable) or hasattr(result, "__getitem__")):
         raise SnapshotError(f"{name}() must return bytes or an iterable of bytes, not {type(result).__name__}")
-    return Pieces(result, name, is_live=uses_yield(machine) or _has_no_copy(result, machine, before))
+    if uses_yield(machine):
+        return Pieces(result, name, is_live=True)
+    if not _has_only_machine(result, machine):
+        return Pieces(result, name)
+    pieces = Pieces(result, name, is_live=not _has_left_copy(machine, before))
+    pieces.relies_on_attribute = not pieces.is_live
+    return pieces
 
 
 def _may_be_copy(value: Any) -> bool:
@@ -234,12 +253,15 @@ def _may_be_copy(value: Any) -> bool:
     return bool(value) if kind in _CONTAINERS else not issubclass(kind, int | float | date | None)
 
 
-def _has_no_copy(result: Any, machine: Any, before: list[Any]) -> bool:
+def _has_left_copy(machine: Any, before: list[Any]) -> bool:
+    """Guesses whether the call has assigned a copy, as in `self.copy = list(self.items)`."""
+    return bool(Counter(map(id, filter(_may_be_copy, attributes_of(machine)))) - Counter(map(id, before)))
+
+
+def _has_only_machine(result: Any, machine: Any) -> bool:
     """Returns whether `result` is a new generator that has only the machine, as in `return self.rows()`."""
     if not inspect.isgenerator(result) or inspect.getgeneratorstate(result) != inspect.GEN_CREATED:
         return False
-    if Counter(map(id, filter(_may_be_copy, attributes_of(machine)))) - Counter(map(id, before)):
-        return False  # the call has left a copy for it, as in `self.copy = list(self.items)`
     code = result.gi_code
     is_nested = code.co_qualname.endswith(f"<locals>.{code.co_name}")
     ignored = () if is_nested else code.co_freevars  # the closure of a method is as old as its class, so it has no copy

@@ -66,17 +66,25 @@ class StateMachine(ABC):
     def snapshot(self) -> Iterable[bytes]:
         """Returns the state after the last applied command, in pieces of any size. Plain bytes are one piece.
 
-        The call itself must be quick, because it runs on the event loop. The iterable is read once, in another thread,
-        while commands go on. So copy in the call what they may change, including mutable values. If the node stops
-        reading early, it closes the iterator. Equal states should give equal bytes.
+        The call runs on the event loop, and another thread reads the result once. Write it in one of two forms:
 
-        The node calls the method again only after the last result was read or closed. `Node.state_digest` is the one
-        exception: it stops waiting for a result that has given no piece for half a `node_timeout`.
+        - **With `yield`.** All of the method runs in that thread, and this member applies nothing until it has ended.
+          That needs no copy, but the member's callers wait meanwhile.
+        - **With a copy in a local variable.** Commands go on while the result is read. So copy all that they may
+          change, including mutable values, and read only the copy. The call must be quick.
 
-        If the method itself uses `yield`, all of it runs in that thread, and this member applies nothing until it has
-        ended. That needs no copy, but its callers wait meanwhile. The same holds if it returns a new generator that
-        was given nothing but `self`, as in `return self.rows()`, unless this call has assigned a copy to `self`.
-        Any value except a number, a date, None or an empty list, dict or set counts as a copy.
+        If a result reads the state itself while commands go on, a restart can apply commands twice. A node can't
+        notice that, but the simulator can. Equal states should give equal bytes.
+
+        **Other forms**: a new generator that was given nothing but `self`, as in `return self.rows()` or
+        `return super().snapshot()`, counts as `yield`. But if the call has also assigned to an attribute, the node
+        takes that value for a copy, lets commands go on, and warns once. A number, a date, None, or an empty list,
+        dict, set or deque is not taken for a copy. Each other lazy result needs a copy: a generator expression, `map`,
+        or a generator with further arguments.
+
+        The node calls the method again only after the last result was read or closed. If it stops reading early, it
+        closes the iterator. `Node.state_digest` is the one exception: it stops waiting for a result that has given no
+        piece for half a `node_timeout`.
 
         If the method or the iterable raises, the node warns, keeps its log, and tries again later.
         """
@@ -95,10 +103,17 @@ class StateMachine(ABC):
 
         `pieces` are the bytes that a `snapshot` gave, though they may be split differently. Read all of them. No
         pieces at all stand for an empty state: the node was reset. No other method runs meanwhile. The call is made in
-        another thread, except for a reset. If the method raises, the snapshot is refused, and the old state must be
-        unchanged. Reading a piece raises if the disk fails or the node closes.
+        another thread, except for a reset. Reading a piece raises if the disk fails or the node closes.
 
         The event loop runs meanwhile. So build the new state first, and put it in place with one assignment.
+
+        If the method raises, the old state must be unchanged. A running member refuses the snapshot and goes on with
+        that state, even after an OSError. It can't notice a change, so kill the process if there was one. A start
+        fails, and a client ends.
+
+        If the method returns after it has read only the first of several pieces, the node warns. It then calls the
+        method again with all bytes in one piece, if they are at most 256 MiB. That does not help a method that raises
+        at a partial piece, or that adds to the state instead of replacing it.
         """
 
 

@@ -90,7 +90,7 @@ class Context:
         self.installing = False
         """Whether a snapshot is being installed. Nothing is applied meanwhile."""
         self.pause = ApplyPause(config)
-        self.snapshot_calls = SnapshotCalls()
+        self.snapshot_calls = SnapshotCalls(self.report)
         self.older_clients = OlderClients()
         self.orders = Orders()
         self.answers: list[Answer] = []

@@ -100,15 +100,50 @@ def test_only_a_small_generator_is_read_into_memory(monkeypatch: pytest.MonkeyPa
     assert after_a_crash(host) == [b"1", b"2", b"3", b"4"]
 
 
-def test_long_pause_gets_one_warning() -> None:
-    host = member_with(with_yield)
+@pytest.mark.parametrize("snapshot", [with_yield, lambda self: with_yield(self)])
+def test_long_pause_gets_one_warning(snapshot: Callable[..., Any]) -> None:
+    host = member_with(snapshot)
     for _ in range(2):
         compact_during_a_command(host)
         host.wiring.run(0.5)
         host.install_held = False
         host.wiring.run(0.1)
     (warning,) = host.warnings
-    assert "Own.snapshot(), because snapshot() uses `yield`" in warning
+    assert "Own.snapshot(), because its generator reads the state itself" in warning
+    assert "yield" not in warning
+
+
+@pytest.mark.parametrize(("note", "has_local_copy", "warnings"), [(str, False, 1), (float, False, 0), (str, True, 0)])
+def test_guess_that_relies_on_an_attribute_gets_one_warning(note: type, has_local_copy: bool, warnings: int) -> None:
+    def snapshot(self: Any) -> Iterator[bytes]:
+        self.noted = note(100 + len(self.applied))
+        return (piece for piece in Commands.snapshot(self)) if has_local_copy else with_yield(self)
+
+    host = member_with(snapshot)
+    for _ in range(2):
+        host.wiring.done(host.propose(b"x"))
+        host.compact()
+        host.wiring.run(0.1)
+    assert len(host.warnings) == warnings
+    for words in ("Own.snapshot()", "applied twice", "`yield`", "local variable"):
+        assert all(words in warning for warning in host.warnings)
+
+
+def test_warning_about_a_restore_that_raises_says_to_kill_the_process() -> None:
+    def restore(pieces: Iterator[bytes]) -> None:
+        if list(pieces):
+            raise OSError("the old working copy can't be removed")
+
+    world = Wiring("ab", trim_keep=1, trim_keep_time=0.0)
+    world.run(0.1)
+    for _ in range(5):
+        world.done(world["a"].propose(b"x"))
+    host = world["b"]
+    host.machine.restore = restore
+    world["a"].meet(host)
+    world.until(lambda: "snapshots_refused" in host.member.counters)
+    world.settle()
+    assert any("working copy" in warning and "kill the process" in warning for warning in host.warnings)
 
 
 def raises_after_yield(self: Commands) -> Iterator[bytes]:

@@ -62,8 +62,8 @@ class SnapshotActivity:
         seconds = self._clock() - began_at
         if seconds > self._member.config.heartbeat_interval:
             self._member.report(
-                f"commands waited {seconds:.2f} s for {method}(), because snapshot() uses `yield`. They need not wait "
-                "if it copies the state, including mutable values, and returns a generator: "
+                f"commands waited {seconds:.2f} s for {method}(), because its generator reads the state itself. They "
+                "need not wait if it copies the state, including mutable values, into a local variable: "
                 "`items = list(self.items); return (encode(item) for item in items)`",
                 once="snapshot with yield",
             )
