@@ -5,6 +5,9 @@ python sqlite_table.py 7001     # and 7002 and 7003, in two more terminals
 
 The database is a working copy. The node stores the snapshot and the log, and fills the database from them at each
 start. So the database starts empty, and SQLite need not sync it.
+
+All members need the same version of SQLite (`sqlite3.sqlite_version`). Another version may refuse a statement that the
+others apply, and nothing would notice that the tables differ.
 """
 
 import asyncio
@@ -29,7 +32,7 @@ UPSERT = """
     ON CONFLICT (key) DO UPDATE SET value = excluded.value, version = version + 1
 """
 
-# These errors depend only on the statement and the data, so all members get them alike.
+# These errors depend only on the statement, the data and SQLite's version, so all members get them alike.
 COMMAND_ERRORS = {sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_TOOBIG}
 
 
