@@ -170,6 +170,10 @@ class LeveledMachine(StateMachine):
         """Returns whether `snapshot` and `restore` call those of a user's class."""
         return False
 
+    def may_refuse_snapshot(self) -> bool:
+        """Returns whether a command can leave a value that makes `snapshot` raise until another command corrects it."""
+        return False
+
     def may_read_unchecked(self) -> bool:
         """Returns whether `read_snapshot` may get a snapshot that is still arriving, and may be damaged."""
         return False

@@ -171,3 +171,21 @@ def test_state_machine_is_compared_only_if_it_has_compared_state(kind, differs) 
             assert (counted(cluster, "states_compared") > 0) is differs
 
     asyncio.run(main())
+
+
+def test_warning_about_a_value_of_a_wrong_type_names_the_field(run, caplog) -> None:
+    class Halved(raftfast.State):
+        balances: dict[str, int]
+
+        @raftfast.command
+        def halve(self) -> None:
+            self.balances["ann"] = 1 / 2  # type: ignore[assignment]
+
+    async def main() -> None:
+        async with Cluster(2, state=Halved) as cluster:
+            await cluster.nodes[0].state.halve()
+            while "can't be compared" not in caplog.text:
+                await asyncio.sleep(0.02)
+            assert "balances" in next(line for line in caplog.messages if "can't be compared" in line)
+
+    run(main())

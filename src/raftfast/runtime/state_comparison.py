@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable, Iterable
 from functools import partial
 
+from raftfast.errors import RaftError, describe
 from raftfast.machine_calls import attributes_of, pieces_of
 from raftfast.messages import Module
 from raftfast.statemachine import StateMachine
@@ -135,10 +136,8 @@ class Comparison:
             return error
 
     def _report(self, error: Exception) -> None:
-        self._member.report(
-            f"this node's state can't be compared with other members: writing it raised {type(error).__name__}",
-            once="comparison",
-        )
+        cause = str(error) if isinstance(error, RaftError) else f"writing it raised {describe(error)}"
+        self._member.report(f"this node's state can't be compared with other members: {cause}", once="comparison")
 
     # ------------------------------------------------------------------ messages
 

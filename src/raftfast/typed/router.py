@@ -192,6 +192,10 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         """Returns whether the user's state has its own `snapshot` and `restore`."""
         return self.own is not None and type(self.own).snapshot is not State.snapshot
 
+    def may_refuse_snapshot(self) -> bool:
+        """Returns whether there is a user's state. A command may leave a value of a wrong type in it."""
+        return self.own is not None
+
     def snapshot(self) -> Iterable[bytes]:
         """Returns the size of the tables in bytes and LF, then the tables, then the user's own state."""
         own = self.own

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import pytest
 
+from raftfast import SnapshotError, State
+from raftfast.statemachine import LeveledMachine
+from raftfast.typed.router import Router
 from wiring import Commands, Wiring
 
 STATE_BYTES = 50_000
@@ -12,6 +17,18 @@ STATE_BYTES = 50_000
 class Sized(Commands):
     def snapshot_bytes(self) -> int:
         return STATE_BYTES
+
+
+class Refusing(Sized, LeveledMachine):
+    """Like a `State`, it can't be written while it has a wrong value."""
+
+    def may_refuse_snapshot(self) -> bool:
+        return True
+
+    def snapshot(self) -> Iterable[bytes]:
+        if b"wrong" in self.applied:
+            raise SnapshotError("a field can't be written")
+        return super().snapshot()
 
 
 def write(world: Wiring, nbytes: int) -> None:
@@ -56,3 +73,31 @@ def test_log_for_a_silent_member_stays_within_its_limit() -> None:
 
 def test_cluster_below_level_3_trims_behind_a_silent_member() -> None:
     assert returns_by_snapshot(filled(Sized, max_level=2), "c", STATE_BYTES // 2)
+
+
+@pytest.mark.parametrize("name", ["c", "a"], ids=["follower", "former leader"])
+def test_member_catches_up_although_no_snapshot_can_be_written(name: str) -> None:
+    world = filled(Refusing)
+    world.done(world.leader.propose(b"wrong"))
+    assert not returns_by_snapshot(world, name, 2 * STATE_BYTES)
+
+
+def test_log_that_is_kept_for_a_state_goes_with_the_next_compaction() -> None:
+    world = filled(Refusing)
+    world["c"].crash()
+    world.run(3.0)
+    write(world, 2 * STATE_BYTES)
+    log = world.leader.member.raft.log
+    assert log.nbytes > STATE_BYTES
+    world.leader.compact()
+    world.run(1.0)
+    assert len(log) <= 4
+
+
+def test_log_that_is_kept_for_a_state_stays_within_its_limit() -> None:
+    assert returns_by_snapshot(filled(Refusing, max_log_bytes=5_000), "c", STATE_BYTES // 2)
+
+
+def test_log_is_kept_longer_only_for_a_state_of_the_user() -> None:
+    assert Router(State()).may_refuse_snapshot()
+    assert not Router(None).may_refuse_snapshot()

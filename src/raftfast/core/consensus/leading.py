@@ -272,6 +272,8 @@ class Leadership:
         self.reads = ReadRounds()
         self.snapshot_bytes = 0
         """About how large a snapshot is. Up to this size the log is kept for members that are silent."""
+        self.kept_from = (1 << 64) - 1
+        """For a silent member that has this entry, the log is kept even if it is larger than a snapshot."""
         self.heartbeat_at = now + config.heartbeat_interval
         self._announced_index = 0
         """Members that do not know this commit index yet are notified, even without new entries."""
@@ -689,7 +691,7 @@ class Leadership:
         """Returns the index up to which no member needs the log.
 
         A silent member counts while the log can still bring it up to date, and is smaller than a snapshot. If the
-        member may be installing a snapshot, the log may also be larger.
+        member may be installing a snapshot, or has the entry `kept_from`, the log may also be larger.
         """
         boundary = self._log.boundary_index
         is_cheaper = self._log.nbytes <= self.snapshot_bytes
@@ -699,8 +701,8 @@ class Leadership:
                 continue
             needed = progress.snapshot_index or progress.hold_index or progress.match_index
             # A member that has not answered this leader probably has most of what the leader had at the beginning.
-            fits_log = (needed or progress.begun_after) >= boundary
-            is_awaited = fits_log and (is_cheaper or progress.may_be_installing)
+            has = needed or progress.begun_after
+            is_awaited = has >= boundary and (is_cheaper or progress.may_be_installing or has >= self.kept_from)
             if progress.snapshot_index or self.is_live(peer, now) or is_awaited:
                 least = min(least, needed)
         return least

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftfast.core.member import FeedClient, Member
 from raftfast.runtime.disk_space import DiskSpace
 from raftfast.runtime.storage import Storage
-from raftfast.statemachine import StateMachine
+from raftfast.statemachine import LeveledMachine, StateMachine
 
 __all__ = ["StateSize"]
 
@@ -76,6 +76,9 @@ class StateSize:
         member = self._member
         if member.raft.leadership is not None and member.keeps_log_for_silent_members and not member.installing:
             member.raft.leadership.snapshot_bytes = self.of_snapshot()
+            if isinstance(member.state_machine, LeveledMachine) and member.state_machine.may_refuse_snapshot():
+                # Only a stored state shows that a snapshot can replace the entries that a silent member lacks.
+                member.raft.leadership.kept_from = self._storage.stored_index
         index = self._storage.stored_index
         stored_bytes = self._storage.state_bytes
         if next_index is not None and (index < member.raft.log.boundary_index or stored_bytes < _MIN_SENT_STATE):
