@@ -13,6 +13,7 @@ from raftfast.core.calls.proposals import ClientSession
 from raftfast.core.metadata.entries import DelVoter
 from raftfast.errors import Dropped, Expired, Rejected, StorageError
 from raftfast.hot import batch
+from raftfast.messages import Propose
 from raftfast.runtime.procedures import send_calls
 from wiring import Commands, Host, Token, Wiring
 
@@ -122,6 +123,30 @@ def test_client_does_not_wait_behind_the_import_of_its_member(name: str, limit: 
     world.done(renewal)
     world.done(parts[-1])
     assert int(renewal.result) < 20
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+def test_waiting_entries_of_a_client_and_parts_of_an_import_both_get_on(limit: dict[str, int]) -> None:
+    world, member, client = member_and_client("b", limit)
+    calls = member.member.proposals.calls
+    world.held = lambda sender, to, message: isinstance(message, Propose) and sender is member
+    parts = [wait(member, *[b"x" * 1000] * 4) for _ in range(30)]
+    writes = []
+    for size in [3000, 1, 3000, 1] * 10:  # a small entry would fit before a large one
+        with client.member.proposals.calls.overtaking(world.now):
+            writes.append(client.propose(b"y" * size))
+        world.settle()
+    assert len(calls.waiting) > 60
+    assert calls.forwarded.count <= world.config.max_pending
+    assert calls.forwarded.nbytes <= world.config.max_pending_bytes
+    world.release()
+    world.done(writes[-1])
+    world.done(parts[-1])
+    numbers = [int(write.result) for write in writes]
+    assert numbers == sorted(numbers)
+    assert numbers[10] < int(parts[15].result[0])
+    assert int(parts[2].result[0]) < numbers[-1]
+    assert (calls.forwarded.count, calls.forwarded.nbytes, calls.intake.count) == (0, 0, 0)
 
 
 def test_calls_that_are_given_up_while_they_wait_are_never_sent() -> None:
