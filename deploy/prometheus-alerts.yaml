@@ -44,7 +44,7 @@ groups:
             (increase(raftfast_unsent_commands_total[2m]) > 0 or increase(raftfast_overloaded_checks_total[2m]) > 0)
             and min_over_time(raftfast_ready[2m]) == 1
           )
-        for: 1m
+        for: 3m  # a single refusal counts as an increase for 2 minutes
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is overloaded: calls wait or fail, or it refuses requests"

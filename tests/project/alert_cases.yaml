@@ -53,6 +53,14 @@ tests:
           - exp_labels: {severity: warning, job: shop, instance: b}
             exp_annotations: {summary: "b is overloaded: calls wait or fail, or it refuses requests"}
       - {eval_time: 10m, alertname: RaftfastOverloaded, exp_alerts: []}
+  - name: one request is refused
+    interval: 15s
+    input_series:
+      - {series: 'raftfast_overloaded_checks_total{job="shop", instance="a"}', values: 0x8 1x24}
+      - {series: 'raftfast_ready{job="shop", instance="a"}', values: 1x33}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: RaftfastOverloaded, exp_alerts: []}
+      - {eval_time: 6m, alertname: RaftfastOverloaded, exp_alerts: []}
   - name: a disk hangs
     interval: 1m
     input_series:
