@@ -58,9 +58,31 @@ def test_compaction_gets_more_time_while_the_log_has_memory(size: int, stays: in
     assert world.leader is leader
     assert is_ready(leader.member)
     world.run(goes * T)
-    assert world.leader is not leader
+    assert not is_ready(leader.member)
     leader.disk_held = False
     world.until(lambda: is_ready(leader.member) and not leader.member.raft.writes.is_rewriting)
+
+
+def test_leader_with_a_hung_disk_serves_its_own_callers_until_it_hands_over_after_15_t() -> None:
+    world = formed()
+    leader = world["a"]
+    leader.disk_held = True
+    began = world.now
+    while world.now < began + 14 * T:
+        world.done(leader.propose(b"x" * 20_000))
+        world.run(0.5 * T)
+    assert world.leader is leader
+    assert not is_ready(leader.member)
+    world.run(2 * T)
+    assert world.leader is not leader
+
+
+def test_leader_with_a_hung_disk_hands_over_at_once_if_its_log_is_overfull() -> None:
+    world = formed(max_log_bytes=10_000)
+    world["a"].disk_held = True
+    world.done(world["a"].propose(b"x" * 20_000))
+    world.run(4 * T)
+    assert world.leader is not world["a"]
 
 
 def test_leader_with_a_hung_disk_stays_if_the_others_could_not_elect() -> None:

@@ -112,6 +112,10 @@ class Durability:
             self._late_for = 0.0
         return self._late_for > 2 * timeout and self.is_slow(now, 3 * timeout)
 
+    def has_lasted(self, now: float, seconds: float) -> bool:
+        """Returns whether the disk has hung, or has stayed behind the others, for more than `seconds`."""
+        return self.is_slow(now, seconds) or self._late_for > seconds
+
     def issued_by(self, moment: float) -> int:
         """Returns the last index that is durable, or was given to a job by `moment`."""
         return next((index for index, issued_at in reversed(self._jobs) if issued_at <= moment), self.index)

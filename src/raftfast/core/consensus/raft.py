@@ -10,7 +10,7 @@ Nothing here waits, blocks, reads a clock or opens anything. The time is the arg
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from raftfast.errors import Dropped, InvariantViolation, Rejected
@@ -28,7 +28,7 @@ from raftfast.messages import (
 
 from .base import Standing
 from .following import FollowerRules
-from .leading import Leadership
+from .leading import Leadership, Progress, ProgressState
 from .update import RaftUpdate, Send
 from .voters import VOTER_CHANGES, VoterHistory, is_majority, voter_change
 
@@ -38,6 +38,9 @@ _MAX_INDEX = (1 << 64) - 1
 
 _MAX_UNAPPLIED = 64
 """The most unapplied entries that a follower may have and still count as steady."""
+
+_MAX_STALL_TIMEOUTS = 15
+"""Node timeouts after which a leader with a stalled disk hands over, even if that disk holds up nobody."""
 
 
 class Raft(FollowerRules):
@@ -565,16 +568,27 @@ class Raft(FollowerRules):
         live = {voter: leadership.peers[voter] for voter in self.voters if leadership.is_live(voter, now)}
         able = {voter for voter, progress in live.items() if now - progress.shut_out_at < timeout / 2}
         reason = "most voters can't connect to the port of this leader"
-        if self.disk_stalled:
-            # After a stall of all disks, the others may be one write ahead, or be back a moment earlier.
-            waiting = self._durability.issued_by(now - 2.5 * timeout)
-            if self.durable_index < waiting <= self.lag.committed_by(now - timeout / 2):
-                able = {voter for voter, progress in live.items() if progress.match_index >= waiting}
-                reason = "the disk of this leader hangs or is too slow"
+        if self.disk_stalled and (successors := self._voters_with_better_disks(live)):
+            able = successors
+            reason = "the disk of this leader hangs or is too slow"
         if is_majority(self.voters, able):
             self._update.critical.append(f"{reason}: handing over")
             self.transfer_to(leadership.best_successor(able, now), now)
             leadership.may_give_way_at = now + 4 * timeout  # commands wait during each attempt
+
+    def _voters_with_better_disks(self, live: Mapping[str, Progress]) -> set[str]:
+        """Returns the live voters that could go on without this leader, if its stalled disk calls for that now."""
+        now = self.now
+        timeout = self.config.node_timeout
+        # After a stall of all disks, the others may be one write ahead, or be back a moment earlier.
+        waiting = self._durability.issued_by(now - 2.5 * timeout)
+        ahead = {voter for voter, progress in live.items() if progress.match_index >= waiting > self.durable_index}
+        blocked = {voter for voter, progress in live.items() if progress.state is ProgressState.SNAPSHOT}
+        if ahead and blocked:  # a snapshot needs this disk
+            return ahead | blocked
+        # A hand-over gains no commit. It fails the calls of this node, which can't store the new term.
+        is_due = self.is_overfull(0) or self._durability.has_lasted(now, _MAX_STALL_TIMEOUTS * timeout)
+        return ahead if is_due and waiting <= self.lag.committed_by(now - timeout / 2) else set()
 
     # ------------------------------------------------------------------ compaction and invariants
 

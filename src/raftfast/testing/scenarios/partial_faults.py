@@ -94,10 +94,11 @@ class PartialFaults:
     # ------------------------------------------------------------------ one disk
 
     def check_hung_leader(self, leader: SimulatedNode, others: list[SimulatedNode]) -> None:
-        """A leader whose disk hangs says so, and hands over."""
-        leader.stall_disk(8.0)
-        self._write(others[0], 5.0)
+        """A leader whose disk hangs says so, and hands over in the end."""
+        leader.stall_disk(20.0)
+        self._write(others[0], 4.0)
         self._require_blames_disk(leader)
+        self.simulation.run_for(13.0)
         self._require(self.simulation.leader() in others, "a member leads with a hung disk")
         self._require_service(others[0])
         self._require_elections(1)
@@ -105,7 +106,7 @@ class PartialFaults:
     def check_slow_leader(self, leader: SimulatedNode, others: list[SimulatedNode]) -> None:
         """A leader hands over if its disk moves, but stays far behind."""
         self._slow_down([leader], 2.5)
-        self._write(others[0], 15.0)
+        self._write(others[0], 25.0)
         self._require(self.simulation.leader() in others, "a member leads with a disk that is too slow")
         self._require_elections(1)
 
