@@ -47,6 +47,9 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
         action="store_true",
         help="check only peaks of load, lagging voters and what restarts leave behind",
     )
+    parser.add_argument(
+        "--majority", action="store_true", help="heal only a majority of at least 3 nodes, and check that it serves"
+    )
     parser.add_argument("--trace", type=int, default=60, help="trace lines to print for each failure")
     return parser.parse_args(arguments)
 
@@ -66,6 +69,8 @@ def main(arguments: list[str] | None = None) -> int:
         os.environ["RAFTFAST_SIM_CLIENTS"] = "1"
     if options.overload:
         os.environ["RAFTFAST_SIM_OVERLOAD"] = "1"
+    if options.majority:
+        os.environ["RAFTFAST_SIM_MAJORITY"] = "1"
     sizes = [int(size) for size in options.nodes.split(",")]
     if options.seed is not None:
         outcomes = [run_seed((options.seed, size, 1_000_000)) for size in sizes]

@@ -13,12 +13,13 @@ from .scenarios.callers import Callers
 from .scenarios.client_runs import ClientSimulation
 from .scenarios.overload import Overload
 from .scenarios.partial_faults import PartialFaults
+from .scenarios.sound_majority import SoundMajority
 from .simulation import Simulation, SimulationFailure, drawn_machine
 
 __all__ = ["Outcome", "run_seed"]
 
 _OVERLOAD_EVERY = 20
-"""One in this many seeds also gets a run of `Overload`, and one a run of `PartialFaults`, whatever the flags are."""
+"""One in this many seeds also gets a run of `Overload`, and one a run of `PartialFaults`, except with --majority."""
 
 
 class Outcome(NamedTuple):
@@ -34,10 +35,13 @@ class Outcome(NamedTuple):
 def run_seed(task: tuple[int, int, int]) -> Outcome:
     """Runs one simulation. `task` is (seed, number of nodes, trace lines to keep)."""
     seed, nodes, keep = task
-    run: Simulation | Callers | Administrators | Overload
+    run: Simulation | Callers | Administrators | Overload | SoundMajority
     simulation: Simulation
     if os.environ.get("RAFTFAST_SIM_OVERLOAD"):
         run = Overload(seed, nodes, keep=keep)
+        simulation = run.simulation
+    elif os.environ.get("RAFTFAST_SIM_MAJORITY"):
+        run = SoundMajority(seed, nodes, keep=keep)
         simulation = run.simulation
     elif os.environ.get("RAFTFAST_SIM_LOCKS"):
         run = Callers(seed, nodes, keep=keep)
@@ -55,9 +59,10 @@ def run_seed(task: tuple[int, int, int]) -> Outcome:
     failure = ""
     try:
         run.run()
-        if seed % _OVERLOAD_EVERY == _OVERLOAD_EVERY - 1 and not isinstance(run, Overload):
+        turn = -1 if isinstance(run, SoundMajority) else seed % _OVERLOAD_EVERY
+        if turn == _OVERLOAD_EVERY - 1 and not isinstance(run, Overload):
             Overload(seed, nodes, keep=keep).run()
-        if seed % _OVERLOAD_EVERY == _OVERLOAD_EVERY // 2 and nodes >= 3:
+        if turn == _OVERLOAD_EVERY // 2 and nodes >= 3:
             PartialFaults(seed, nodes, keep=keep).run()
     except SimulationFailure as error:
         failure = str(error)

@@ -5,7 +5,8 @@ Each fault is a method. `Simulation` has the faults that tests call by name.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from raftfast.core.consensus import Standing
 from raftfast.core.metadata.entries import AddVoter, DelVoter, NodeForget
@@ -33,6 +34,8 @@ class Storm:
     def __init__(self, simulation: Simulation) -> None:
         self.simulation = simulation
         self.is_active = False
+        self.is_lasting = False
+        """Whether the faults of links, ports, disk space and speed go on when their time is over."""
         faults = simulation.faults
         self._kinds = [(kind, getattr(faults, kind)) for kind in faults.kinds() if getattr(faults, kind) > 0]
 
@@ -58,7 +61,7 @@ class Storm:
             pairs = {(other.number, node.number) for other in simulation.nodes if other is not node}
             simulation.trace.note(simulation.timeline.now, node.number, "deafened", "")
             simulation.network.block(pairs)
-            simulation.timeline.at(simulation.timeline.now + self._time(2.0, 6.0), simulation.network.unblock, pairs)
+            self._end_in(self._time(2.0, 6.0), simulation.network.unblock, pairs)
 
     def _wait(self) -> None:
         if self.is_active:
@@ -77,6 +80,11 @@ class Storm:
         up = [node for node in simulation.nodes if node.is_up]
         if up:
             getattr(self, f"_{kind}")(rng.choice(up))
+
+    def _end_in(self, seconds: float, end: Callable[..., object], *args: Any) -> None:
+        """Ends a fault after some seconds, unless faults last by then."""
+        timeline = self.simulation.timeline
+        timeline.at(timeline.now + seconds, lambda: self.is_lasting or end(*args))
 
     def _time(self, least: float, most: float) -> float:
         return self.simulation.config.node_timeout * self.simulation.rng.uniform(least, most)
@@ -124,11 +132,11 @@ class Storm:
             return
         is_alone = rng.random() < 0.5
         seconds = self._time(0.1, 0.5) if is_alone else self._time(0.02, 0.1)
-        end = simulation.timeline.now + self._time(2.0, 12.0)
+        duration = self._time(2.0, 12.0)
         for slow in [node] if is_alone else simulation.nodes:
             slow.note("overload", f"{seconds:.3f} for each command")
             slow.command_seconds = seconds
-            simulation.timeline.at(end, setattr, slow, "command_seconds", 0.0)
+            self._end_in(duration, setattr, slow, "command_seconds", 0.0)
         simulation.timeline.at(simulation.timeline.now + self._time(0.0, 2.0), self._burst)
 
     def _burst(self) -> None:
@@ -173,14 +181,14 @@ class Storm:
         simulation.trace.note(simulation.timeline.now, 0, "blocked", sorted(pairs))
         simulation.network.block(pairs)
         duration = self._time(0.1, 1.0) if simulation.rng.random() < 0.4 else self._time(1.0, 6.0)
-        simulation.timeline.at(simulation.timeline.now + duration, simulation.network.unblock, pairs)
+        self._end_in(duration, simulation.network.unblock, pairs)
 
     def _closed_port(self, node: SimulatedNode) -> None:
         simulation = self.simulation
         network = simulation.network
         node = simulation.rng.choice((node, simulation.leader() or node))
         pairs = network.close_port(node, [other for other in simulation.nodes if simulation.rng.random() < 0.8])
-        simulation.timeline.at(simulation.timeline.now + self._time(1.0, 8.0), network.refused.difference_update, pairs)
+        self._end_in(self._time(1.0, 8.0), network.refused.difference_update, pairs)
 
     def _cut(self, node: SimulatedNode) -> None:
         if node.ends:
@@ -200,7 +208,7 @@ class Storm:
         rate = rng.choice(_BYTES_PER_TIMEOUT) / simulation.config.node_timeout
         max_buffer = int(rate * self._time(0.5, 3.0)) if rng.random() < 0.3 else None
         pairs = simulation.throttle(node, rate, max_buffer=max_buffer)
-        simulation.timeline.at(simulation.timeline.now + self._time(1.0, 10.0), simulation.network.unthrottle, pairs)
+        self._end_in(self._time(1.0, 10.0), simulation.network.unthrottle, pairs)
 
     # ------------------------------------------------------------------ disks
 
@@ -219,7 +227,7 @@ class Storm:
                 victim.stall_disk(seconds)
             else:
                 victim.slow_disk(self._time(1.0, 2.0) / simulation.faults.disk_delay)
-                simulation.timeline.at(simulation.timeline.now + seconds, victim.slow_disk, 1.0)
+                self._end_in(seconds, victim.slow_disk, 1.0)
 
     def _failing_disk(self, node: SimulatedNode) -> None:
         node.fail_disk(restart_after=self._time(0.05, 4.0))
@@ -228,7 +236,7 @@ class Storm:
         simulation = self.simulation
         space = simulation.rng.randrange(2 * simulation.config.disk_reserve_bytes + 2000)
         node.fill_disk(space, restart_after=self._time(0.05, 4.0))
-        simulation.timeline.at(simulation.timeline.now + self._time(0.5, 6.0), node.fill_disk, None)
+        self._end_in(self._time(0.5, 6.0), node.fill_disk, None)
 
     # ------------------------------------------------------------------ operators
 

@@ -6,7 +6,8 @@
 | `--changes` | `administrators` | `change_history` |
 | `--clients` | `client_runs` | `client_readiness`, `restores` |
 | `--overload` | `overload` | `service` |
-| any, for every 20th seed | `partial_faults` | |
+| `--majority` | `sound_majority` | `lasting_faults`, `service` |
+| any other, for every 20th seed | `partial_faults` | |
 
 Services and administrators run their tasks on `loop`, an event loop in virtual time.
 """
