@@ -139,6 +139,8 @@ class PartialFaults:
         self._require_service(leader)
         for node in others:
             node.stall_disk(seconds)
+        for node in (leader, others[0]):  # an overfull log makes a hand-over due
+            self.simulation.propose(node, b"r0 " + b"x" * (_MAX_BYTES * 3 // 4))
         for _ in range(round(seconds / 0.2) + 5):
             self._write(leader, 0.2)
             self._require(_member(leader).raft.accepts_proposals, "the leader hands over after a shared stall")
