@@ -16,7 +16,7 @@ sysroot=$work/sysroot
 package=$work/package
 objects=$work/objects
 
-tests=(tests/hot/test_{nodesconf_lines,nodesconf_vectors,offload}.py tests/typed/state/test_dispatch_twins.py)
+tests=(tests/hot/test_{batch,nodesconf_lines,nodesconf_vectors,offload}.py tests/typed/state/test_dispatch_twins.py)
 
 fail() {
   echo "$1" >&2
@@ -45,7 +45,7 @@ compile() {
   local object=$objects/${module##*/}
   local flags=(-O0)
   "$host_python" -m cython -3 -I "$package" "$1" -o "$object.c"
-  if grep -q arm_neon.h "$object.c"; then flags=(-O3 --coverage); fi
+  if grep -q -e arm_neon.h -e vector_size "$object.c"; then flags=(-O3 --coverage); fi
   aarch64-linux-gnu-gcc "${flags[@]}" -DNDEBUG -fwrapv -fPIC -c "$object.c" -o "$object.o" \
     -I "$sysroot/usr/include/python$version" -idirafter "$sysroot/usr/include"
   aarch64-linux-gnu-gcc "${flags[@]}" -shared "$object.o" -o "$module.so"
@@ -87,11 +87,12 @@ tar -c -C src --exclude='*.so' --exclude=__pycache__ raftfast | tar -x -C "$pack
 while read -r source; do compile "$source"; done < <(find "$package" -name '*.pyx')
 
 echo '==> with PMULL'
-run_tests -k 'crc or not test_nodesconf_lines' "${tests[@]}" "$@"
+run_tests -k '(crc or not test_nodesconf_lines) and (escapes or not test_batch.py)' "${tests[@]}" "$@"
 multiplications=$(count_runs nodesconf_c 'pmull %0')
 shuffles=$(count_runs dispatch_c 'vqtbl1q_u8(vcombine')
-echo "PMULL ran $multiplications times, and TBL $shuffles times"
-((multiplications > 0 && shuffles > 0)) || fail 'the vector code did not run'
+blocks=$(count_runs batch_c 'halves[0] * ones')
+echo "PMULL ran $multiplications times, TBL $shuffles times, and the search for escapes $blocks times"
+((multiplications > 0 && shuffles > 0 && blocks > 0)) || fail 'the vector code did not run'
 
 # Every processor of qemu has PMULL, so a library hides it from the check.
 echo '==> without PMULL'

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import ctypes
 import dataclasses
+import itertools
 import mmap
 import random
 import struct
@@ -201,6 +202,12 @@ def encoded(run: Run, message: messages.Message) -> None:
 def batch(run: Run) -> None:
     key = b"a1" * 20 + b":7"
     entries = [b"APP - x\\\\", b"APP %b:0" % key[:40], b"APP %b a\\nb" % key, b"BATCH %b 1,12,0 x12345678901\\n" % key]
+    for escape, distance in itertools.product((b"\\n", b"\\\\"), (0, 1, 13, 14, 15, 30)):
+        entries.append(b"APP - " + ((b"x" * distance + escape) * 40)[:80])
+    for size, place in itertools.product(range(1, 66), range(33)):  # a mark at each distance from the end
+        command = (b"\n" + b"x" * place).rjust(size, b"x")
+        run.each("entry", lambda given: _entry(key, [given]), command, buffers=False)
+        run.each("unpack", batch_c.unpack, b"7 " + _entry(key, [command]), buffers=False)
     for entry in entries:
         for data in cuts(run, b"7 " + entry):
             run.each("unpack", batch_c.unpack, data, buffers=False)

@@ -185,19 +185,41 @@ def _slow(escaped: bytes) -> bytes | None:
     return bytes(out)
 
 
+def _check_escapes(batch: ModuleType, escaped: bytes) -> None:
+    expected = _slow(escaped)
+    if expected is None:
+        with pytest.raises(EntryError, match="newline" if b"\n" in escaped else "backslash"):
+            batch.unpack(b"1 APP - " + escaped)
+    else:
+        assert batch.unpack(b"1 APP - " + escaped)[3] == [expected]
+        assert entry_of(batch, [expected], b"-") == b"APP - " + escaped
+        assert batch.measure(expected) == len(escaped) + LENGTH
+
+
 def test_unpack_agrees_with_a_simple_decoder_of_escapes(batch: ModuleType) -> None:
     """Each command also has exactly one escaped form."""
     for length in range(7):
         for letters in itertools.product(b"\\n\nx", repeat=length):
-            escaped = bytes(letters)
-            expected = _slow(escaped)
-            if expected is None:
-                with pytest.raises(EntryError):
-                    batch.unpack(b"1 APP - " + escaped)
-            else:
-                assert batch.unpack(b"1 APP - " + escaped)[3] == [expected]
-                assert entry_of(batch, [expected], b"-") == b"APP - " + escaped
-                assert batch.measure(expected) == len(escaped) + LENGTH
+            _check_escapes(batch, bytes(letters))
+
+
+@pytest.mark.parametrize("piece", [b"\\n", b"\\\\", b"\\\\n", b"\\\\\\n\\\\", b"\\", b"\\\\\\", b"\\\xdc", b"\n"])
+def test_escapes_are_right_at_each_place_of_a_block(batch: ModuleType, piece: bytes) -> None:
+    """The compiled twin takes 16 bytes at a time, and the last two blocks in another way."""
+    plain = bytes(range(128, 256))
+    for before, after in itertools.product(range(34), range(35)):
+        _check_escapes(batch, plain[:before] + piece + plain[64 : 64 + after])
+
+
+@pytest.mark.parametrize("plain_share", [0, 0.5, 0.9, 0.99])
+def test_escapes_are_right_at_any_density(batch: ModuleType, plain_share: float) -> None:
+    source = random.Random(20_261_230)
+    plain = [bytes([byte]) for byte in range(256) if byte not in b"\\\n"]
+    for size in [*range(100), 239, 240, 241, 256, 3000]:  # the compiled twin counts 240 bytes at a time
+        kinds = (plain if source.random() < plain_share else [b"\\n", b"\\\\"] for _ in range(size))
+        escaped = b"".join(map(source.choice, kinds))
+        _check_escapes(batch, escaped)
+        _check_escapes(batch, changed(source, escaped))
 
 
 @pytest.mark.parametrize("command", [b"\\", b"\n", b"\\\n", b"x\\"])
