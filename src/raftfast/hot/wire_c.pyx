@@ -24,7 +24,7 @@ from cpython.object cimport PyObject
 from cpython.ref cimport Py_INCREF
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_New, PyTuple_SET_ITEM
 from cpython.unicode cimport PyUnicode_DecodeUTF8
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, INT64_MIN, UINT8_MAX, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memchr, memcmp, memcpy, memset
 
 from raftfast.config import BUS_PORT_OFFSET as _BUS_PORT_OFFSET
@@ -63,7 +63,7 @@ from raftfast.messages import (
     VoteRequest,
     Welcome,
 )
-from raftfast.messages import ENTRY_TYPES as _ENTRY_TYPES, MAX_ENTRY_BYTES as _MAX_ENTRY_BYTES
+from raftfast.messages import ENTRY_TYPES as _ENTRY_TYPES, MAX_ENTRY_BYTES as _MAX_ENTRY_BYTES, RAW_TYPES as _RAW_TYPES
 
 __all__ = [
     "MAX_FRAME",
@@ -125,7 +125,8 @@ cdef extern from "Python.h":
 MAX_FRAME = 16 << 20
 
 cdef enum:
-    HEADER_BYTES = 8
+    MAGIC_BYTES = 4  # b"RAFT"
+    HEADER_BYTES = 8  # the magic, and the length of the frame in big-endian order
     HEADING_BYTES = 4096  # longer than any first line: a verb, an address, ids, numbers
     MAX_FIELDS = 8
     MAX_VERB_BYTES = 16
@@ -137,6 +138,9 @@ cdef enum:
     MIN_ENTRY_BYTES = 5  # b"0 APP"
     MAX_TYPE_BYTES = 14
     ID_BYTES = 40
+    LEVEL_PREFIX_BYTES = 6  # b"level="
+    MAX_ASCII = 0x7F
+    DELETE = 0x7F  # the only control character above the blank
     HEAD_BYTES = 16
     COUNTED_AT_ONCE = 240  # below 256, so that their count fits in a byte
 
@@ -339,21 +343,23 @@ A decoder that turns the bytes of one connection into messages, however they are
     cdef Py_ssize_t _frame_length(self, Span data) except -1:
         """Returns the length of the frame that `data` begins with, or 0 if its header is incomplete."""
         cdef Py_ssize_t size = size_of(data), length = 0, at
-        if memcmp(data.at, PyBytes_AS_STRING(MAGIC), 4 if size > 4 else size) != 0:
+        cdef const uint8_t *big_endian
+        if memcmp(data.at, PyBytes_AS_STRING(MAGIC), MAGIC_BYTES if size > MAGIC_BYTES else size) != 0:
             raise ProtocolError("a frame does not begin with RAFT")
         if size < HEADER_BYTES:
             # The lowest length that the frame can have, given the bytes so far.
-            for at in range(4, size):
-                length |= <Py_ssize_t>data.at[at] << 8 * (7 - at)
+            for at in range(MAGIC_BYTES, size):
+                length |= <Py_ssize_t>data.at[at] << 8 * (HEADER_BYTES - 1 - at)
             if length > self._max_frame:
                 raise self._too_long()
             return 0
+        big_endian = data.at + MAGIC_BYTES
         # Can't overflow: four bytes fit in a 64-bit Py_ssize_t.
         length = (
-            (<Py_ssize_t>data.at[4] << 24)
-            | (<Py_ssize_t>data.at[5] << 16)
-            | (<Py_ssize_t>data.at[6] << 8)
-            | <Py_ssize_t>data.at[7]
+            (<Py_ssize_t>big_endian[0] << 24)
+            | (<Py_ssize_t>big_endian[1] << 16)
+            | (<Py_ssize_t>big_endian[2] << 8)
+            | <Py_ssize_t>big_endian[3]
         )
         if length < HEADER_BYTES:
             raise ProtocolError(f"a frame of {length} bytes is shorter than its header")
