@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import importlib
+import re
 import shutil
 import socket
 from pathlib import Path
@@ -136,6 +138,20 @@ def test_builds_has_a_row_for_each_load() -> None:
         rates = builds.measure(running, rounds=2, seconds=0)
     assert [line.split("  ")[0] for line in builds.table(rates)][1:] == list(builds.LOADS)
     assert builds.file_system()
+
+
+def test_ways_has_a_row_for_each_way() -> None:
+    pytest.importorskip("pydantic")
+    ways = importlib.import_module("ways")
+    small = ["--rounds", "2", "--seconds", "0", "--callers", "2"]
+    compared = [name for name, way in ways.WAYS.items() if way.system == "threads"]
+    alone = [name for name in ways.WAYS if name not in compared]
+    _, *rows = ways.table(ways.parsed([*small, "--only", ",".join(alone)]))
+    other = str(Path(raftfast.__file__).parents[1])
+    head, *with_gain = ways.table(ways.parsed([*small, "--only", ",".join(compared), "--against", other]))
+    expected = [(way.title, way.plain is not None) for way in ways.WAYS.values()]
+    assert [(row[0], bool(row[2])) for row in rows + with_gain] == expected
+    assert all(re.fullmatch(r"[\d.]+ \([\d.]+-[\d.]+\)", row[head.index("gain")]) for row in with_gain)
 
 
 @pytest.mark.skipif(not peer.is_installed(), reason="there is no C compiler with the library raft")

@@ -94,6 +94,13 @@ def confidence_interval(values: list[float]) -> tuple[float, float]:
     return ordered[outside], ordered[-1 - outside]
 
 
+def median_ratio(rates: list[float], others: list[float]) -> str:
+    """Returns the median of the ratios within each round, with its confidence interval in brackets."""
+    ratios = [rate / other for rate, other in zip(rates, others, strict=True)]
+    low, high = confidence_interval(ratios)
+    return f"{median(ratios):.2f} ({low:.2f}-{high:.2f})"
+
+
 def table(rates: Rates) -> Iterator[str]:
     """Yields the lines of the table."""
     columns = {title: pair for title, pair in RATIOS.items() if all(set(pair) <= set(each) for each in rates.values())}
@@ -101,9 +108,7 @@ def table(rates: Rates) -> Iterator[str]:
     for load, of_cluster in rates.items():
         line = f"{load:18}{median(of_cluster['secret']):>18,.0f}"
         for one, other in columns.values():
-            ratios = [a / b for a, b in zip(of_cluster[one], of_cluster[other], strict=True)]
-            low, high = confidence_interval(ratios)
-            line += f"{f'{median(ratios):.2f} ({low:.2f}-{high:.2f})':>22}"
+            line += f"{median_ratio(of_cluster[one], of_cluster[other]):>22}"
         yield line
 
 
