@@ -119,12 +119,12 @@ def test_session_stays_open_until_its_lost_command_is_sent_again(tmp_path: Path)
     async def run() -> None:
         async with Node(tmp_path, state_machine=Commands()) as node, node.session() as session:
             member = engine_of(node).member
-            member.unused_sessions.tick(member.now + 10)
+            member._flow_control._unused_sessions.tick(member.now + 10)
             with mock.patch.object(member.proposals, "take_next", return_value=None):
                 proposing = asyncio.Task(session.propose(b"x"))  # never eager, so the node's turn comes after our step
                 await asyncio.sleep(0)
                 assert member.proposals.take_unsent(member.raft.current_term, member.now)  # lost on its way
-            member._tick_proposals(member.now + 20)
+            member._flow_control.tick(member.raft.commit_index, member.now + 20, is_far_behind=False)
             assert await proposing == b"1"
 
     asyncio.run(run())

@@ -36,7 +36,7 @@ class Process:
 
     @property
     def renews(self) -> bool:
-        return self.now < self.catch_up.hopeful_until
+        return self.now < self.catch_up.renews_until
 
 
 def test_process_with_the_usual_backlog_does_not_ask() -> None:
@@ -70,7 +70,7 @@ def test_snapshots_give_a_slow_process_no_further_trials() -> None:
     process = Process(2000)
     process.run(19, 30)
     for _ in range(10):
-        process.catch_up.suspend(is_excused=False)
+        process.catch_up.suspend(is_installing=True)
         process.applied = process.committed
         assert process.run(30, 30) <= 1
 
@@ -94,7 +94,7 @@ def test_process_that_has_caught_up_in_a_quiet_time_asks_at_once_after_a_stall()
 def test_pause_does_not_count_against_a_process() -> None:
     process = Process(2000)
     process.run(10, 100)
-    process.catch_up.suspend(is_excused=True)
+    process.catch_up.suspend(is_installing=False)
     assert not process.catch_up.asks
     process.now += 3
     process.committed += 3000

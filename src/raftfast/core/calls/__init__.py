@@ -1,1 +1,6 @@
-"""The commands that this process proposes: their calls, their pace and their sessions, without any I/O."""
+"""The commands that this process proposes: their calls, their pace and their sessions, without any I/O.
+
+Commands come in and leave through `Proposals`. Time and the state of the cluster come in through `FlowControl`.
+
+A *patient* call waits for as long as the cluster answers this process. Any other call ends within 3 T.
+"""

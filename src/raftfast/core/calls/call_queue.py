@@ -15,6 +15,8 @@ from raftfast.core.orders import Answer
 from raftfast.errors import RaftError, partly_applied
 from raftfast.hot import batch as hot_batch
 
+from .capacity import free_capacity
+
 __all__ = ["WITHDRAWN", "Call", "CallQueue", "Deadlines", "Submitted", "error_of_many"]
 
 Deadlines: TypeAlias = dict[Any, float]
@@ -266,8 +268,7 @@ class CallQueue:
 
     def _end(self, call: Call, count: int, nbytes: int) -> None:
         self.dropped += count
-        self._intake.count -= count
-        self._intake.nbytes -= nbytes
+        free_capacity(self._intake, count, nbytes)
         self._remove(call, count, nbytes)
 
     def _remove(self, call: Call, count: int, nbytes: int) -> None:

@@ -21,7 +21,7 @@ NOTICE_TIME = 1 / 4  # for which a notice holds
 _LATE_TIME = 1 / 6  # for which a committed entry may wait to be applied
 _TRIAL_TIME = 2  # after which a process that does not keep up compares its rate with that of the cluster
 
-_HOPEFUL_RATE = 0.8
+_RATE_TO_ASK_AGAIN = 0.8
 """A process that has this share of the cluster's rate without asking would gain if it asked."""
 
 
@@ -33,21 +33,23 @@ class CatchUp:
         self.applied_entries = 0
         """How many entries this process has applied. Those that a snapshot skips say nothing about its speed."""
         self.asks = False
-        self.hopeful_until = -math.inf
+        self.renews_until = -math.inf
         """Until when this process renews its leases even if it is far behind."""
         self._commits: deque[tuple[float, int]] = deque()
         self._due_index = 0
         self._gains = True
         self._trial: tuple[float, int, int] | None = None
-        """The end of the present trial, and `applied_entries` and the leader's commit index at its start."""
+        """A *trial* compares this process's rate with the cluster's. This is the end of the present one, and
+        `applied_entries` and the leader's commit index at its start."""
 
-    def suspend(self, *, is_excused: bool) -> None:
+    def suspend(self, *, is_installing: bool) -> None:
         """Call it in place of `tick` while the process may not apply: time would not help it.
 
-        A pause `is_excused`. An install is not, because a process that is too slow needs one again and again.
+        A pause ends the present trial. The install of a snapshot counts toward it, because a process that is too slow
+        needs one again and again.
         """
         self.asks = False
-        if is_excused:
+        if not is_installing:
             self._trial = None
 
     def tick(self, applied: int, committed: int, leader_commit: int, now: float, *, keeps_up: bool) -> None:
@@ -62,11 +64,11 @@ class CatchUp:
         is_late = applied < min(committed, self._due_index)
         if self._trial is not None and now >= self._trial[0]:
             _, applied_before, commit_before = self._trial
-            needed = (leader_commit - commit_before) * (1.0 if self._gains else _HOPEFUL_RATE)
+            needed = (leader_commit - commit_before) * (1.0 if self._gains else _RATE_TO_ASK_AGAIN)
             self._gains = self.applied_entries - applied_before >= max(needed, 1 if is_late else 0)
             self._trial = None
         if self._trial is None and (not self._gains or (is_late and not keeps_up)):
             self._trial = (now + _TRIAL_TIME * timeout, self.applied_entries, leader_commit)
         self.asks = is_late and self._gains
         if self.asks or keeps_up:  # after a stall, renewals must leave before the backlog has even arrived
-            self.hopeful_until = now + self._config.proposal_timeout
+            self.renews_until = now + self._config.proposal_timeout

@@ -22,8 +22,8 @@ _MAX_COMMANDS = 1024
 _MAX_COLD_COMMANDS = 128
 """The window of a node that has sent little lately, for the same reason. An entry gets a quarter of it."""
 
-_MAX_RESTED_COMMANDS = 64
-"""The limit for an entry after a rest, while the window still fades."""
+_MAX_COMMANDS_AFTER_IDLE = 64
+"""The limit for an entry after `_IDLE_TIME` without an answer, while the window still fades."""
 
 _GROWTH = 4
 """An entry may be this many times as large as a step that was measured."""
@@ -44,18 +44,18 @@ _SATURATED_SHARE = 0.85
 _ENTRY_TIME = 1 / 50  # of an entry by the clock: smaller entries don't help a process that lacks a core
 _NOTICEABLE_WAIT = 1 / 15  # of a new call, from which the node is overloaded
 _TARGET_DELAY = 1 / 15  # of an answer, by the backlog
-_WINDOW_TIME = 1 / 10  # of the shares of all proposers together, and of the slow commands in an earned part
-_RECENT_TIME = 1 / 2  # in which the earned part, the delay and the busy share fade
+_WINDOW_TIME = 1 / 10  # of the shares of all proposers together, and of the slow commands in the extra part
+_RECENT_TIME = 1 / 2  # in which the extra part, the delay and the busy share fade
 _MAX_ANSWER_TIME = 1 / 2  # to allow for a call, which may be far cheaper than the measured ones
-_IDLE_TIME = 3 / 4  # without an answer, which counts as a rest
+_IDLE_TIME = 3 / 4  # without an answer, after which the proposer counts as idle
 
 
 class Pace:
     """The limits of one proposer.
 
-    Its window is an equal share, plus an earned part. That part tends to what the cluster applies for this proposer
-    within the target delay. So a backlog narrows the window, and a long link does not. The share makes the rates of all
-    proposers equal over time.
+    Its window is an equal share, plus an *extra part*, which grows with prompt answers. That part tends to what the
+    cluster applies for this proposer within the target delay. So a backlog narrows the window, and a long link does
+    not. The share makes the rates of all proposers equal over time.
     """
 
     def __init__(self, config: Config) -> None:
@@ -75,7 +75,7 @@ class Pace:
         self._expired_index = 0
         """The expired commands count as in flight until this index is applied."""
         self._share: float = _FIRST_COMMANDS
-        self._earned = 0.0
+        self._extra = 0.0
         self._window: float = _FIRST_COMMANDS
         self._step_commands: float = _FIRST_COMMANDS
         """The size of an entry by the measured steps. `_entry_commands` also heeds the window."""
@@ -111,14 +111,14 @@ class Pace:
 
     def weight(self, commands: list[bytes]) -> int:
         """Returns for how many commands of the window an entry counts."""
-        allowed = _WINDOW_TIME * self._config.node_timeout * (1 + 1 / self.proposers)  # the earned part and one share
+        allowed = _WINDOW_TIME * self._config.node_timeout * (1 + 1 / self.proposers)  # the extra part and one share
         return max(len(commands), int(self._window * self.cost.slow_seconds(commands) / allowed))
 
     def is_overloaded(self, pending: int) -> bool:
         """Returns whether a call behind `pending` commands of this node would wait noticeably."""
         rivals = max(1.0, self.proposers * self._busy_share)
         # If the node has no idle time, the commands of its share wait too: in the log.
-        prompt = self._earned if self._busy_share > _SATURATED_SHARE else self._window
+        prompt = self._extra if self._busy_share > _SATURATED_SHARE else self._window
         wait = (pending - prompt) * self.cost.recent.each * rivals
         return self.is_far_behind or wait > _NOTICEABLE_WAIT * self._config.node_timeout
 
@@ -149,9 +149,9 @@ class Pace:
             if delay > self._delay:
                 self._delay = delay
             lateness = delay / (_TARGET_DELAY * self._config.node_timeout)
-            if lateness > 1 or self._earned < 2 * (self.in_flight + answered):  # an unused window must not grow
-                # The answers to one whole window replace the earned part, by at most twice that window.
-                self._earned += answered * (1 / max(lateness, 0.5) - self._earned / self._window)
+            if lateness > 1 or self._extra < 2 * (self.in_flight + answered):  # an unused window must not grow
+                # The answers to one whole window replace the extra part, by at most twice that window.
+                self._extra += answered * (1 / max(lateness, 0.5) - self._extra / self._window)
                 self._set_limits()
         if count:
             self._new_commands += count
@@ -171,7 +171,7 @@ class Pace:
         timeout = self._config.node_timeout
         recent_time = _RECENT_TIME * timeout
         fading = math.exp(-max(0.0, now - self._updated_at) / recent_time)
-        self._earned *= fading
+        self._extra *= fading
         self._delay *= fading
         busy_seconds = self.busy_clock - self._updated_busy_clock
         self._busy_share = min(1.0, self._busy_share * fading + busy_seconds / recent_time)
@@ -195,12 +195,13 @@ class Pace:
         self._set_limits()
 
     def _set_limits(self) -> None:
-        earned = self._earned = max(0.0, self._earned)
-        self._window = round(min(self._share, _MAX_COLD_COMMANDS + _GROWTH * earned) + earned)
-        self._entry_commands = round(min(self._step_commands, self._window, _MAX_COLD_COMMANDS / 4 + _GROWTH * earned))
+        extra = self._extra = max(0.0, self._extra)
+        self._window = round(min(self._share, _MAX_COLD_COMMANDS + _GROWTH * extra) + extra)
+        self._entry_commands = round(min(self._step_commands, self._window, _MAX_COLD_COMMANDS / 4 + _GROWTH * extra))
         if self._updated_at > self._answered_at + _IDLE_TIME * self._config.node_timeout:
-            self._window += max(0, self._entry_commands - _MAX_RESTED_COMMANDS)  # a large last entry would overrun it
-            self._entry_commands = min(self._entry_commands, _MAX_RESTED_COMMANDS)
+            # A large last entry would overrun the window.
+            self._window += max(0, self._entry_commands - _MAX_COMMANDS_AFTER_IDLE)
+            self._entry_commands = min(self._entry_commands, _MAX_COMMANDS_AFTER_IDLE)
 
 
 def _fitting(allowed: float, each: float) -> float:

@@ -14,6 +14,7 @@ from typing import Any
 from raftfast.core.histogram import Histogram
 from raftfast.hot import batch as hot_batch
 
+from .capacity import free_capacity
 from .pace import Pace
 
 __all__ = ["ClientSession", "Forwarded", "PendingProposals", "Proposal"]
@@ -131,9 +132,9 @@ class PendingProposals:
         self.disruptions = 0
         """How often a command of this node has failed, or has ended before an earlier one."""
         self.answered_at = -math.inf
-        """When a proposal last succeeded."""
+        """When a proposal last succeeded, or `expect_answers` was called."""
         self.oldest_answered_at = -math.inf
-        """When a proposal last succeeded that had no open one before it."""
+        """The same for a proposal that had no open one before it."""
         self._ended = 0
         self._intake = intake
         self._answer = answer
@@ -165,8 +166,7 @@ class PendingProposals:
             same.remove(proposal)
         proposal.is_open = False
         self._pace.in_flight -= proposal.paced
-        self._intake.count -= proposal.count
-        self._intake.nbytes -= proposal.nbytes
+        free_capacity(self._intake, proposal.count, proposal.nbytes)
         if proposal.client is not None:
             proposal.client.outstanding.discard(proposal.sequence)
         elif (forwarded := proposal.counted_in) is not None:
@@ -188,6 +188,11 @@ class PendingProposals:
             self.times.add(now - proposal.taken_at)
         if proposal.token is not None:
             self._answer((proposal.token, result, None))
+
+    def expect_answers(self, now: float) -> None:
+        """Lets patient calls go on waiting as after an answer, because this process is catching up with theirs."""
+        self.answered_at = now
+        self.oldest_answered_at = now
 
     def with_key(self, key: bytes) -> Sequence[Proposal]:
         """Returns the proposals with this key, the oldest first."""

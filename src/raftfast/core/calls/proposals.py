@@ -22,6 +22,7 @@ from raftfast.hot import batch as hot_batch
 from raftfast.messages import Reject
 
 from .call_queue import Call
+from .capacity import take_capacity
 from .pace import Pace
 from .pending import ClientSession, PendingProposals, Proposal
 from .unsent_calls import MAX_BATCH_BYTES, UnsentCalls, dropped
@@ -242,8 +243,7 @@ class Proposals:
         return {key.partition(b":")[0] for key in keys if key and not key.endswith(b":0")}
 
     def _count_and_append(self, proposal: Proposal) -> None:
-        self.intake.count += proposal.count
-        self.intake.nbytes += proposal.nbytes
+        take_capacity(self.intake, proposal.count, proposal.nbytes)
         self._append(proposal)
 
     # ------------------------------------------------------------------ sending again

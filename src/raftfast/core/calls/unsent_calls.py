@@ -20,6 +20,7 @@ from raftfast.errors import Busy, Dropped, RaftError, StorageError
 from raftfast.hot import batch as hot_batch
 
 from .call_queue import WITHDRAWN, Call, CallQueue, Deadlines, Submitted
+from .capacity import take_capacity
 from .pace import Pace
 from .pending import Forwarded, Proposal
 from .shedding import Shedding
@@ -299,8 +300,7 @@ class UnsentCalls:
         if len(intake):
             self._take_intake()
         call.is_accepted = True
-        intake.count += len(call.commands)
-        intake.nbytes += call.nbytes
+        take_capacity(intake, len(call.commands), call.nbytes)
         self.new.append(call)
         intake.wake()
 
@@ -358,8 +358,7 @@ class UnsentCalls:
         former.waiting.clear()
         former._gather(former.queue, now)
         for queue, continued in ((self.urgent, former.urgent), (self.queue, former.queue)):
-            self.intake.count += continued.count
-            self.intake.nbytes += continued.nbytes
+            take_capacity(self.intake, continued.count, continued.nbytes)
             for call in continued:
                 queue.append(call)
         self.is_submit_patient = former.is_submit_patient

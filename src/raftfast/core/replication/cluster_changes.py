@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import NamedTuple
 
+from raftfast.core.calls.capacity import free_capacity, take_capacity
 from raftfast.core.calls.proposals import Proposals
 from raftfast.core.context import Context
 from raftfast.core.metadata.entries import NodeForget, NodeInfo, parse_entry
@@ -152,8 +153,7 @@ class PendingChanges:
         if change is None:
             change = self._open[entry] = _PendingChange(entry, now + self._context.config.proposal_timeout)
             self._unsent.append(change)
-            self._proposals.intake.count += 1
-            self._proposals.intake.nbytes += len(entry)
+            take_capacity(self._proposals.intake, 1, len(entry))
         return change
 
     @property
@@ -266,8 +266,7 @@ class PendingChanges:
         if change is None:
             return
         self._unchanged.pop(change, None)
-        self._proposals.intake.count -= 1
-        self._proposals.intake.nbytes -= len(entry)
+        free_capacity(self._proposals.intake, 1, len(entry))
         for done in change.callers:
             done(error)
 

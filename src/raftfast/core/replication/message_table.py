@@ -1,4 +1,4 @@
-"""One row for each type of message: its handler, the link it comes on, and what it asks or answers (PROTOCOL 9)."""
+"""One row for each type of message: the link it comes on, and what it asks or answers (PROTOCOL 9)."""
 
 from __future__ import annotations
 
@@ -19,14 +19,12 @@ NO_LINK = m.Module(int.from_bytes(b"raftshut"), 0, b"")
 class TrafficRule(NamedTuple):
     """The rule by which a member handles one type of message.
 
-    - `handler` is the method of `Member` that takes it. `Links` takes greetings.
     - `direction` is `in` for requests, which must come on an inbound link, `out` for answers, and `any` for both.
     - `from_anybody` means that the sender need not be a member.
     - `to_follower` means that only a leader or candidate sends it, so a single-node cluster has no use for it.
     - `asks` is the kind of answer that it wants, and `answers` are the kinds that it gives.
     """
 
-    handler: str
     direction: str
     from_anybody: bool = False
     to_follower: bool = False
@@ -38,34 +36,34 @@ class TrafficRule(NamedTuple):
 # question has its own kind of answer. But an answer to AppendEntries also counts for a snapshot: an install may take
 # long, and answers to heartbeats show that the link is alive.
 TRAFFIC: Mapping[type[m.Message], TrafficRule] = {
-    m.Hello: TrafficRule("", "in", asks="greeting"),
-    m.Hi: TrafficRule("", "out", answers=("greeting",)),
-    m.Meet: TrafficRule("_on_meeting", "any", from_anybody=True),
-    m.AddMe: TrafficRule("_on_meeting", "any", from_anybody=True),
-    m.Welcome: TrafficRule("_on_meeting", "any", from_anybody=True),
-    m.MeetRejected: TrafficRule("_on_meeting", "any", from_anybody=True),
-    m.Removed: TrafficRule("_on_removed", "any", from_anybody=True),
-    m.AppendEntries: TrafficRule("_on_raft", "in", to_follower=True, asks="log"),
-    m.AppendEntriesAck: TrafficRule("_on_raft", "out", answers=("log", "snapshot")),
-    m.PreVoteRequest: TrafficRule("_on_raft", "in", to_follower=True, asks="vote"),
-    m.PreVote: TrafficRule("_on_raft", "out", answers=("vote",)),
-    m.VoteRequest: TrafficRule("_on_vote_request", "in", to_follower=True, asks="vote"),
-    m.Vote: TrafficRule("_on_raft", "out", answers=("vote",)),
-    m.TimeoutNow: TrafficRule("_on_raft", "in", to_follower=True),
-    m.InstallSnapshot: TrafficRule("_on_snapshot", "in", to_follower=True, asks="snapshot"),
-    m.SnapshotPiece: TrafficRule("_on_snapshot", "in", to_follower=True, asks="snapshot"),
-    m.SnapshotAck: TrafficRule("_on_snapshot_ack", "out", answers=("snapshot",)),
-    m.Propose: TrafficRule("_on_propose", "in"),
-    m.ForgetVoter: TrafficRule("_on_forget_voter", "in"),
-    m.Reject: TrafficRule("_on_reject", "out"),
-    m.Unchanged: TrafficRule("_on_unchanged", "out"),
-    m.ReadIndex: TrafficRule("_on_read_index", "in", asks="read"),
-    m.ReadIndexOk: TrafficRule("_on_read_index_ok", "out", answers=("read",)),
-    m.ReadIndexNo: TrafficRule("_on_read_index_no", "out", answers=("read",)),
-    m.TransferLeader: TrafficRule("_on_transfer_leader", "in"),
-    m.FailoverPrepare: TrafficRule("_on_failover_prepare", "in", asks="pause"),
-    m.FailoverPaused: TrafficRule("_on_failover_paused", "out", answers=("pause",)),
-    m.ReplOffsets: TrafficRule("_on_repl_offsets", "any"),
-    m.Publish: TrafficRule("_on_publish", "in"),
-    m.Module: TrafficRule("_on_module", "any"),
+    m.Hello: TrafficRule("in", asks="greeting"),
+    m.Hi: TrafficRule("out", answers=("greeting",)),
+    m.Meet: TrafficRule("any", from_anybody=True),
+    m.AddMe: TrafficRule("any", from_anybody=True),
+    m.Welcome: TrafficRule("any", from_anybody=True),
+    m.MeetRejected: TrafficRule("any", from_anybody=True),
+    m.Removed: TrafficRule("any", from_anybody=True),
+    m.AppendEntries: TrafficRule("in", to_follower=True, asks="log"),
+    m.AppendEntriesAck: TrafficRule("out", answers=("log", "snapshot")),
+    m.PreVoteRequest: TrafficRule("in", to_follower=True, asks="vote"),
+    m.PreVote: TrafficRule("out", answers=("vote",)),
+    m.VoteRequest: TrafficRule("in", to_follower=True, asks="vote"),
+    m.Vote: TrafficRule("out", answers=("vote",)),
+    m.TimeoutNow: TrafficRule("in", to_follower=True),
+    m.InstallSnapshot: TrafficRule("in", to_follower=True, asks="snapshot"),
+    m.SnapshotPiece: TrafficRule("in", to_follower=True, asks="snapshot"),
+    m.SnapshotAck: TrafficRule("out", answers=("snapshot",)),
+    m.Propose: TrafficRule("in"),
+    m.ForgetVoter: TrafficRule("in"),
+    m.Reject: TrafficRule("out"),
+    m.Unchanged: TrafficRule("out"),
+    m.ReadIndex: TrafficRule("in", asks="read"),
+    m.ReadIndexOk: TrafficRule("out", answers=("read",)),
+    m.ReadIndexNo: TrafficRule("out", answers=("read",)),
+    m.TransferLeader: TrafficRule("in"),
+    m.FailoverPrepare: TrafficRule("in", asks="pause"),
+    m.FailoverPaused: TrafficRule("out", answers=("pause",)),
+    m.ReplOffsets: TrafficRule("any"),
+    m.Publish: TrafficRule("in"),
+    m.Module: TrafficRule("any"),
 }
