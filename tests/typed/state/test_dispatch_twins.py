@@ -25,9 +25,6 @@ def new_dispatcher(impl: str, function: Any, longest: float = 60) -> Any:
     rare: list[Any] = []
 
     class Spec(dispatch.Spec):
-        def bound(self, args: Any, kwargs: Any) -> Any:
-            return (*args, *kwargs.values())
-
         def _encode_each(self, values: Any, level: int) -> bytes:
             return b"each %d" % level
 
@@ -53,7 +50,7 @@ def new_dispatcher(impl: str, function: Any, longest: float = 60) -> Any:
             rare.append(command)
 
     codecs = [Form(hint, twin=load_twin(impl, "codec")).codec for hint in (tuple[int, int, int], int | None)]
-    spec = Spec(function, b"f ", 3, *codecs, 3, (10, 10))
+    spec = Spec(function, b"f ", ("a", "b", "c"), {}, *codecs, 3, (10, 10))
     executor = Executor("state", SimpleNamespace(commands={b"f": spec}, level=1), lambda: 4, 3)
     dispatcher = Dispatcher(executor, executor, {9}, longest)
     vars(dispatcher).update(rare=rare, spec=spec, executor=executor)

@@ -80,10 +80,12 @@ class CommandSpec(dispatch.Spec):
             self.forms[name] = form_in(hints, name, f"{self.called}: {name}", known, unwritten)
         self.result = form_in(hints, "return", f"{self.called}: its return value")
         self.hints = [hints[name] for name in names]
+        parameters = [self.signature.parameters[name] for name in names]
         super().__init__(
             function,
             packed(f"{verb} "),
-            len(names),
+            tuple(names),
+            {each.name: each.default for each in parameters if each.default is not each.empty},
             codec.Codec(TupleShape([form.shape for form in self.forms.values()])),
             self.result.codec,
             max(form.first_level for form in (*self.forms.values(), self.result)),
@@ -128,11 +130,8 @@ class CommandSpec(dispatch.Spec):
     def _joined(self, texts: list[str]) -> bytes:
         return self._prefix + packed(f"[{','.join(texts)}]")
 
-    def bound(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
-        """Returns the values of all arguments. Raises TypeError if one is missing or unknown."""
-        bound = self.signature.bind(None, *args, **kwargs)
-        bound.apply_defaults()  # now: the version that applies it may have other defaults
-        return tuple(bound.arguments.values())[1:]
+    def _check_call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        self.signature.bind(None, *args, **kwargs)
 
     def encode_for_others(self, args: tuple[Any, ...], kwargs: dict[str, Any], level: int) -> bytes:
         """Returns the command without the arguments that the agreed program lacks.

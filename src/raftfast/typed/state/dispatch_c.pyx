@@ -70,6 +70,8 @@ cdef class Spec:
     cdef readonly Py_ssize_t count
     cdef readonly long first_level
     cdef readonly bytes _prefix
+    cdef tuple _names
+    cdef dict _defaults
     cdef object _encode_arguments
     cdef object _decode_arguments
     cdef object _encode_answer
@@ -79,15 +81,19 @@ cdef class Spec:
     cdef object _limit
 
     def __init__(
-        self, function, bytes prefix not None, Py_ssize_t count, arguments, result, long first_level, depths, limit=0
+        self, function, bytes prefix not None, tuple names not None, dict defaults not None, arguments, result,
+        long first_level, depths, limit=0,
     ):
-        """`arguments` is the `Codec` of a tuple of `count` arguments, and `result` that of the return value.
+        """`names` are those of the arguments, and `defaults` has the values of those that a call may leave out.
 
+        `arguments` is the `Codec` of a tuple of the arguments, and `result` that of the return value.
         They serve from `first_level` on. `depths` has their limits for writing and for reading.
         Arguments of more than `limit` bytes are left to `_encode_each`.
         """
         self.function = function
-        self.count = count
+        self.count = len(names)
+        self._names = names
+        self._defaults = defaults
         self.first_level = first_level
         self._prefix = prefix
         self._limit = limit
@@ -103,7 +109,7 @@ cdef class Spec:
         Raises TypeError or ValueError for a wrong argument.
         """
         if kwargs or len(args) != self.count:
-            args = self.bound(args, kwargs)
+            args = bind(self, args, kwargs)
         if level is None or <long>level >= self.first_level:
             try:
                 return self._prefix + self._encode_arguments(args, self._arguments_depth, self._limit)
@@ -116,8 +122,27 @@ cdef class Spec:
         return run_spec(self, state, text, level)
 
     def bound(self, args, kwargs):
-        """Returns the values of all arguments. Raises TypeError if one is missing or unknown."""
-        raise NotImplementedError
+        """Returns the values of all arguments. Raises TypeError if one is missing or unknown.
+
+        The defaults are taken now, because the version that applies the command may have other ones.
+        """
+        return bind(self, args, kwargs)
+
+
+cdef tuple bind(Spec spec, args, kwargs):
+    cdef list values = list(args)
+    del values[spec.count :]
+    cdef Py_ssize_t at, taken = len(values)
+    for at in range(len(values), spec.count):
+        name = spec._names[at]
+        if name in kwargs:
+            values.append(kwargs[name])
+            taken += 1
+        elif name in spec._defaults:
+            values.append(spec._defaults[name])
+    if len(values) != spec.count or taken != len(args) + len(kwargs):
+        spec._check_call(args, kwargs)
+    return tuple(values)
 
 
 cdef object run_spec(Spec spec, object state, bytes text, long level):

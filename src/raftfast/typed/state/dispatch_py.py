@@ -54,20 +54,24 @@ class Spec:
         self,
         function: Callable[..., Any],
         prefix: bytes,
-        count: int,
+        names: tuple[str, ...],
+        defaults: dict[str, Any],
         arguments: Any,
         result: Any,
         first_level: int,
         depths: tuple[int, int],
         limit: int = 0,
     ) -> None:
-        """`arguments` is the `Codec` of a tuple of `count` arguments, and `result` that of the return value.
+        """`names` are those of the arguments, and `defaults` has the values of those that a call may leave out.
 
+        `arguments` is the `Codec` of a tuple of the arguments, and `result` that of the return value.
         They serve from `first_level` on. `depths` has their limits for writing and for reading.
         Arguments of more than `limit` bytes are left to `_encode_each`.
         """
         self.function = function
-        self.count = count
+        self.count = len(names)
+        self._names = names
+        self._defaults = defaults
         self.first_level = first_level
         self._prefix = prefix
         self._limit = limit
@@ -112,7 +116,23 @@ class Spec:
         return None if answer == b"null" else answer
 
     def bound(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
-        """Returns the values of all arguments. Raises TypeError if one is missing or unknown."""
+        """Returns the values of all arguments. Raises TypeError if one is missing or unknown.
+
+        The defaults are taken now, because the version that applies the command may have other ones.
+        """
+        values = args[: self.count]
+        taken = len(values)
+        for name in self._names[taken:]:
+            if name in kwargs:
+                values += (kwargs[name],)
+                taken += 1
+            elif name in self._defaults:
+                values += (self._defaults[name],)
+        if len(values) != self.count or taken != len(args) + len(kwargs):
+            self._check_call(args, kwargs)
+        return values
+
+    def _check_call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         raise NotImplementedError
 
     def _encode_each(self, values: tuple[Any, ...], level: int) -> bytes:
