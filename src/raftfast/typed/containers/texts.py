@@ -67,12 +67,15 @@ class Values:
         else:
             mark = ""
             form = self.form
-        if level >= self.first_level and not form.may_lose:
+        if level >= self.first_level:
             try:
                 text: str = form.codec.write(value, MAX_DEPTH, _LIMIT)
-                return mark + text
             except (Refused, TooLarge):
                 pass  # the form makes the error
+            else:
+                if form.may_lose:
+                    form.check(value)
+                return mark + text
         return mark + _checked(form.at(level), value)
 
     def read(self, text: str) -> Any:

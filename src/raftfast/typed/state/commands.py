@@ -92,12 +92,15 @@ class CommandSpec(dispatch.Spec):
             (MAX_DEPTH, MAX_STORED_DEPTH),
             batch.MAX_COMMAND_BYTES,
         )
-        if any(form.may_lose for form in self.forms.values()):
+        named = enumerate(self.forms.items())
+        self._checked = [(at, form, f"{verb}(): {name}") for at, (name, form) in named if form.may_lose]
+        """The arguments that may hold more than is stored: the position, the form, and the name for an error."""
+        if self._checked:
             self.encode = self._encode_checked  # type: ignore[method-assign]  # the others keep the compiled method
 
     def _encode_checked(self, args: tuple[Any, ...], kwargs: dict[str, Any], level: int | None = None) -> bytes:
         values = self.bound(args, kwargs) if kwargs or len(args) != self.count else args
-        command = super().encode(values, {}, level)
+        command = dispatch.Spec.encode(self, values, {}, level)
         self._check(values)
         return command
 
@@ -109,9 +112,8 @@ class CommandSpec(dispatch.Spec):
             return self._joined(self._texts(self.bound(args, kwargs), self.first_level, limit=0))
 
     def _check(self, values: tuple[Any, ...]) -> None:
-        for (name, form), value in zip(self.forms.items(), values, strict=True):
-            if form.may_lose:
-                form.check(value, f"{self.verb}(): {name}")
+        for at, form, name in self._checked:
+            form.check(values[at], name)
 
     def tree(self, level: int = since.LATEST_VALUES) -> dict[str, list[Any]]:
         """Returns the types and defaults of the arguments, as in a `Program`."""

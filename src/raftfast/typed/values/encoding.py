@@ -29,7 +29,7 @@ from .builtin_types import HOOKS, SHAPES, Hook
 from .cycles import expose
 from .fitting import read_fitted
 from .hints import MAX_DEPTH, MAX_STORED_DEPTH, Builder, Dialect, Unwritten
-from .losses import LossCheck
+from .losses import Loss, LossCheck
 from .pieces import PIECE_BYTES, Part, PieceReader, PieceWriter
 from .records import RecordShape
 from .shapes import (
@@ -38,6 +38,7 @@ from .shapes import (
     OptionalShape,
     PathKey,
     Refused,
+    Shape,
     TooDeep,
     TooLarge,
     Unreadable,
@@ -86,7 +87,7 @@ class Form:
         self.first_level = self.builder.first_level
         """The level below which `at` returns another form."""
         self.uses_level = self.first_level > 0
-        losses = {record: each.loss for record, each in self.builder.records.items() if each.loss is not None}
+        losses: dict[Shape, Loss] = {record: each.loss for record, each in self.builder.records.items() if each.loss}
         self.may_lose = bool(losses)
         """Whether `check` has anything to do."""
         self._check_losses = partial(LossCheck(losses, MAX_STORED_DEPTH).check, self.shape)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator
+from functools import partial
 from types import MemberDescriptorType
 from typing import Any, TypeAlias
 
@@ -33,8 +34,8 @@ from .unions import UnionShape
 
 __all__ = ["Loss", "LossCheck", "compared", "shapes_inside", "takes_more"]
 
-Loss: TypeAlias = Callable[[Any, Callable[[], Any]], str]
-"""Gets a record, and a function that writes and reads it. Returns what would be lost and what helps, or nothing."""
+Loss: TypeAlias = Callable[[Any, Callable[[Any], Any]], str]
+"""Gets a record, and a function that writes and reads one. Returns what would be lost and what helps, or nothing."""
 
 
 def takes_more(kind: Any, fields: Container[str]) -> bool:
@@ -50,12 +51,12 @@ def compared(fields: Container[str], *, is_strict: bool, only_warns: bool = Fals
     With `only_warns`, a lost attribute is a warning: a class with an `InitVar` may keep that for one process only.
     """
 
-    def loss(record: Any, read_again: Callable[[], Any]) -> str:
+    def loss(record: Any, read_again: Callable[[Any], Any]) -> str:
         attributes = _attributes(record, fields)
         content = _content(record)
         if not (attributes or content):
             return ""
-        copy = read_again()
+        copy = read_again(record)
         if isinstance(record, BaseException):
             if _differs(content, copy.args[: len(content)]):
                 return "its args; pass it only its fields"
@@ -108,20 +109,24 @@ def _differs(value: Any, other: Any) -> bool:
 class LossCheck:
     """Checks the values of one type."""
 
-    def __init__(self, losses: dict[RecordShape, Loss], depth: int) -> None:
+    def __init__(self, losses: dict[Shape, Loss], depth: int) -> None:
         self._losses = losses
         self._depth = depth
         self._leads: dict[Shape, bool] = {}
         self._fields: dict[Shape, list[tuple[str, Shape]]] = {}
+        self._readers = {shape: partial(self._read_again, shape) for shape in losses}
+        self._innermost = {shape for shape in losses if shapes_inside(shape).isdisjoint(losses)}
 
     def check(self, shape: Shape, value: Any) -> None:
         """Raises Refused if a value would lose data. The shape must have written it."""
         if value is None or value is ABSENT:
             return
-        if isinstance(shape, RecordShape) and shape in self._losses:
-            loss = self._losses[shape](value, lambda: self._read_again(shape, value))
+        if shape in self._losses:
+            loss = self._losses[shape](value, self._readers[shape])
             if loss:
                 raise Refused(f"can't be stored: this {shape.name} would lose {loss}", ValueError)
+            if shape in self._innermost:
+                return
         for step, inner, item in self._parts(shape, value):
             try:
                 self.check(inner, item)

@@ -47,26 +47,31 @@ class _Model(Adapter):
     def __init__(self, kind: Any) -> None:
         super().__init__(kind, list(kind.model_fields))
         self.has_extra = kind.model_config.get("extra") == "allow"
+        self._is_root = kind.__pydantic_root_model__
         if kind.__pydantic_post_init__:  # also gives private attributes their defaults
             self.derive = lambda record, _: record.model_post_init(None)
 
     def values(self, record: Any) -> dict[str, Any]:
         attributes = record.__dict__
-        values = {name: attributes.get(name, ABSENT) for name in self.names}
+        values = {}
+        for name in self.names:  # before Python 3.12, a comprehension costs a call
+            values[name] = attributes.get(name, ABSENT)
         if self.has_extra:
             values[EXTRA] = record.__pydantic_extra__ or {}
         values[FIELDS_SET] = sorted(record.__pydantic_fields_set__)
         return values
 
     def new(self) -> Any:
-        record = super().new()
-        if not self.kind.__pydantic_root_model__:
+        record = object.__new__(self.kind)
+        if not self._is_root:
             _set(record, "__pydantic_extra__", None)
             _set(record, "__pydantic_private__", None)
         return record
 
     def fill(self, record: Any, values: dict[str, Any]) -> Any:
-        record.__dict__.update({name: values[name] for name in self.names})
+        attributes = record.__dict__
+        for name in self.names:
+            attributes[name] = values[name]
         if self.has_extra:
             _set(record, "__pydantic_extra__", values[EXTRA])
         fields_set = values[FIELDS_SET]
@@ -156,7 +161,7 @@ def describe_model(kind: Any, others: tuple[type, ...]) -> Description:
     relationships = list(getattr(kind, "__sqlmodel_relationships__", ()))
     private = compared(names, is_strict=takes_more(kind, names)) if derives else None
 
-    def loss(record: Any, read_again: Callable[[], Any]) -> str:
+    def loss(record: Any, read_again: Callable[[Any], Any]) -> str:
         if not adapter.has_extra and record.__pydantic_extra__:
             return f'its extra field {shown(next(iter(record.__pydantic_extra__)))}; give the class extra="allow"'
         for name in relationships:
