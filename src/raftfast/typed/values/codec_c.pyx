@@ -66,7 +66,9 @@ cdef dict SCALARS = {type(None): NONE, bool: BOOL, int: INT, float: FLOAT, str: 
 cdef tuple LASTING = _cycles.LASTING
 cdef set EXPOSED = _cycles.EXPOSED
 cdef object datetime = _datetime.datetime
-cdef set FIXED_TEXTS = {_datetime.date, _decimal.Decimal, _uuid.UUID}
+cdef object UTC = _datetime.UTC
+cdef object UUID = _uuid.UUID
+cdef set FIXED_TEXTS = {_datetime.date, _decimal.Decimal, UUID}
 cdef set FIXED_ZONES = {type(None), _datetime.timezone, _zoneinfo.ZoneInfo}
 
 

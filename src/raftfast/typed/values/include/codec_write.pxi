@@ -160,6 +160,51 @@ cdef int put_float(Output* out, double number) except -1:
         PyMem_Free(text)
 
 
+cdef int put_uuid(Output* out, object value) except -1:
+    """Writes what `str` gives."""
+    cdef bytes data = int.to_bytes(value.int, 16, "big")
+    cdef const char* digits = "0123456789abcdef"
+    cdef unsigned char byte
+    cdef int at
+    check_limit(out, 36)
+    put_char(out, b'"')
+    for at in range(16):
+        if at in (4, 6, 8, 10):
+            put_char(out, b"-")
+        byte = PyBytes_AS_STRING(data)[at]
+        put_char(out, digits[byte >> 4])
+        put_char(out, digits[byte & 15])
+    return put_char(out, b'"')
+
+
+cdef int put_padded(Output* out, char before, unsigned int number, int width) except -1:
+    """Writes a character, and the last `width` digits of a number. `width` is at most 7."""
+    cdef char text[8]
+    cdef int at
+    text[0] = before
+    for at in range(width, 0, -1):
+        text[at] = 48 + number % 10
+        number //= 10
+    return put(out, text, width + 1)
+
+
+cdef int put_datetime(Output* out, object value) except -1:
+    """Writes what `isoformat` gives for a datetime that is naive or in UTC."""
+    cdef unsigned int microsecond = value.microsecond
+    check_limit(out, 19 + 7 * (microsecond > 0) + 6 * (value.tzinfo is not None))
+    put_padded(out, b'"', value.year, 4)
+    put_padded(out, b"-", value.month, 2)
+    put_padded(out, b"-", value.day, 2)
+    put_padded(out, b"T", value.hour, 2)
+    put_padded(out, b":", value.minute, 2)
+    put_padded(out, b":", value.second, 2)
+    if microsecond:
+        put_padded(out, b".", microsecond, 6)
+    if value.tzinfo is not None:
+        put(out, "+00:00", 6)
+    return put_char(out, b'"')
+
+
 cdef inline bint put_scalar(Output* out, Kind kind, object value) except -1:
     """Writes a value if `is_scalar` accepts it. Returns whether it did."""
     if not is_scalar(kind, value):
@@ -191,6 +236,10 @@ cdef int write_value(Output* out, _Node node, object value, int depth) except -1
         if cls is node.cls:
             if cls is bytes:
                 check_limit(out, PyBytes_GET_SIZE(value))
+            elif cls is UUID and type(value.int) is int:
+                return put_uuid(out, value)
+            elif cls is datetime and (value.tzinfo is None or value.tzinfo is UTC) and not value.fold:
+                return put_datetime(out, value)
             return put_str(out, <str?>node.down(value))
     elif kind == CHOICE:
         text = node.texts.get(<size_t><void*>value)

@@ -1,0 +1,53 @@
+"""The compiled twin writes the usual UUIDs and times by itself. Its texts are those of the standard library."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta, timezone
+from typing import Any
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from raftfast.typed.values.encoding import Dialect, Form
+from raftfast.typed.values.shapes import SizeBudget
+from twins import IMPLEMENTATIONS, load_twin
+
+FORMS = {
+    level: [
+        Form(list[tuple[UUID, datetime]], None, Dialect(level=level), load_twin(impl, "codec"))
+        for impl in IMPLEMENTATIONS
+    ]
+    for level in (1, 3)
+}
+ZONES = [None, UTC, timezone(timedelta(0), "GMT"), timezone(timedelta(hours=-1)), ZoneInfo("UTC")]
+
+
+class Index:
+    """Stands for an integer of numpy, which `UUID` keeps as it is."""
+
+    def __index__(self) -> int:
+        return 7
+
+
+@settings(max_examples=100)
+@given(st.uuids(), st.datetimes(timezones=st.sampled_from(ZONES)))
+@example(UUID(int=0), datetime.min)
+@example(UUID(int=(1 << 128) - 1), datetime.max.replace(tzinfo=UTC))
+@example(UUID(int=1), datetime(999, 1, 2, 3, 4, 5, 6, UTC, fold=1))
+def test_twins_write_the_same_texts(key: UUID, time: datetime) -> None:
+    value = [(key, time)] * 3
+    for forms in FORMS.values():
+        wanted = forms[0].shape.write(value, 3, SizeBudget())
+        for form in forms:
+            assert form.write(value) == wanted
+            assert b"".join(form.pieces(value, size=150)) == wanted.encode()
+
+
+def test_uuid_with_another_kind_of_integer_is_written_in_a_snapshot() -> None:
+    key = UUID(int=0)
+    object.__setattr__(key, "int", Index())
+    value: Any = [(key, datetime.min)] * 3
+    for form in FORMS[3]:
+        assert form.decode_pieces(form.pieces(value, size=150))[0][0] == UUID(int=7)
