@@ -15,6 +15,8 @@ import pytest
 
 from raftfast.typed.containers.tables.expiry import Lifetimes
 from raftfast.typed.containers.tables.fifo import Fifo
+from raftfast.typed.containers.tables.job_tables import JobTables
+from raftfast.typed.router import TABLES, Router
 from raftfast.typed.values.encoding import Form
 from twins import IMPLEMENTATIONS, load_twin
 
@@ -93,6 +95,24 @@ def test_fatal_and_slow_commands_are_reported(impl: str) -> None:
         d.apply(4, b"state f [1,2,3]")
     assert d.rare == [4, b"state f [1,2,3]"]
     assert not d.executor.applying
+
+
+def test_write_with_a_condition_does_what_its_method_does() -> None:
+    rng = Random(1)
+    router = Router(None)
+    plain = JobTables()
+    router.tables._rows.min_paged_items = 4
+    conflicts = 0
+    for index in range(1, 400):
+        key, *others = rng.sample('ab"\xe9\ud800c', 3)
+        checked = rng.choice([[key], [key], others[:1], others])
+        if_revs = {each: plain.rev("dict:a", each) + rng.choice([0, 0, 0, 1, -1, 1 << 64]) for each in checked}
+        command = JobTables.write.encode("dict:a", if_revs, {key: rng.choice(["1", "2", None])}, 0.0)
+        answer = plain.apply(index, command)
+        assert router.apply(index, TABLES + command) == answer
+        assert list(router.tables.snapshot()) == list(plain.snapshot())
+        conflicts += not answer.startswith(b"[null,")
+    assert 100 < conflicts < 300
 
 
 def test_tables_agree_with_a_model_after_random_writes(impl: str) -> None:

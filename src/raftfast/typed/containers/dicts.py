@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
-from contextlib import ExitStack, asynccontextmanager
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, ExitStack
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar, overload
 
@@ -82,7 +82,7 @@ class SharedDict(Typed[T]):
         if_revs = {} if if_rev is None else {key: if_rev}
         lifetime = 0.0 if ttl is None else checked_seconds("ttl", ttl)
         answer = await inner.submit(_WRITE, (self._name, if_revs, {key: self._write(value)}, lifetime))
-        return int(answer[6:-1]) if if_rev is None else rev_of_write([if_revs], *json.loads(answer))
+        return int(answer[6:-1]) if answer.startswith(b"[null,") else rev_of_write([if_revs], *json.loads(answer))
 
     async def add(self: SharedDict[N], key: str, amount: N | int = 1, *, ttl: Duration | None = None) -> N:
         """Adds `amount`, which may be negative, to a value in a dict of `int` or `float`. Returns the sum.
@@ -148,8 +148,7 @@ class SharedDict(Typed[T]):
         if_revs = {} if if_rev is None else {key: if_rev}
         return rev_of_write([if_revs], *await self._tables.write(self._name, if_revs, {key: None}, 0.0)) > 0
 
-    @asynccontextmanager
-    async def transaction(self) -> AsyncIterator[TransactionDict[T]]:
+    def transaction(self) -> AbstractAsyncContextManager[TransactionDict[T]]:
         """Changes several keys of this dict together: all or none.
 
         See `Node.transaction` for Conflict::
@@ -158,8 +157,7 @@ class SharedDict(Typed[T]):
                 t["ann"] -= 5
                 t["bob"] += 5
         """
-        async with transaction(self._access) as t:
-            yield t._of(self)
+        return transaction(self._access, self)
 
     @overload
     async def get(self, key: str) -> T | None: ...

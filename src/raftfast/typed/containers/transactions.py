@@ -27,26 +27,32 @@ _IMMUTABLE = frozenset({type(None), bool, int, float, str, bytes})
 
 
 @asynccontextmanager
-async def transaction(access: TableAccess) -> AsyncIterator[Transaction]:
-    """Collects the changes of the body and proposes them as one command. See `Node.transaction`."""
+async def transaction(access: TableAccess, only: Typed[Any] | None = None) -> AsyncIterator[Any]:
+    """Collects the changes of the body and proposes them as one command. See `Node.transaction`.
+
+    The body gets the `Transaction`, or the `TransactionDict` of the dict `only`.
+    """
     await access.barrier()  # the body must not decide by outdated values
     t = Transaction(access)
-    yield t
+    yield t if only is None else t._of(only)
     for at, (origin, read_key) in enumerate(list(t._origins.values()), 1):
         origin._store_changes(read_key)
         if at % KEYS_PER_STEP == 0:
             await asyncio.sleep(0)
     tables = access.tables
-    counts = {name: part.count for name, part in t._parts.items() if part.count is not None}
-    wholes = {name: part.whole for name, part in t._parts.items() if part.whole is not None}
+    counts = {}
     sums = {}
-    for name, whole in wholes.items():
-        if len(whole) != counts[name]:
+    for name, part in t._parts.items():
+        if part.count is not None:
+            counts[name] = part.count
+        if part.whole is None:
+            continue
+        if len(part.whole) != part.count:
             raise Conflict(f"{name.partition(':')[2]!r} has got or lost keys")
         if tables.level() >= since.REVISION_SUMS:
-            sums[name] = dispatch.rev_sum(whole)
+            sums[name] = dispatch.rev_sum(part.whole)
         else:
-            t._parts[name].read = dict(whole.items()) | t._parts[name].read
+            part.read = dict(part.whole.items()) | part.read
     writes = t._writes()
     if t._puts.jobs:
         key, rev = await t._puts.commit(tables, counts, sums, writes)
@@ -55,7 +61,9 @@ async def transaction(access: TableAccess) -> AsyncIterator[Transaction]:
     elif counts and tables.level() >= since.COUNTED_WRITES:
         key, rev = await tables.write_counted(counts, writes)
     else:  # a member with raftfast 0.1 would miss a key that is added after this check
-        key, rev = tables.other_count(counts) or await tables.write_all(writes)
+        key, rev = (counts and tables.other_count(counts)) or await tables.write_all(writes)
+    if key is None:
+        return
     if key in counts and rev < 0:
         raise Conflict(f"{key.partition(':')[2]!r} {'has got or lost keys' if rev == -1 else 'has changed'}")
     rev_of_write([if_revs for _, if_revs, _, _ in writes], key, rev)
@@ -84,13 +92,14 @@ class Transaction:
 
     def _writes(self) -> list[Write]:
         """Returns the writes to propose, on the condition that the keys that were read have not changed."""
-        writes = list[Write]()
+        writes: list[Write] = []
         for name, part in self._parts.items():
             by_ttl: dict[float, dict[str, str | None]] = {}
             for key, (text, ttl) in part.changes.items():
                 by_ttl.setdefault(ttl, {})[key] = text
             writes.append((name, {key: item.rev for key, item in part.read.items()}, {}, 0.0))
-            writes += ((name, {}, changes, ttl) for ttl, changes in by_ttl.items())
+            for ttl, changes in by_ttl.items():
+                writes.append((name, {}, changes, ttl))
         return writes
 
 

@@ -138,16 +138,22 @@ class Tables(State):
         """
         if if_revs and (conflict := self._other_rev(name, if_revs)):
             return conflict
-        return None, self._rows.write(name, changes, self._inner.index, ttl, self.clock() + ttl if ttl else 0.0)
+        return None, self._write(name, changes, ttl)
 
     @command
     def write_all(self, writes: list[Write]) -> tuple[str | None, int]:
         """Does several `write` at once, all or none."""
         for name, if_revs, _, _ in writes:
-            if conflict := self._other_rev(name, if_revs):
+            if if_revs and (conflict := self._other_rev(name, if_revs)):
                 return conflict
-        revs = [Tables.write(self, name, {}, changes, ttl)[1] for name, _, changes, ttl in writes]
-        return None, max(revs, default=0)
+        rev = 0
+        for name, _, changes, ttl in writes:
+            if changes:
+                rev = self._write(name, changes, ttl) or rev
+        return None, rev
+
+    def _write(self, name: str, changes: dict[str, str | None], ttl: float) -> int:
+        return self._rows.write(name, changes, self._inner.index, ttl, self.clock() + ttl if ttl else 0.0)
 
     def _other_rev(self, name: str, if_revs: dict[str, int]) -> tuple[str, int] | None:
         """Returns a key that has another revision than `if_revs` says, with that revision. None if there is none."""

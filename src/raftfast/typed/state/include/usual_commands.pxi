@@ -29,10 +29,22 @@ cdef inline str number_text(int64_t number):
     return PyUnicode_DecodeUTF8(text, put_number(text, number) - text, NULL)
 
 
+cdef bint has_rev(TableSet rows, str name, Input* source) except -1:
+    """Reads a key and a revision. Returns whether the table has that revision for the key."""
+    cdef str key
+    if (key := read_text(source)) is None or not skip_char(source, b":") or (rev := read_number(source, False)) is None:
+        return False
+    cdef Item item = plain(rows._get(name, key))
+    return rev == (0 if item is None else item.rev)
+
+
 cdef bytes usual_write(object state, int64_t rev, Input* source):
-    """Sets or deletes one key, without a condition."""
+    """Sets or deletes one key, without a condition or with one that holds."""
     cdef str name, key, text = None
-    if (name := read_text(source)) is None or not skip(source, ",{},{", 5):
+    cdef TableSet rows = <TableSet?>state._rows
+    if (name := read_text(source)) is None or not skip(source, ",{", 2):
+        return None
+    if not skip(source, "},{", 3) and not (has_rev(rows, name, source) and skip(source, "},{", 3)):
         return None
     if (key := read_text(source)) is None or not skip_char(source, b":"):
         return None
@@ -40,7 +52,6 @@ cdef bytes usual_write(object state, int64_t rev, Input* source):
         return None
     if not skip_char(source, b"}") or (ttl := read_ttl(source)) is None or source.at < source.size:
         return None
-    cdef TableSet rows = <TableSet?>state._rows
     if text is not None:
         rows._put(name, key, new_item(rev, text, ttl, state.clock() + ttl if ttl else 0.0))
     elif not rows._discard(name, key):
