@@ -169,7 +169,10 @@ class SessionTable:
         results = _run(apply, first, commands)
         if client_id is not None:
             self.record(client_id, sequence, index, _pack_results(results))
-        return results
+        try:
+            return results
+        finally:
+            del results  # a failed command's traceback keeps this frame, and a cycle would wait for the collector
 
     def begin(self, client_id: str | None, sequence: int, index: int, count: int) -> Any:
         """Returns the number of the entry's first command if it must be applied now, or else what is known of the

@@ -249,6 +249,7 @@ class StateInternals(dispatch.Executor):
         except CommandFailed as failed:
             error = self._error_for(spec, failed)
             if error is failed:
+                del error  # its traceback keeps this frame, and a cycle would wait for the garbage collector
                 raise
         else:
             if self.mistakes:
