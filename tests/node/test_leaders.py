@@ -29,13 +29,13 @@ def pre_vote_rounds(cluster) -> list[str]:
     rounds: list[str] = []
     for node in cluster.live:
         raft = node._engine.member.raft
-        begin = raft._begin_pre_vote
+        begin = raft._become_pre_candidate
 
         def noted(begin=begin, node=node) -> None:
             rounds.append(node.node_id)
             begin()
 
-        raft._begin_pre_vote = noted
+        raft._become_pre_candidate = noted
     return rounds
 
 

@@ -29,7 +29,7 @@ def _trims_unstored(self: Raft, real: Any = Raft._trim) -> None:
 
 def _steps_down(self: Raft, _: object) -> None:
     if self.writes.is_slow(self.now, self.config.node_timeout):
-        self._step_down()
+        self._become_follower()
 
 
 def _obeys_one(self: Raft, leadership: Any, real: Any = Raft._give_way) -> None:

@@ -193,7 +193,7 @@ def test_split_vote_on_hung_disks_is_repeated_soon_after_they_are_back() -> None
     world["a"].crash()
     for name in "bc":
         world[name].disk_held = True
-        world[name].member.raft._begin_election(transfer=False)
+        world[name].member.raft._become_candidate(transfer=False)
     world.run(4 * T)
     for name in "bc":
         world[name].disk_held = False
@@ -209,7 +209,7 @@ def test_nobody_gives_up_an_election_that_only_waits_for_a_disk(trouble: str) ->
         world[name].disk_held = True
         world[name].member.raft._election_deadline = float("inf")  # the test chooses the candidates
     for name in "be" if trouble == "rival" else "b":
-        world[name].member.raft._begin_election(transfer=False)
+        world[name].member.raft._become_candidate(transfer=False)
     world.run(2 * T)
     world["b"].disk_held = False
     world.run(2 * T)

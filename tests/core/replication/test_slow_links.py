@@ -82,7 +82,7 @@ def test_long_frames_of_a_former_leader_do_not_prevent_an_election() -> None:
     """The node publishes long messages all the time, but sends no AppendEntries any more."""
     world = formed()
     former = world["a"]
-    former.member.raft._step_down()
+    former.member.raft._become_follower()
     former.member.raft._election_deadline = float("inf")
     ends = [world.ends[world[name].member.links.inbound[former.id].link] for name in "bc"]
     for step in range(round(8 * T / 0.02)):

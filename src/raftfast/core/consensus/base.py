@@ -1,7 +1,6 @@
-"""The state that all parts of the Raft state machine share, with its queries, timers and promises.
+"""The state that all parts of the Raft state machine share, with its queries and promises.
 
-This is figure 3.1, "State", and a little more. No message is handled here. The only role change here is the end of a
-leadership, because it has many causes.
+This is figure 3.1, "State", and a little more. No message is handled here.
 """
 
 from __future__ import annotations
@@ -132,7 +131,7 @@ class RaftState:
         self._update = RaftUpdate()
         for index, line in log.cluster_lines(log.first_index, log.last_index + 1):
             self._voters.on_appended(index, line)
-        self._enter_standing(now)
+        self._wait_for_leader(now)
 
     # ------------------------------------------------------------------ queries
 
@@ -257,43 +256,11 @@ class RaftState:
     def silent_for(self, now: float) -> float:
         return now - self._leader_contact_at
 
-    # ------------------------------------------------------------------ time
-
-    def set_time(self, now: float) -> None:
-        """Sets the current time. Every input method calls this first.
-
-        If the process was paused for more than T/2, the election timer and the lease start again (PROTOCOL 3).
-        """
-        if now <= self.now:
-            return
-        if now - self.now > self.config.node_timeout / 2:
-            self._wait_for_leader(now)
-        self.now = now
-
-    def _election_timeout(self) -> float:
-        """Returns a random timeout in [T, 2T), drawn again for each wait (dissertation 3.4)."""
-        return self.config.node_timeout * (1.0 + self._rng.random())
-
-    def _enter_standing(self, now: float) -> None:
-        self.role = Role.FOLLOWER
-        self._wait_for_leader(now)
-
-    def _wait_for_leader(self, now: float) -> None:
-        self._leader_contact_at = now
-        self._election_deadline = now + self._election_timeout()
-        if self.role is Role.FOLLOWER and self.leader_id is None and self.voters == {self.node_id}:
-            self._election_deadline = now  # the only voter does not have to wait for a leader
-
     # ------------------------------------------------------------------ steps that all parts use
 
-    def _leave_leadership(self) -> None:
-        if self.leadership is None:
-            return
-        self._update.reads_failed.extend(self.leadership.reads.fail_all())
-        self.leadership = None
-        self.lag.clear()
-        self._leader_contact_at = self.now
-        self._election_deadline = self.now + self._election_timeout()
+    def _wait_for_leader(self, now: float) -> None:
+        """Starts the election timer. `Elections` implements it."""
+        raise NotImplementedError
 
     def _close(self, link: int | None, reason: str) -> None:
         if link is not None:

@@ -1,6 +1,6 @@
 """Terms, votes and elections: figure 3.1, "RequestVote RPC" and "Rules for Servers"; pre-vote, lease and transfer.
 
-Every change of term, vote or role is in this file, except when a leader decides to step down; see `raft`.
+Every change of term, vote, role or election timer is in this file. Only the four `_become_…` methods change the role.
 """
 
 from __future__ import annotations
@@ -36,30 +36,104 @@ _DISTRUST_TIMEOUTS = 20
 class Elections(RaftState):
     """The part of Raft that decides whom a node follows, how it votes, and when it campaigns and leads."""
 
+    # ------------------------------------------------------------------ roles
+
+    def _become_follower(self, leader: str | None = None) -> None:
+        """Follows `leader`, or nobody. The vote stays, also that of a leader. **(stricter, PROTOCOL 4)**"""
+        self._leave_leadership()
+        self.role = Role.FOLLOWER
+        self.leader_id = leader
+        self._granted.clear()
+
+    def _become_pre_candidate(self) -> None:
+        """Asks the voters whether they would elect this node, before it raises its term (dissertation 9.6).
+
+        Nothing is persisted.
+        """
+        self.role = Role.PRE_CANDIDATE
+        self.leader_id = None
+        self._election_deadline = self.now + self._election_timeout()
+        self._granted = {self.node_id}
+        if is_majority(self.voters, self._granted):
+            self._become_candidate(transfer=False)
+        else:
+            self._request_votes()
+
+    def _become_candidate(self, transfer: bool) -> None:
+        """Starts a new term and votes for itself; both are durable before any voter is asked (figure 3.1,
+        "Candidates")."""
+        self._adopt_term(self.current_term + 1)
+        self.role = Role.CANDIDATE
+        self.voted_for = self.node_id
+        self._transfer_election = transfer
+        self._election_deadline = self.now + self._vote_timeout()
+        for voter in sorted(self._voters.others(self.node_id)):
+            self._send_when_durable(voter, self._vote_request(), None)
+        self._request_votes_at = self.now + self.config.heartbeat_interval
+
+    def _become_leader(self) -> None:
+        """Becomes the leader, with next index last + 1 and match index 0 for every member (figure 3.1, "Leaders")."""
+        self.role = Role.LEADER
+        self.leader_id = self._term_leader = self.node_id
+        self._granted.clear()
+        self.leadership = Leadership(self.node_id, self.current_term, self.log, self.config, self.now, self._old_leader)
+        self._old_leader = None  # outdated if this node leads again without another leader in between
+        self.lag.clear()
+        self._round += 1
+        self.leadership.begin_round(self._round, self.now, self.commit_index)
+        self._update_peers()
+
+    def _leave_leadership(self) -> None:
+        if self.leadership is None:
+            return
+        self._update.reads_failed.extend(self.leadership.reads.fail_all())
+        self.leadership = None
+        self.lag.clear()
+        self._leader_contact_at = self.now
+        self._election_deadline = self.now + self._election_timeout()
+
+    # ------------------------------------------------------------------ terms
+
     def _adopt_term(self, term: int) -> None:
-        """Moves to a higher term as a follower. Only this clears the vote (figure 3.1, "Rules for Servers").
+        """Moves to a higher term as a follower. This clears the vote (figure 3.1, "Rules for Servers").
 
         A pre-candidate keeps its role.
         """
-        keeps_asking = self.role is Role.PRE_CANDIDATE
-        self._leave_leadership()
+        if self.role is not Role.PRE_CANDIDATE:
+            self._become_follower()
         self._leaderless_terms = self._leaderless_terms + 1 if self._term_leader is None else 0
         self.current_term = term
         self.voted_for = None
-        self.leader_id = self._term_leader = None
+        self._term_leader = None
         self.verified_index = 0
         self.left_out = ()
         self._leader_round = None
         self._durability.drop_scheduled_acks()
-        self.role = Role.PRE_CANDIDATE if keeps_asking else Role.FOLLOWER
         self._granted.clear()
         self._refused.clear()
 
-    def _step_down(self) -> None:
-        """Gives up leadership within the term, and keeps the vote. **(stricter, PROTOCOL 4)**"""
-        self._leave_leadership()
-        self.role = Role.FOLLOWER
-        self.leader_id = None
+    def observe_term(self, term: int, now: float, link: int | None) -> None:
+        """Takes the term of a member's message that the core does not handle itself.
+
+        A higher term makes this node a follower in it (PROTOCOL 4).
+        """
+        self.set_time(now)
+        self._learn_term(term, link)
+
+    def _learn_term(self, term: int, link: int | None) -> None:
+        """Adopts a higher term from any message except AppendEntries, snapshots and vote requests."""
+        if term <= self.current_term or self.standing is Standing.REMOVED or self.is_alone:
+            return
+        if not self._term_is_sane(term, link):
+            return
+        has_led = self.is_leader
+        self._adopt_term(term)
+        if self.role is Role.PRE_CANDIDATE:
+            self._repeat_pre_vote()
+        elif has_led and self.elects_quickly:
+            # Links that were only cut may return during a quick election. The candidate then deposes this node, but
+            # can't win against the entries and leases that the others have by then.
+            self._election_deadline = self.now + _DEPOSED_WAIT * self.config.heartbeat_interval
 
     def _term_is_sane(self, term: int, link: int | None) -> bool:
         if term - self.current_term <= MAX_TERM_JUMP:
@@ -69,6 +143,88 @@ class Elections(RaftState):
             f"refused a message with term {term}, implausibly far above our term {self.current_term}"
         )
         return False
+
+    def _begin_founding_term(self) -> None:
+        """Takes a term without an election. A node that leads itself keeps its term."""
+        if self.leadership is None:
+            self.current_term += 1
+            self.voted_for = self.node_id
+        self._leave_leadership()
+
+    def _forget_terms(self) -> None:
+        """Becomes a follower that has seen no term, because this node starts over."""
+        self._become_follower()
+        self.current_term = 0
+        self.voted_for = None
+        self._old_leader = None
+        self._may_campaign_until = 0.0
+        self._term_leader = None
+        self._timeout_now_term = 0
+
+    def copy_leader(self, term: int, leader_id: str | None) -> None:
+        """Takes the term and the leader that the member of this client has reported (PROTOCOL 17)."""
+        self.current_term = term
+        self.leader_id = leader_id
+
+    # ------------------------------------------------------------------ the election timer
+
+    def set_time(self, now: float) -> None:
+        """Sets the current time. Every input method calls this first.
+
+        If the process was paused for more than T/2, the election timer and the lease start again (PROTOCOL 3).
+        """
+        if now <= self.now:
+            return
+        if now - self.now > self.config.node_timeout / 2:
+            self._wait_for_leader(now)
+        self.now = now
+
+    def _election_timeout(self) -> float:
+        """Returns a random timeout in [T, 2T), drawn again for each wait (dissertation 3.4)."""
+        return self.config.node_timeout * (1.0 + self._rng.random())
+
+    def _vote_timeout(self) -> float:
+        """Returns how long an election may take. After two have failed, the disks of others may need more time."""
+        return self._election_timeout() * min(max(self._leaderless_terms, 1), 4)
+
+    def _wait_for_leader(self, now: float) -> None:
+        self._leader_contact_at = now
+        self._election_deadline = now + self._election_timeout()
+        if self.role is Role.FOLLOWER and self.leader_id is None and self.voters == {self.node_id}:
+            self._election_deadline = now  # the only voter does not have to wait for a leader
+
+    def _on_leader_contact(self, leader: str, confirmation_round: int | None) -> None:
+        """Notes a message of the leader of this term, which starts the election timer again."""
+        self._old_leader = (leader, self.now)
+        self._leader_contact_at = self.now
+        self._election_deadline = self.now + self._election_timeout()
+        if confirmation_round is not None and confirmation_round >= (self._leader_round or 0):
+            self._leader_round = confirmation_round
+
+    def on_leader_bytes(self, sender: str, frame_began_at: float) -> None:
+        """Starts the election timer again if a long frame of the leader is arriving. Its heartbeats wait behind it.
+
+        The frame must have begun within T of the leader's last message. Otherwise a former leader that only publishes
+        messages would prevent an election.
+        """
+        if sender != self.leader_id or self._old_leader is None:
+            return
+        if frame_began_at - self._old_leader[1] < self.config.node_timeout:
+            self._leader_contact_at = self.now
+            self._election_deadline = self.now + self._election_timeout()
+
+    def _fit_timer_to_disk(self) -> None:
+        """Lets an election wait while this node stores its term or vote, unless that election is lost."""
+        now = self.now
+        timeout = self.config.node_timeout
+        writes = self._durability
+        if writes.hard_state != self.hard_state and writes.is_slow(now, timeout / 4):
+            # The election waits for this disk, and then for a voter's, which may store term and vote one by one.
+            self._election_deadline = now + self._vote_timeout() + 2 * min(now - writes.progressed_at, 2 * timeout)
+            if self.disk_stalled:
+                writes.drop_promises()  # peers keep asking, so the answers would pile up
+        elif self.leader_id is None and self._election_deadline > now + 2 * timeout and self._is_election_lost:
+            self._election_deadline = now + self._election_timeout() - timeout
 
     def on_leader_closed(self) -> None:
         """Suspects the leader, because both links with it have ended. The kernel closes those of a dead process.
@@ -109,41 +265,12 @@ class Elections(RaftState):
     def _on_election_timeout(self) -> None:
         if self.role is Role.PRE_CANDIDATE:
             # No majority answered in time: become a follower and wait for another timeout. **(PROTOCOL 4)**
-            self.role = Role.FOLLOWER
-            self._granted.clear()
+            self._become_follower()
             self._election_deadline = self.now + self._election_timeout()
             return
-        self._begin_pre_vote()
+        self._become_pre_candidate()
 
-    def _begin_pre_vote(self) -> None:
-        """Asks the voters whether they would elect this node, before it raises its term (dissertation 9.6).
-
-        Nothing is persisted.
-        """
-        self.role = Role.PRE_CANDIDATE
-        self.leader_id = None
-        self._election_deadline = self.now + self._election_timeout()
-        self._granted = {self.node_id}
-        if is_majority(self.voters, self._granted):
-            self._begin_election(transfer=False)
-        else:
-            self._request_votes()
-
-    def _begin_election(self, transfer: bool) -> None:
-        """Starts a new term and votes for itself; both are durable before any voter is asked (figure 3.1,
-        "Candidates")."""
-        self._adopt_term(self.current_term + 1)
-        self.role = Role.CANDIDATE
-        self.voted_for = self.node_id
-        self._transfer_election = transfer
-        self._election_deadline = self.now + self._vote_timeout()
-        for voter in sorted(self._voters.others(self.node_id)):
-            self._send_when_durable(voter, self._vote_request(), None)
-        self._request_votes_at = self.now + self.config.heartbeat_interval
-
-    def _vote_timeout(self) -> float:
-        """Returns how long an election may take. After two have failed, the disks of others may need more time."""
-        return self._election_timeout() * min(max(self._leaderless_terms, 1), 4)
+    # ------------------------------------------------------------------ votes
 
     @property
     def _is_election_lost(self) -> bool:
@@ -236,8 +363,7 @@ class Elections(RaftState):
         if granted:
             self.voted_for = sender
             self._vote_asked_at = self.now
-            self.role = Role.FOLLOWER
-            self.leader_id = None
+            self._become_follower()
             self._election_deadline = self.now + self._vote_timeout()
         self._send_when_durable(sender, Vote(self.current_term, granted), link)
 
@@ -252,7 +378,7 @@ class Elections(RaftState):
         elif self.role is Role.PRE_CANDIDATE and message.term == self.current_term + 1 and self.may_campaign:
             self._granted.add(sender)  # a set of ids, so each voter counts once **(stricter)**
             if is_majority(self.voters, self._granted):
-                self._begin_election(transfer=False)
+                self._become_candidate(transfer=False)
 
     def _on_vote(self, sender: str, message: Vote, link: int | None) -> None:
         if message.term > self.current_term:
@@ -262,29 +388,6 @@ class Elections(RaftState):
             self._count_votes()
         elif self.role is Role.CANDIDATE and message.term == self.current_term:
             self._refused.add(sender)
-
-    def observe_term(self, term: int, now: float, link: int | None) -> None:
-        """Takes the term of a member's message that the core does not handle itself.
-
-        A higher term makes this node a follower in it (PROTOCOL 4).
-        """
-        self.set_time(now)
-        self._learn_term(term, link)
-
-    def _learn_term(self, term: int, link: int | None) -> None:
-        """Adopts a higher term from any message except AppendEntries, snapshots and vote requests."""
-        if term <= self.current_term or self.standing is Standing.REMOVED or self.is_alone:
-            return
-        if not self._term_is_sane(term, link):
-            return
-        has_led = self.is_leader
-        self._adopt_term(term)
-        if self.role is Role.PRE_CANDIDATE:
-            self._repeat_pre_vote()
-        elif has_led and self.elects_quickly:
-            # Links that were only cut may return during a quick election. The candidate then deposes this node, but
-            # can't win against the entries and leases that the others have by then.
-            self._election_deadline = self.now + _DEPOSED_WAIT * self.config.heartbeat_interval
 
     def _count_own_vote(self) -> None:
         if self._durability.hard_state == self.hard_state and self.node_id not in self._granted:
@@ -296,18 +399,6 @@ class Elections(RaftState):
         if is_majority(self.voters, self._granted):
             self._become_leader()
             self._append([self.first_entry()])
-
-    def _become_leader(self) -> None:
-        """Becomes the leader, with next index last + 1 and match index 0 for every member (figure 3.1, "Leaders")."""
-        self.role = Role.LEADER
-        self.leader_id = self._term_leader = self.node_id
-        self._granted.clear()
-        self.leadership = Leadership(self.node_id, self.current_term, self.log, self.config, self.now, self._old_leader)
-        self._old_leader = None  # outdated if this node leads again without another leader in between
-        self.lag.clear()
-        self._round += 1
-        self.leadership.begin_round(self._round, self.now, self.commit_index)
-        self._update_peers()
 
     def _on_timeout_now(self, sender: str, message: TimeoutNow, link: int | None) -> None:
         """Starts an election at once when the leader hands over (dissertation 3.10).
@@ -326,4 +417,4 @@ class Elections(RaftState):
             and self._timeout_now_term != message.term
         ):
             self._timeout_now_term = message.term
-            self._begin_election(transfer=True)
+            self._become_candidate(transfer=True)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from raftfast.errors import InvariantViolation
-from raftfast.messages import AppendEntries, AppendEntriesAck, Role
+from raftfast.messages import AppendEntries, AppendEntriesAck
 
 from .base import Standing
 from .elections import Elections
@@ -122,32 +122,11 @@ class FollowerRules(Elections):
         if self.leader_id != sender:
             self.leader_commit = 0
             self.lag.clear()
-        self.role = Role.FOLLOWER
-        self.leader_id = self._term_leader = sender
+        self._become_follower(sender)
+        self._term_leader = sender
         self._suspect = None
-        self._granted.clear()
         self._on_leader_contact(sender, confirmation_round)
         return True
-
-    def _on_leader_contact(self, leader: str, confirmation_round: int | None) -> None:
-        """Notes a message of the leader of this term, which starts the election timer again."""
-        self._old_leader = (leader, self.now)
-        self._leader_contact_at = self.now
-        self._election_deadline = self.now + self._election_timeout()
-        if confirmation_round is not None and confirmation_round >= (self._leader_round or 0):
-            self._leader_round = confirmation_round
-
-    def on_leader_bytes(self, sender: str, frame_began_at: float) -> None:
-        """Starts the election timer again if a long frame of the leader is arriving. Its heartbeats wait behind it.
-
-        The frame must have begun within T of the leader's last message. Otherwise a former leader that only publishes
-        messages would prevent an election.
-        """
-        if sender != self.leader_id or self._old_leader is None:
-            return
-        if frame_began_at - self._old_leader[1] < self.config.node_timeout:
-            self._leader_contact_at = self.now
-            self._election_deadline = self.now + self._election_timeout()
 
     def _on_log_match(self, end: int, leader_commit: int) -> None:
         """Notes that the log agrees with the leader's up to `end`, the last entry of its message.

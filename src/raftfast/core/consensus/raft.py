@@ -203,13 +203,7 @@ class Raft(FollowerRules):
         writes = self._durability
         has_memory = writes.index > self.log.boundary_index or not self.is_overfull(0)
         self.disk_stalled = writes.watch(now, timeout, self.lag.highest_overdue, has_memory=has_memory)
-        if writes.hard_state != self.hard_state and writes.is_slow(now, timeout / 4):
-            # The election waits for this disk, and then for a voter's, which may store term and vote one by one.
-            self._election_deadline = now + self._vote_timeout() + 2 * min(now - writes.progressed_at, 2 * timeout)
-            if self.disk_stalled:
-                writes.drop_promises()  # peers keep asking, so the answers would pile up
-        elif self.leader_id is None and self._election_deadline > now + 2 * timeout and self._is_election_lost:
-            self._election_deadline = now + self._election_timeout() - timeout  # a lost election waits for no disk
+        self._fit_timer_to_disk()
 
     def propose(self, entries: Sequence[bytes], now: float) -> int:
         """Appends all entries (`<TYPE>[ <data>]`, without a term) or none, and returns the index of the first.
@@ -340,10 +334,7 @@ class Raft(FollowerRules):
         self.set_time(now)
         if self.standing is Standing.REMOVED or self.log.last_index:
             raise Rejected("only a node without a log can found a cluster")
-        if self.leadership is None:
-            self.current_term += 1
-            self.voted_for = self.node_id
-        self._leave_leadership()
+        self._begin_founding_term()
         self.members = frozenset({self.node_id})
         self.reread_voters(0, () if entries else self.members)
         self._become_leader()
@@ -371,28 +362,20 @@ class Raft(FollowerRules):
         The caller stores this as one rewrite (`RaftUpdate.snapshot` with index 0).
         """
         self.set_time(now)
-        self._leave_leadership()
+        self._forget_terms()
         self.reset_count += 1
         self.standing = standing
         self.node_id = node_id
-        self.current_term = 0
-        self.voted_for = None
-        self.leader_id = None
         self.verified_index = 0
-        self._old_leader = None
-        self._may_campaign_until = 0.0
-        self._term_leader = None
-        self._timeout_now_term = 0
         self.members = frozenset()
         self._voters = VoterHistory(())
-        self._granted.clear()
         self._durability.drop_promises()
         self._trimming.clear()
         self._drop_log(0, 0)
         self.commit_index = self.last_applied = 0
         self.lag.clear()
         self.lag.highest_overdue = 0
-        self._enter_standing(self.now)
+        self._wait_for_leader(self.now)
 
     def join(self, now: float) -> None:
         """Makes this joiner a member, because it found itself in the state that it applied or installed."""
@@ -402,19 +385,12 @@ class Raft(FollowerRules):
     def remove(self, now: float) -> None:
         """Stops this node from campaigning, voting and proposing, because it applied its own NODE_FORGET."""
         self.set_time(now)
-        self._leave_leadership()
+        self._become_follower()
         self.standing = Standing.REMOVED
-        self.role = Role.FOLLOWER
-        self.leader_id = None
 
     # ------------------------------------------------------------------ a client's copy
     # A client neither votes nor stores. It takes what its member reports, and gets only committed entries
     # (PROTOCOL 17).
-
-    def copy_leader(self, term: int, leader_id: str | None) -> None:
-        """Takes the term and the leader that the member has reported."""
-        self.current_term = term
-        self.leader_id = leader_id
 
     def copy_entries(self, message: AppendEntries) -> bool:
         """Appends committed entries. Returns False and changes nothing if they don't continue the log."""
@@ -549,10 +525,10 @@ class Raft(FollowerRules):
     def _tick_leader(self, leadership: Leadership) -> None:
         now = self.now
         if leadership.resign_at is not None and now >= leadership.resign_at:
-            self._step_down()
+            self._become_follower()
             return
         if self.has_lost_quorum(now) and not self.holds_only_founding:
-            self._step_down()
+            self._become_follower()
             return
         leadership.end_late_transfer(now)
         if now >= leadership.heartbeat_at:
