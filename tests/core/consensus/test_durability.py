@@ -279,7 +279,7 @@ def test_hashicorp_503_leader_hands_over_if_its_disk_hangs(log_class: type) -> N
     world = led(log_class)
     world.nodes["1"].disk.slow = True
     world.propose("1", "x")
-    world.pass_time(2900, deliver=True)
+    world.pass_time(14_900, deliver=True)
     assert world["1"].is_leader
     world.pass_time(500, deliver=True)
     assert world["2"].is_leader
