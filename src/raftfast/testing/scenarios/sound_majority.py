@@ -177,6 +177,9 @@ class SoundMajority:
         simulation = self.simulation
         term = self._highest_term()
         self._run_rounds(self._rng.choice(_SETTLE_ROUNDS))
+        retry_at = max(node.time_of(node.driver.compaction.backoff._retry_at) for node in self.sound)
+        if retry_at > simulation.timeline.now - 2:  # until then, a disk that was full gets no snapshot to write
+            self._run_rounds(math.ceil(retry_at - simulation.timeline.now) + 2)
         services = [Service(process, self._numbers.__next__) for process in (*self.sound, *self.clients)]
         try:
             troubles = self._try_to_serve(services)
