@@ -265,7 +265,8 @@ class SoundMajority:
         leader = self.simulation.leader()
         if leader is None or leader in self.sound:
             return None
-        if leader.command_seconds and self._were_not_ready & {leader, *self.sound}:
+        lacks_processor = leader.command_seconds or leader.starved_until > self.simulation.timeline.now
+        if (lacks_processor or self._has_slow_disk(leader)) and self._were_not_ready & {leader, *self.sound}:
             return leader
         reached = [node for node in self.simulation.members() if not self._is_cut_off(node)]
         storing = [node for node in reached if not self._has_disk_alert(node)]
@@ -273,5 +274,9 @@ class SoundMajority:
 
     def _has_disk_alert(self, node: SimulatedNode) -> bool:
         member = _member(node)
+        return self._has_slow_disk(node) or member.raft.disk_stalled or bool(member.shortage.low_disk_reason)
+
+    def _has_slow_disk(self, node: SimulatedNode) -> bool:
+        """Returns whether the disk is slow, but does not hang."""
         is_slow = node.disk_slowness * self.simulation.faults.disk_delay >= _SLOW_WRITE_SECONDS
-        return is_slow or member.raft.disk_stalled or bool(member.shortage.low_disk_reason)
+        return is_slow and node.disk_stalled_until <= self.simulation.timeline.now
