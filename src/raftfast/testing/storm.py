@@ -83,8 +83,13 @@ class Storm:
 
     def _end_in(self, seconds: float, end: Callable[..., object], *args: Any) -> None:
         """Ends a fault after some seconds, unless faults last by then."""
+
+        def end_unless_lasting() -> None:
+            if not self.is_lasting:
+                end(*args)
+
         timeline = self.simulation.timeline
-        timeline.at(timeline.now + seconds, lambda: self.is_lasting or end(*args))
+        timeline.at(timeline.now + seconds, end_unless_lasting)
 
     def _time(self, least: float, most: float) -> float:
         return self.simulation.config.node_timeout * self.simulation.rng.uniform(least, most)
