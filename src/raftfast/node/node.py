@@ -370,7 +370,7 @@ class Node(MembershipCalls, Shared[S]):
     def submit(self, command: bytes) -> asyncio.Future[bytes | None]:
         """Proposes a command and returns a future for the state machine's answer. Needs a node with `state_machine`.
 
-        Faster than `propose`, because it needs no coroutine. If it raises, nothing was proposed: Busy, EntryError,
+        It proposes at once, and does not wait for an `await`. If it raises, nothing was proposed: Busy, EntryError,
         Rejected, StorageError, NodeClosed, or ConfigError if the node has no `state_machine`. The future raises
         `CommandFailed`, `Dropped`, `Rejected`, `StorageError`, `UnknownOutcome` or `NodeClosed` (PROTOCOL 6).
         """
