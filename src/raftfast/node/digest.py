@@ -17,23 +17,28 @@ __all__ = ["digest_steps"]
 _POLL_SECONDS = 0.001
 
 
-def digest_steps(member: Member) -> Iterator[str]:
+def digest_steps(member: Member, *, is_read_at_once: bool = False) -> Iterator[str]:
     """Computes a digest of the current cluster metadata and state machine in steps.
 
     Yields an empty text after each piece of state, and the digest last: 40 hex digits. If a result of a user's
     `snapshot` is still being read, the first steps wait for that. The digest is then that of the state after them.
+
+    The node takes steps too, so that a slow caller holds up no compaction. It takes none if the digest
+    `is_read_at_once`, because that caller may be another thread.
     """
     if not has_user_snapshot(member.state_machine):  # the results of raftfast's own machines share nothing
-        return _Digest(member, None).steps()
+        return _Digest(member, None, is_read_at_once).steps()
     calls = member.snapshot_calls
-    return _steps_after_others(member) if _is_in_use(calls) else _Digest(member, calls).steps()
+    if _is_in_use(calls):
+        return _steps_after_others(member, is_read_at_once)
+    return _Digest(member, calls, is_read_at_once).steps()
 
 
 def _is_in_use(calls: SnapshotCalls) -> bool:
     return calls.read_on_loop is not None or any(pieces.is_lazy for pieces in calls.open_results)
 
 
-def _steps_after_others(member: Member) -> Iterator[str]:
+def _steps_after_others(member: Member, is_read_at_once: bool) -> Iterator[str]:
     """Waits for the open result as long as it gives pieces. It may be waiting for the event loop, which this blocks."""
     calls = member.snapshot_calls
     count = None
@@ -50,25 +55,25 @@ def _steps_after_others(member: Member) -> Iterator[str]:
             for pieces in calls.open_results:
                 pieces.is_lazy = False  # so that a disk that hangs does not delay each later digest too
         yield ""
-    yield from _Digest(member, calls).steps()
+    yield from _Digest(member, calls, is_read_at_once).steps()
 
 
 class _Digest:
-    """A digest of the state as it is now. The node also reads its pieces if `calls` is given."""
+    """A digest of the state as it is now. Other snapshots wait for it if `calls` is given."""
 
-    def __init__(self, member: Member, calls: SnapshotCalls | None) -> None:
+    def __init__(self, member: Member, calls: SnapshotCalls | None, is_read_at_once: bool) -> None:
         lines = node_lines(member.state, with_stamps=False)  # an election changes no data
         self._hash = hashlib.sha1(lines, usedforsecurity=False)
         self._error: Exception | None = None
         self._has_ended = False
-        self._calls = calls
+        self._calls = None if is_read_at_once else calls
         take = take_snapshot if calls is None else calls.take
         self._pieces = Pieces(()) if member.state_machine is None else take(member.state_machine)
         if self._pieces.is_live:
             self._pieces.freeze()
         self._unread = self._read()
-        if calls is not None:
-            calls.read_on_loop = self._step
+        if self._calls is not None:
+            self._calls.read_on_loop = self._step
         while self._pieces.is_live:  # commands are applied between two steps
             self._step()
 
@@ -92,9 +97,13 @@ class _Digest:
             self._calls.read_on_loop = None
 
     def steps(self) -> Iterator[str]:
-        while not self._has_ended:
-            self._step()
-            yield ""
+        try:
+            while not self._has_ended:
+                self._step()
+                yield ""
+        finally:
+            if not self._has_ended:  # the caller has given up, or was interrupted
+                self._end()
         if self._error is not None:
             raise self._error
         yield self._hash.hexdigest()

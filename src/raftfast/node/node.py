@@ -674,7 +674,7 @@ class Node(MembershipCalls, Shared[S]):
 
         **Cost**: serialises the whole state on the event loop.
         """
-        *_, digest = self.digest_steps()
+        *_, digest = digest_steps(self._member(), is_read_at_once=True)
         return digest
 
     def digest_steps(self) -> Iterator[str]:

@@ -195,6 +195,37 @@ def test_state_digest_waits_for_the_thread_of_a_compaction(run, tmp_path: Path) 
     run(main())
 
 
+def test_node_reads_no_piece_of_a_state_digest_that_runs_in_another_thread(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        machine = Counting()
+        may_read = threading.Event()
+        async with Node(tmp_path, state_machine=machine) as node:
+            await node.propose(b"1")
+            expected = node.state_digest()
+            loop = asyncio.get_running_loop()
+            is_reading = asyncio.Event()
+            machine.before_piece = lambda: (loop.call_soon_threadsafe(is_reading.set), may_read.wait(60))
+            in_thread = asyncio.create_task(asyncio.to_thread(node.state_digest))
+            await is_reading.wait()
+            compaction = asyncio.create_task(node.compact())
+            await node.propose(b"2")
+            await node.propose(b"3")
+            may_read.set()
+            assert await in_thread == expected
+            await compaction
+        assert machine.early_calls == 0
+
+    run(main())
+
+
+def test_digest_that_its_caller_closes_is_not_read_to_its_end() -> None:
+    host = lone_member()
+    steps = digest_steps(host.member, is_read_at_once=True)
+    next(steps)
+    steps.close()
+    assert not host.member.snapshot_calls.is_busy
+
+
 @pytest.mark.slow
 def test_compaction_waits_for_the_comparison(run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_comparison, "_PAUSE", 0.05)
