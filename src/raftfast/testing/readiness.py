@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from raftfast.core.member import Member
-from raftfast.messages import AppendEntries, Message, ReadIndexOk
+from raftfast.messages import AppendEntries, Message, Module, ReadIndexOk
 from raftfast.runtime.ready import is_ready
 
 from .oracles import BrokenInvariant
@@ -92,8 +92,11 @@ class ReadinessCheck:
 
     def on_read(self, node: SimulatedNode, member: Member, message: Message | None) -> None:
         """Records a message that a member is about to handle."""
+        raft = member.raft
+        if type(message) is Module and raft.is_leader:  # it answers a client's poll before the end of its turn
+            self._note_heard(node, raft.current_term, raft.commit_index, None)
         if type(message) is ReadIndexOk and not message.number:
-            following = self._following_of(node, member.raft.current_term)
+            following = self._following_of(node, raft.current_term)
             following.overdue = max(following.overdue, message.index)
         if type(message) is not AppendEntries:
             return
