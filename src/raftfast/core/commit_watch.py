@@ -35,6 +35,8 @@ class CommitWatch:
         `sessions` and `level` are those of the applied state.
         """
         raft = self._raft
+        if raft.last_applied < raft.log.boundary_index:  # a client waits for a snapshot, which hides these entries
+            return False
         if not raft.last_applied < self._index <= raft.commit_index:
             self._index = raft.last_applied
             self._sessions = sessions.copy_without_results()
