@@ -15,6 +15,7 @@ from itertools import count, permutations
 from random import Random
 from typing import cast
 
+from raftfast.core.consensus.leading import Leadership
 from raftfast.core.member import Member, Origin, StoreJob
 from raftfast.errors import RaftError
 from raftfast.messages import Role
@@ -182,7 +183,10 @@ class SoundMajority:
             self._run_rounds(math.ceil(retry_at - simulation.timeline.now) + 2)
         services = [Service(process, self._numbers.__next__) for process in (*self.sound, *self.clients)]
         try:
+            first_leader = simulation.leader()
             troubles = self._try_to_serve(services)
+            if troubles and first_leader not in (*self.sound, None, simulation.leader()):  # it has gone by itself
+                troubles = self._try_to_serve(services)
             if troubles and (leader := self._stuck_leader()) is not None:
                 LastingFaults(leader, []).give_death()  # the runbook's cure
                 self._run_rounds(min(_SETTLE_ROUNDS))
@@ -265,10 +269,14 @@ class SoundMajority:
         leader = self.simulation.leader()
         if leader is None or leader in self.sound:
             return None
+        if all(self._is_cut_off(node) and not is_ready(_member(node)) for node in self.sound):
+            return leader
         lacks_processor = leader.command_seconds or leader.starved_until > self.simulation.timeline.now
         if (lacks_processor or self._has_slow_disk(leader)) and self._were_not_ready & {leader, *self.sound}:
             return leader
-        reached = [node for node in self.simulation.members() if not self._is_cut_off(node)]
+        raft = _member(leader).raft
+        answering = cast(Leadership, raft.leadership).live(raft.now)
+        reached = [leader, *(node for node in self.simulation.members() if node.node_id in answering)]
         storing = [node for node in reached if not self._has_disk_alert(node)]
         return leader if 2 * len(storing) <= self.simulation.size < 2 * len(reached) else None
 
