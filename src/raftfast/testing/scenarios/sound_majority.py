@@ -105,7 +105,6 @@ class SoundMajority:
         self.clients = self.simulation.clients
         self._rng = self.simulation.rng
         self._numbers = count(1 << 40)  # those of the workload begin at 1
-        self._were_not_ready: set[SimulatedNode] = set()
         self._first_bytes: dict[tuple[int, int], int] = {}
         """What each life of a member held at the first look. A start loads the whole log of the file."""
 
@@ -217,8 +216,6 @@ class SoundMajority:
         simulation.run_for(1.0)
         for node in simulation.members():
             self._check_memory(node)
-            if not is_ready(_member(node)):
-                self._were_not_ready.add(node)
         return calls
 
     def _check_memory(self, node: SimulatedNode) -> None:
@@ -231,7 +228,6 @@ class SoundMajority:
 
     def _try_to_serve(self, services: list[Service]) -> dict[SimulatedNode, str]:
         """Lets each sound process write, read and hold a lock. Returns what went wrong, by process."""
-        self._were_not_ready.clear()
         holders = {each.node: each.loop.create_task(self._hold_a_lock(each)) for each in services}
         rounds = self._run_rounds(_ROUNDS)
         self.simulation.run_until(lambda: all(holder.done() for holder in holders.values()), 4.0)
@@ -265,14 +261,14 @@ class SoundMajority:
         return bool(pairs & (network.blocked | network.refused)) or network.bandwidth(leader, node) < math.inf
 
     def _stuck_leader(self) -> SimulatedNode | None:
-        """Returns the leader if it holds up the cluster in a way that the manual lists, and that fires an alert."""
+        """Returns the leader if it holds up the cluster in a way that the manual lists."""
         leader = self.simulation.leader()
         if leader is None or leader in self.sound:
             return None
         if all(self._is_cut_off(node) and not is_ready(_member(node)) for node in self.sound):
             return leader
         lacks_processor = leader.command_seconds or leader.starved_until > self.simulation.timeline.now
-        if (lacks_processor or self._has_slow_disk(leader)) and self._were_not_ready & {leader, *self.sound}:
+        if lacks_processor or self._has_slow_disk(leader):
             return leader
         raft = _member(leader).raft
         answering = cast(Leadership, raft.leadership).live(raft.now)
