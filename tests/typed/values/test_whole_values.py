@@ -18,6 +18,7 @@ import raftfast
 from raftfast import State
 from raftfast.typed.containers.texts import values_of
 from raftfast.typed.router import OWN, Router
+from raftfast.typed.values import losses
 from raftfast.typed.values.encoding import Form, packed
 from raftfast.version import since
 from twins import IMPLEMENTATIONS, load_twin
@@ -314,3 +315,15 @@ def test_row_of_sqlmodel_is_read_as_a_row_without_a_session() -> None:
     engine.dispose()
     with pytest.raises(ValueError, match="this User would lose its relationship team"):
         values.write(user(name="bob", team=Team()), since.LATEST_VALUES)
+
+
+def test_check_searches_only_the_types_that_a_value_reaches(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A search from each of many linked models would block the event loop at the first write."""
+    searched: list[Any] = []
+    shapes_inside = losses.shapes_inside
+    monkeypatch.setattr(losses, "shapes_inside", lambda shape: searched.append(shape) or shapes_inside(shape))
+    model: Any = Rule
+    for number in range(20):
+        model = pydantic.create_model(f"Link{number}", inner=(model | None, None))
+    Form(model).check(model())
+    assert len(searched) < 5

@@ -115,7 +115,6 @@ class LossCheck:
         self._leads: dict[Shape, bool] = {}
         self._fields: dict[Shape, list[tuple[str, Shape]]] = {}
         self._readers = {shape: partial(self._read_again, shape) for shape in losses}
-        self._innermost = {shape for shape in losses if shapes_inside(shape).isdisjoint(losses)}
 
     def check(self, shape: Shape, value: Any) -> None:
         """Raises Refused if a value would lose data. The shape must have written it."""
@@ -125,7 +124,7 @@ class LossCheck:
             loss = self._losses[shape](value, self._readers[shape])
             if loss:
                 raise Refused(f"can't be stored: this {shape.name} would lose {loss}", ValueError)
-            if shape in self._innermost:
+            if self._fields.get(shape) == []:  # `_parts` has found no field to check
                 return
         for step, inner, item in self._parts(shape, value):
             try:
