@@ -90,7 +90,7 @@ def test_leader_with_a_hung_disk_stays_if_the_others_could_not_elect() -> None:
     world["a"].disk_held = True
     world.done(world["a"].propose(b"x"))
     world["c"].crash()
-    world.run(6 * T)
+    world.run(17 * T)
     assert world["a"].member.raft.is_leader
     world.done(world["b"].barrier())
 
@@ -134,6 +134,17 @@ def test_new_client_avoids_a_follower_whose_disk_could_not_write_its_snapshot() 
     world = with_hung_disk("abc", "c")
     client = add_client(world, "c")
     world.until(lambda: "disk" in client.member.waits_for(world.now))
+
+
+def test_new_client_leaves_a_leader_whose_disk_does_not_write_its_snapshot() -> None:
+    world = with_hung_disk("abc", "a")
+    world["a"].install_held = True
+    client = add_client(world, "ab")
+    world.part("x", "b")
+    world.until(lambda: client.member.upstreams.current is not None)
+    world.heal()
+    world.until(lambda: is_ready(client.member))
+    assert world.leader is world["a"]
 
 
 def test_follower_with_a_hung_disk_takes_no_entries_beyond_its_limit() -> None:

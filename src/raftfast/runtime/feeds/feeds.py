@@ -176,8 +176,10 @@ class Feeds:
         raft = member.raft
         config = self._config
         trouble = ""
-        # A leader stays with a stalled disk only if the others can't do without it. Its clients then stay too.
-        if not serves_calls(member, now) or (raft.disk_stalled and not raft.is_leader):
+        # A leader with a stalled disk keeps its clients, because it may be the only member that can serve them.
+        # One that waits for a snapshot looks for another member meanwhile.
+        needs_disk = stream.needs_state or stream.snapshot is not None
+        if not serves_calls(member, now) or (raft.disk_stalled and (needs_disk or not raft.is_leader)):
             trouble = waits_for(member, now)
         elif member.next_level < since.CLIENTS:
             trouble = f"waiting for the cluster to agree on level {since.CLIENTS}"
