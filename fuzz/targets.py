@@ -441,6 +441,7 @@ def table_commands(rng: Random, count: int) -> list[bytes]:
             JobTables.write.encode(name, {}, {key: rng.choice(texts)}, ttl),
             JobTables.write.encode(name, {}, {key: None}, ttl),
             JobTables.write.encode(name, {key: 0}, {key: "1", "other": None}, ttl),
+            JobTables.write.encode(name, {key: rng.choice([0, rng.randrange(40)])}, {key: rng.choice(texts)}, ttl),
             JobTables.push.encode(name, rng.choice(texts)),
             JobTables.add.encode(name, key, int(amount)),
             *[JobTables.increase.encode(name, key, amount, ttl)] * 3,
