@@ -39,8 +39,8 @@ def test_start_holds_its_log_once(tmp_path, monkeypatch, command_bytes, is_fille
     if is_damaged:
         path.write_bytes(path.read_bytes().replace(b"xx", b"xy", 1))
     size = path.stat().st_size
-    for module in (conffile, log_store):
-        monkeypatch.setattr(module, "PIECE_BYTES", PART_BYTES)
+    monkeypatch.setattr(log_store, "_PART_BYTES", PART_BYTES)
+    monkeypatch.setattr(conffile, "PIECE_BYTES", PART_BYTES)
     monkeypatch.setattr(context, "_ENTRIES_PER_STEP", 100)
     address = Address("127.0.0.1", 7000, 17000, "", {})
 

@@ -20,7 +20,7 @@ from raftfast.hot.nodesconf_parts import FileParts
 from raftfast.records import AppFile, HardState, NodesConf, StoredState
 
 from .conffile import head_of, log_texts, next_hard_state, parse, refusal_of, rewritten_hard_state, salt_of, stored_in
-from .disk import PIECE_BYTES, Disk, check_written, error_at, open_new, read_exactly, write_all
+from .disk import Disk, check_written, error_at, open_new, read_exactly, write_all
 from .folder import CONF_NAME, Folder, check_app, refuse_if_copied, refuse_if_lost
 from .log_file import ConfFile
 from .snapshot_files import IncomingSnapshot, SnapshotFile
@@ -28,6 +28,9 @@ from .snapshot_files import IncomingSnapshot, SnapshotFile
 __all__ = ["Loaded", "Storage", "check_stored"]
 
 _NO_STATE = HardState(0, None)
+
+_PART_BYTES = 256 << 10
+"""Bytes of the file that a start reads at a time. The rest of a part is read again after each long line."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,7 +182,7 @@ class Storage(Folder):
             self.claim(is_fresh=not size)
         if not size:
             return Loaded(None, None, _NO_STATE, None)
-        file = FileParts(lambda start, stop: read_exactly(self.disk, fd, stop - start, start), size, PIECE_BYTES)
+        file = FileParts(lambda start, stop: read_exactly(self.disk, fd, stop - start, start), size, _PART_BYTES)
         try:
             conf = parse(file)
         except ParseError as error:
