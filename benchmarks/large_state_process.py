@@ -53,6 +53,8 @@ class Setup:
     """The path of valkey-server."""
     has_tls: bool = False
     """Whether that server was built with TLS."""
+    padding: int = 0
+    """Bytes by which each record of a raftfast node is longer than usual."""
 
 
 def as_json(record: User) -> str:
@@ -84,7 +86,10 @@ class Replica(Process):
         await self.open()
 
     def records(self, numbers: Iterable[int]) -> Iterator[tuple[str, User]]:
-        return (user(number, self.setup.record) for number in numbers)
+        records = (user(number, self.setup.record) for number in numbers)
+        if padding := "x" * self.setup.padding:
+            return ((key, dataclasses.replace(record, name=record.name + padding)) for key, record in records)
+        return records
 
     async def fill(self, first: int, end: int) -> None:
         for numbers in batches(range(first, end), BATCH):
@@ -226,15 +231,17 @@ class StateMember(Member):
 class Pages(raftfast.StateMachine):
     """Records of a fixed size in immutable pages. A command is the number of a record in 8 bytes, and the record."""
 
-    def __init__(self) -> None:
+    def __init__(self, record_bytes: int = RECORD_BYTES) -> None:
         self.pages: list[bytes] = []
+        self.record_bytes = record_bytes
+        self.page_bytes = max(1, PAGE_BYTES // record_bytes) * record_bytes
 
     def apply(self, index: int, command: bytes) -> None:
-        number, offset = divmod(int.from_bytes(command[:8]) * RECORD_BYTES, PAGE_BYTES)
+        number, offset = divmod(int.from_bytes(command[:8]) * self.record_bytes, self.page_bytes)
         if number == len(self.pages):
             self.pages.append(b"")
         old = self.pages[number]
-        self.pages[number] = old[:offset] + command[8:] + old[offset + RECORD_BYTES :]
+        self.pages[number] = old[:offset] + command[8:] + old[offset + self.record_bytes :]
 
     def snapshot(self) -> Iterable[bytes]:
         return tuple(self.pages)
@@ -242,20 +249,20 @@ class Pages(raftfast.StateMachine):
     def restore(self, pieces: Iterable[bytes]) -> None:
         pages = []
         for piece in pieces:
-            if pages and len(pages[-1]) < PAGE_BYTES:
+            if pages and len(pages[-1]) < self.page_bytes:
                 piece = pages.pop() + piece
-            pages += [piece[at : at + PAGE_BYTES] for at in range(0, len(piece), PAGE_BYTES)]
+            pages += [piece[at : at + self.page_bytes] for at in range(0, len(piece), self.page_bytes)]
         self.pages = pages
 
 
 class RawMember(Member):
     async def open(self) -> None:
-        self.machine = Pages()
+        self.machine = Pages(RECORD_BYTES + self.setup.padding)
         await self._start_node(state_machine=self.machine)
 
     def _command(self, number: int) -> bytes:
         _, record = user(number)
-        return number.to_bytes(8) + as_json(record).encode().ljust(RECORD_BYTES)
+        return number.to_bytes(8) + as_json(record).encode().ljust(self.machine.record_bytes)
 
     async def put(self, number: int) -> None:
         await self.node.propose(self._command(number), wait=True)
@@ -264,7 +271,7 @@ class RawMember(Member):
         await self.node.propose_many(map(self._command, numbers))
 
     def size(self) -> int:
-        return sum(map(len, self.machine.pages)) // RECORD_BYTES
+        return sum(map(len, self.machine.pages)) // self.machine.record_bytes
 
 
 class ValkeyServer(Replica):

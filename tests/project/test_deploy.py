@@ -95,7 +95,6 @@ def test_kubernetes_scales_only_clients_and_sends_requests_to_all_ready_pods() -
     def selected(selector: dict[str, str]) -> list[Any]:
         return [pod for pod in (members, clients) if selector.items() <= pod["metadata"]["labels"].items()]
 
-    assert members["spec"]["containers"][0]["resources"]["requests"].keys() == {"cpu", "memory"}
     assert {"name": "RAFTFAST_MODE", "value": "client"} in clients["spec"]["containers"][0]["env"]
     web = specs["Service", "web"]
     assert selected(web["selector"]) == [members, clients]
@@ -109,6 +108,7 @@ def test_kubernetes_scales_only_clients_and_sends_requests_to_all_ready_pods() -
         assert selected(only_members) == [members]
     for pod in (members, clients):
         (container,) = pod["spec"]["containers"]
+        assert container["resources"]["requests"].keys() == {"cpu", "memory"}
         assert container["imagePullPolicy"] == "IfNotPresent"
         assert web["ports"][0]["targetPort"] in [port["name"] for port in container["ports"]]
 
