@@ -20,6 +20,7 @@ import fixed_rate
 import flat
 import large_state
 import members
+import memory_peaks
 import peer
 import picture
 import raftfast
@@ -86,6 +87,11 @@ def test_large_state_has_a_figure_for_each_step(arguments: str) -> None:
     assert all(len(limit["restart"]) == options.rounds for limit in limits)
     assert measured["stored MB"][0] > 0.1
     assert len(large_state.tables(results, options.records).splitlines()) == 7 + len(limits)
+
+
+def test_memory_peaks_has_a_figure_for_each_step() -> None:
+    figures = memory_peaks.measure("dict", 200, 2000, 0)
+    assert all(figures[name] > 0 for name in memory_peaks.COLUMNS)
 
 
 @pytest.mark.parametrize("part", responses.PARTS)
