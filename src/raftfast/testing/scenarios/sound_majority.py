@@ -105,6 +105,8 @@ class SoundMajority:
         self.clients = self.simulation.clients
         self._rng = self.simulation.rng
         self._numbers = count(1 << 40)  # those of the workload begin at 1
+        self._were_cut_off: set[SimulatedNode] = set()
+        """The members that have lacked a link to the leader during the count, and have said that they are not ready."""
         self._first_bytes: dict[tuple[int, int], int] = {}
         """What each life of a member held at the first look. A start loads the whole log of the file."""
 
@@ -194,7 +196,7 @@ class SoundMajority:
             for service in services:
                 service.loop.end()
         for process, trouble in troubles.items():
-            if process.is_client or not self._is_cut_off(process) or is_ready(_member(process)):
+            if process not in self._were_cut_off:
                 simulation.fail(f"node {process.number} is sound, but {trouble}")
         elections = self._highest_term() - term
         if elections > _MAX_ELECTIONS:
@@ -216,6 +218,8 @@ class SoundMajority:
         simulation.run_for(1.0)
         for node in simulation.members():
             self._check_memory(node)
+            if self._is_cut_off(node) and not is_ready(_member(node)):
+                self._were_cut_off.add(node)
         return calls
 
     def _check_memory(self, node: SimulatedNode) -> None:
@@ -228,6 +232,7 @@ class SoundMajority:
 
     def _try_to_serve(self, services: list[Service]) -> dict[SimulatedNode, str]:
         """Lets each sound process write, read and hold a lock. Returns what went wrong, by process."""
+        self._were_cut_off.clear()
         holders = {each.node: each.loop.create_task(self._hold_a_lock(each)) for each in services}
         rounds = self._run_rounds(_ROUNDS)
         self.simulation.run_until(lambda: all(holder.done() for holder in holders.values()), 4.0)
@@ -265,7 +270,7 @@ class SoundMajority:
         leader = self.simulation.leader()
         if leader is None or leader in self.sound:
             return None
-        if all(self._is_cut_off(node) and not is_ready(_member(node)) for node in self.sound):
+        if self._were_cut_off.issuperset(self.sound):
             return leader
         lacks_processor = leader.command_seconds or leader.starved_until > self.simulation.timeline.now
         if lacks_processor or self._has_slow_disk(leader):
