@@ -247,7 +247,10 @@ def test_slow_command_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     assert "ms: state fill, 14 bytes" in caplog.text
 
 
-def test_log_line_about_a_slow_command_has_no_arguments(caplog: pytest.LogCaptureFixture) -> None:
+def test_log_line_about_a_slow_command_has_no_arguments(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftfast.typed.router.was_collecting", lambda _: False)  # a collection hides the line
     commands = [
         b'state visit ["secret"]',
         TABLES + Tables.write.encode("dict:secret", {}, {"secret": '"secret"'}, 0.5),
