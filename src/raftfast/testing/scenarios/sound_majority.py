@@ -273,7 +273,8 @@ class SoundMajority:
         if self._were_cut_off.issuperset(self.sound):
             return leader
         lacks_processor = leader.command_seconds or leader.starved_until > self.simulation.timeline.now
-        if lacks_processor or self._has_slow_disk(leader):
+        lacks_bandwidth = all(self.simulation.network.bandwidth(leader, node) < math.inf for node in self.sound)
+        if lacks_processor or lacks_bandwidth or self._has_slow_disk(leader):
             return leader
         raft = _member(leader).raft
         answering = cast(Leadership, raft.leadership).live(raft.now)
