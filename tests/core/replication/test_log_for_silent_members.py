@@ -82,16 +82,13 @@ def test_member_catches_up_although_no_snapshot_can_be_written(name: str) -> Non
     assert not returns_by_snapshot(world, name, 2 * STATE_BYTES)
 
 
-def test_log_that_is_kept_for_a_state_goes_with_the_next_compaction() -> None:
+@pytest.mark.parametrize(("share", "compactions"), [(0.5, 0), (3, 1)])
+def test_leader_stores_its_state_once_instead_of_keeping_a_larger_log(share: float, compactions: int) -> None:
     world = filled(Refusing)
-    world["c"].crash()
-    world.run(3.0)
-    write(world, 2 * STATE_BYTES)
-    log = world.leader.member.raft.log
-    assert log.nbytes > STATE_BYTES
-    world.leader.compact()
-    world.run(1.0)
-    assert len(log) <= 4
+    counters = world.leader.member.counters
+    before = counters.get("compactions", 0)
+    assert returns_by_snapshot(world, "c", int(share * STATE_BYTES)) is bool(compactions)
+    assert counters.get("compactions", 0) - before == compactions
 
 
 def test_log_that_is_kept_for_a_state_stays_within_its_limit() -> None:

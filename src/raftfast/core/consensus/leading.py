@@ -707,6 +707,14 @@ class Leadership:
                 least = min(least, needed)
         return least
 
+    def awaits_stored_state(self, stored_index: int, last_applied: int, now: float) -> bool:
+        """Returns whether a compaction would free a log that is larger than a snapshot, and kept by `kept_from`."""
+        if self.kept_from > last_applied or self._log.nbytes <= self.snapshot_bytes:
+            return False
+        least = max(stored_index, self._log.boundary_index)
+        silent = (each for each in self.peers.values() if now - each.silent_since > self._config.node_timeout)
+        return any(least <= (each.match_index or each.begun_after) < last_applied for each in silent)
+
     # ------------------------------------------------------------------ transfer of leadership
 
     @property
