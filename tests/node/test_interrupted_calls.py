@@ -540,7 +540,10 @@ def test_outage_that_begins_at_any_step_loses_nothing(run_clusters: Any, api: st
                     return
 
         has_begun = threading.Event()
-        await asyncio.gather(*(of_row(row, gives_up) for row in clusters.rows for gives_up in (False, True)))
+        # A typed call that is held while it waits for the agreement would hold up the end of all later locks and jobs.
+        typed = ("Node.state", "Node.call_many")
+        for rows in ([row for row in clusters.rows if row not in typed], typed):
+            await asyncio.gather(*(of_row(row, gives_up) for row in rows for gives_up in (False, True)))
         for proxy in clusters.proxies:
             proxy.to_client.clear()
             if lost == "everything":
