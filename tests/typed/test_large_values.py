@@ -67,6 +67,7 @@ def test_replaced_table_is_freed_in_steps(has_reader: bool) -> None:
     reader = keys_now(tables.table("dict:a") if has_reader and raftfast.COMPILED else {})
     replacement = tables.replacement(tables.read([]))
     replacement.swap()
+    gc.collect()  # or the garbage of earlier tests may be freed within one of the steps
     blocks = array("q", [sys.getallocatedblocks()])
 
     def count(*_: object) -> Callable[..., object]:

@@ -30,6 +30,10 @@ class Index:
     def __index__(self) -> int:
         return 7
 
+    def to_bytes(self, length: int) -> bytes:
+        """Newer versions of `UUID` call this to make their text."""
+        return (7).to_bytes(length)
+
 
 @settings(max_examples=100)
 @given(st.uuids(), st.datetimes(timezones=st.sampled_from(ZONES)))
