@@ -11,8 +11,6 @@ COPY examples/web_service.py /app/
 WORKDIR /app
 USER app
 ENV RAFTFAST_DIR=/data/node
-# Without this, glibc can't reuse the memory of replaced values after a restart: see docs/limits.md.
-ENV MALLOC_ARENA_MAX=1
 VOLUME /data
 # 7000 is the bus of a member, and 8000 the web server.
 EXPOSE 7000 8000

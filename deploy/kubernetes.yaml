@@ -62,7 +62,7 @@ spec:
             - {name: bus, containerPort: 7000}
             - {name: http, containerPort: 8000}
           # A pod without requests gets the least processor time, and is evicted early. By the rule in docs/limits.md,
-          # this memory suits a program of 80 MB with 80 MB of data. Raise it here and for the clients as the data grows.
+          # this memory suits a program of 80 MB with 60 MB of data. Raise it here and for the clients as the data grows.
           resources: {requests: {cpu: 500m, memory: 512Mi}}
           # There is no liveness probe and no startup probe. The port of the web server opens when the node is ready, and
           # the node may have to wait for the other members, so such a probe would kill it. A node that fails ends its
