@@ -37,7 +37,9 @@ gc.disable()
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """STRICT_WARNINGS=1 fails on any warning."""
+    """Leaves out the tests marked `medium` unless the caller names a path. STRICT_WARNINGS=1 fails on any warning."""
+    if config.args_source is config.ArgsSource.TESTPATHS and config.option.markexpr in config.getini("addopts"):
+        config.option.markexpr += " and not medium"
     if os.environ.get("STRICT_WARNINGS"):
         for category in ("DeprecationWarning", "PendingDeprecationWarning", "FutureWarning"):
             config.addinivalue_line("filterwarnings", f"error::{category}")
@@ -57,9 +59,11 @@ def pytest_collection_finish() -> None:
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config) -> None:
     """Says how to run the tests that the default `-m` has left out."""
     has_left_out = "deselected" in terminalreporter.stats or exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED
-    is_default = config.option.markexpr in config.getini("addopts")
+    is_default = config.option.markexpr.removesuffix(" and not medium") in config.getini("addopts")
     if has_left_out and is_default and not config.getoption("benchmark_only", False):
-        terminalreporter.write_line("To run the tests marked `slow` or `processes` too, add: -m ''", yellow=True)
+        terminalreporter.write_line(
+            "To run the tests marked `medium`, `slow` or `processes` too, add: -m ''", yellow=True
+        )
 
 
 @pytest.hookimpl(optionalhook=True)

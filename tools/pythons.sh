@@ -2,8 +2,8 @@
 # Tests raftfast with several versions of CPython. Each one gets a copy of the tree and a virtual environment of its own.
 #
 #   tools/pythons.sh [pytest arguments]   all tests, with the compiled modules and with the pure ones, on each version
-#   tools/pythons.sh --newest             on the newest version, compiled and with eager tasks: the short tests of
-#                                         tests/node and tests/typed, and of what differs most between versions;
+#   tools/pythons.sh --newest             on the newest version, compiled and with eager tasks: the short and medium
+#                                         tests of tests/node and tests/typed, and of what differs most between versions;
 #                                         then the tests with processes of gunicorn and gevent
 #
 # Uses the interpreters on the path and those of pyenv. If the newest version is missing, micromamba installs it for this

@@ -51,7 +51,7 @@ jobs:
       - name: Check that the tests will use the vector code of the checksum
         run: grep -qw pmull /proc/cpuinfo
       - run: raftfast demo
-      - run: pytest -q -n auto
+      - run: pytest -q -n auto tests
       - run: pytest -q -n auto -m slow tests/hot
 
   macos:

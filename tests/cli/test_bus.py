@@ -65,6 +65,7 @@ def cluster(tmp_path: Path, secret: Path) -> Iterator[list[blocking.Node[Counter
         node.close()
 
 
+@pytest.mark.medium
 def test_whole_cluster_can_be_managed_over_the_address_of_one_member(cluster, secret, tmp_path, capsys):
     cluster[0].state.add(7)
     names = cluster[0].members
@@ -129,6 +130,7 @@ def test_status_shows_the_clients_of_a_member(tmp_path, capsys):
         assert dict(zip(heading.split(), row.split(), strict=False))["CLIENTS"] == "2"
 
 
+@pytest.mark.medium
 def test_wrong_or_missing_secret_gives_a_one_line_error(cluster, tmp_path, capsys):
     address = cluster[0].members[0]
     other = tmp_path / "other"
@@ -287,6 +289,7 @@ def test_status_shows_a_member_on_an_old_copy_of_its_folder(cluster, secret, tmp
     assert asyncio.run(start_again())["behind"] >= 30
 
 
+@pytest.mark.medium
 def test_slow_look_up_does_not_use_up_the_time_for_the_dial(tmp_path: Path, secret: Path, fake_names) -> None:
     (port,) = unused_ports(1)
     fake_names.addresses["slow"] = [HOST]

@@ -84,6 +84,7 @@ def test_reader_that_has_closed_the_pipe_causes_no_error() -> None:
         assert gone.calls == number
 
 
+@pytest.mark.medium
 def test_process_of_the_demo_writes_its_whole_traceback() -> None:
     command = [sys.executable, "-m", "raftfast.cli.counting"]
     variables = os.environ | {"RAFTFAST_NODE_TIMEOUT": "soon"}

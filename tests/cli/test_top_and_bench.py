@@ -24,6 +24,7 @@ from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.cli.plot import plot
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("end", ["q", "Ctrl-C"])
 def test_top_shows_a_live_view_and_leaves_the_terminal_as_it_was(end: str, tmp_path: Path) -> None:
     port = unused_ports(1)[0]

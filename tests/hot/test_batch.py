@@ -275,6 +275,7 @@ def changed(source: random.Random, data: bytes) -> bytes:
     return bytes(made)
 
 
+@pytest.mark.medium
 def test_twins_agree_on_mutated_entries_and_answers() -> None:
     seed = 20_261_217
     print(f"seed {seed}")

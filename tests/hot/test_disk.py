@@ -245,6 +245,7 @@ def test_forked_child_cannot_use_the_writer_or_take_its_result(writer, file):
     assert result_of(writer, file.fileno(), 1, b"z") == 1
 
 
+@pytest.mark.medium
 def test_process_exits_normally_without_closing_its_writers(impl, file):
     code = f"""
 from raftfast.hot import disk_{impl}

@@ -36,6 +36,7 @@ def test_twins_agree_on_all_fuzz_seeds(targets: Any, module: str) -> None:
         targets.TARGETS[module](data)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("module", MODULES)
 def test_twins_agree_on_mutated_fuzz_seeds(targets: Any, module: str) -> None:
     print(f"seed {SEED}")
@@ -48,6 +49,7 @@ def test_twins_agree_on_mutated_fuzz_seeds(targets: Any, module: str) -> None:
         targets.TARGETS[module](bytes(data))
 
 
+@pytest.mark.medium
 def test_usual_commands_of_tables_do_what_their_methods_do_also_with_one_wrong_byte(targets: Any) -> None:
     rng = random.Random(SEED)
     for _ in range(20):

@@ -33,6 +33,7 @@ def in_parts(data: bytes, part_bytes: int) -> FileParts:
     return FileParts(read, len(data), part_bytes)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("count", [100, pytest.param(5000, marks=pytest.mark.slow)])
 def test_parts_of_any_size_give_the_same_answer_for_crashed_and_damaged_files(nodesconf, count):
     answers = []

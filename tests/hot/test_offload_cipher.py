@@ -220,6 +220,7 @@ def wait_for_the_lock_in_each_way() -> None:
             print(offloaded.acks())
 
 
+@pytest.mark.medium
 def test_waiting_for_the_offload_lets_its_thread_have_the_gil():
     assert run_alone("wait_for_the_lock_in_each_way") == "[10]\n" * 3
 
@@ -247,6 +248,7 @@ def end_while_the_link_is_offloaded() -> None:
     sys.modules["__main__"].late = Late(offloaded)
 
 
+@pytest.mark.medium
 def test_interpreter_can_end_while_the_thread_uses_the_cipher():
     assert run_alone("end_while_the_link_is_offloaded") == "taken back\n"
 
@@ -258,10 +260,12 @@ def offload_after_the_exit_handlers() -> None:
     offloaded.close()
 
 
+@pytest.mark.medium
 def test_no_encrypted_link_is_offloaded_once_the_interpreter_ends():
     assert run_alone("offload_after_the_exit_handlers") == "False\n"
 
 
+@pytest.mark.medium
 def test_forked_child_can_end_while_the_thread_uses_the_cipher():
     assert run_alone("fork_while_the_offload_is_locked") == "0 [10]\n"
 

@@ -618,6 +618,7 @@ def test_data_that_nodes_conf_cannot_store_is_refused(wire: ModuleType, kind: by
     assert wire.decode(_ae([b"9 " + kind + b" x\xff y\x7f"])).lines == (b"9 " + kind + b" x\xff y\x7f",)
 
 
+@pytest.mark.medium
 @given(message=append_entries())
 def test_nodes_conf_accepts_every_entry_that_the_codec_accepts(message: messages.AppendEntries) -> None:
     myself = b"%b :7000@17000,,tls-port=0,shard-id=%b myself,master - 0 0 0 connected\n" % (ID.encode(), ID.encode())

@@ -32,6 +32,7 @@ def test_decode_returns_the_encoded_message(wire: ModuleType, message: messages.
     assert wire.FrameDecoder().feed(frame + frame) == [message, message]
 
 
+@pytest.mark.medium
 @shared_fixture
 @given(stream=st.lists(sendable, max_size=8), cuts=st.lists(st.integers(0, 400), max_size=12))
 def test_stream_in_pieces_gives_all_messages(wire: ModuleType, stream: list[messages.Message], cuts: list[int]) -> None:
@@ -45,6 +46,7 @@ def test_stream_in_pieces_gives_all_messages(wire: ModuleType, stream: list[mess
     assert decoder.buffered == 0
 
 
+@pytest.mark.medium
 @shared_fixture
 @given(data=st.data())
 def test_every_decoded_message_can_be_encoded_again(wire: ModuleType, data: st.DataObject) -> None:

@@ -432,6 +432,7 @@ def interrupted_at(step: int, call: Callable[[], None]) -> bool:
     return False
 
 
+@pytest.mark.medium
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("loop_factory", LOOP_FACTORIES)
 @pytest.mark.parametrize("what", ["start", "close"])

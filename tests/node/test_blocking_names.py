@@ -161,6 +161,7 @@ def test_singleton_repeats_its_work_only_if_the_lease_was_lost(node: blocking.No
     assert len(done) == 3
 
 
+@pytest.mark.medium
 def test_job_returns_to_the_queue_if_its_thread_fails(node: blocking.Node[Counter]) -> None:
     jobs = node.queue("work", str)
     for item in "ab":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -66,7 +67,8 @@ def test_call_that_was_sent_may_take_effect(run, tmp_path: Path, count: int) -> 
 
 
 def test_timeout_works_after_a_start_on_another_loop(run, tmp_path: Path) -> None:
-    node = Node(tmp_path, bus_port=0, state_machine=Journal(), config=CONFIG)
+    config = replace(CONFIG, node_timeout=0.5, shutdown_timeout=0)  # the stop waits for the call that can't leave
+    node = Node(tmp_path, bus_port=0, state_machine=Journal(), config=config)
 
     async def main() -> None:
         async with node.lifespan():

@@ -15,6 +15,8 @@ from raftfast import ConfigError, Node, Rejected, TimedOut, blocking
 from raftfast.core.replication.feed_messages import WINDOW_BYTES
 from raftfast.metrics import NodeCollector
 
+pytestmark = pytest.mark.medium
+
 SECRET = "0123456789abcdef0123"
 
 

@@ -15,6 +15,8 @@ from raftfast import ClusterRestored, LeaseLost, Node, NodeClosed, RaftError
 from raftfast.cli.stored import read_stored
 from raftfast.node.restore import plan_of_folder, recover, restore
 
+pytestmark = pytest.mark.medium
+
 QUICK = {"node_timeout": 0.2}
 
 

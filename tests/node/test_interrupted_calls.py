@@ -37,6 +37,7 @@ from waiting_calls import COVERED, ONLY_IN, ROWS, WITH_BYTES, Trial, run_at_once
 
 # An interrupt may come between the creation of a coroutine and its start, or in a finalizer.
 pytestmark = [
+    pytest.mark.medium,
     pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
     pytest.mark.filterwarnings("ignore:(?s).*KeyboardInterrupt:pytest.PytestUnraisableExceptionWarning"),
 ]

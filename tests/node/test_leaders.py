@@ -85,6 +85,7 @@ def test_follower_that_requests_a_transfer_becomes_leader(run, tmp_path: Path) -
     run(main())
 
 
+@pytest.mark.medium
 def test_former_leader_can_request_the_next_transfer_at_once(run_on_both, tmp_path: Path) -> None:
     """The new leader has not heard from its voters yet, so a request that is sent only once may have no effect."""
 
@@ -172,6 +173,7 @@ def test_new_leader_is_elected_after_the_leader_was_killed(run_on_both, tmp_path
     run_on_both(main())
 
 
+@pytest.mark.medium
 def test_a_leader_without_its_majority_steps_down(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3, node_timeout=ELECTIONS, patience=1.0) as cluster:

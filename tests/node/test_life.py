@@ -93,6 +93,7 @@ def test_node_leaves_nothing_open_if_the_loop_ends_during_its_start_or_end(tmp_p
                 break
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("again", [False, True])
 def test_cancelled_close_returns_only_after_everything_is_closed(run_on_both, tmp_path: Path, again: bool) -> None:
     async def main() -> None:

@@ -290,6 +290,7 @@ def test_leader_hands_over_before_it_becomes_a_learner(run, tmp_path: Path) -> N
     run(main())
 
 
+@pytest.mark.medium
 def test_learner_replaces_a_dead_voter(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3, node_timeout=ELECTIONS, replace_after=1.5, max_voters=3) as cluster:
@@ -311,6 +312,7 @@ def test_learner_replaces_a_dead_voter(run, tmp_path: Path) -> None:
     run(main())
 
 
+@pytest.mark.medium
 def test_dead_node_is_marked_as_failed_until_it_is_back(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3, node_timeout=ELECTIONS) as cluster:
@@ -334,6 +336,7 @@ def test_dead_node_is_marked_as_failed_until_it_is_back(run, tmp_path: Path) -> 
     run(main())
 
 
+@pytest.mark.medium
 def test_leader_with_max_pending_proposals_still_marks_failed_nodes(run, tmp_path: Path) -> None:
     """`max_pending` limits the proposals of callers, not the leader's own."""
 

@@ -10,6 +10,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -89,6 +90,7 @@ def test_metrics_of_a_blocking_node_can_be_collected(tmp_path: Path) -> None:
         assert figures(registry)["raftfast_ready"] == 1
 
 
+@pytest.mark.medium
 def test_metrics_count_compactions_and_snapshots(tmp_path: Path) -> None:
     def figures_of(node: blocking.Node) -> dict[str, float]:
         registry = CollectorRegistry()

@@ -10,6 +10,8 @@ import pytest
 from node_cluster import ELECTIONS, PATIENCE, cluster_of, error_of, kill
 from raftfast import Busy, Dropped, Node, NodeClosed, ProposalTimeout, UnknownOutcome
 
+pytestmark = pytest.mark.medium
+
 
 def test_session_can_be_used_on_any_member(run_on_both, tmp_path: Path) -> None:
     async def main() -> None:

@@ -234,6 +234,7 @@ def test_variable_of_the_function_that_defines_a_class_is_no_copy() -> None:
     assert take_snapshot(Local()).is_live
 
 
+@pytest.mark.medium
 def test_simulator_accepts_yield() -> None:
     Simulation(1, 3, state_machine=Notes, command=lambda rng: rng.choice([b"a", b"b", b"clear"])).run()
 

@@ -249,6 +249,7 @@ def test_an_address_that_the_machine_has_lost_is_not_announced(run, tmp_path: Pa
     assert opened.member.identity.address.ip == (HOST if is_ours else "")
 
 
+@pytest.mark.medium
 def test_cluster_works_again_after_all_nodes_restarted(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with Peers(tmp_path, node_timeout=ELECTIONS) as peers:
@@ -264,6 +265,7 @@ def test_cluster_works_again_after_all_nodes_restarted(run, tmp_path: Path) -> N
     run(main())
 
 
+@pytest.mark.medium
 def test_cluster_works_again_after_all_nodes_restarted_with_new_addresses(run, tmp_path: Path, monkeypatch) -> None:
     """Containers keep their names, but get new addresses. Each node finds out by itself which name is its own."""
     names, leads_to = [f"app-{number}:7000" for number in range(3)], {}
@@ -306,6 +308,7 @@ def test_free_node_does_not_join_the_cluster_at_the_last_address_of_a_name(run, 
     run(main())
 
 
+@pytest.mark.medium
 def test_node_that_lost_its_folder_is_replaced_and_the_old_folder_is_refused(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with Peers(tmp_path, node_timeout=ELECTIONS, replace_after=ELECTIONS) as peers:

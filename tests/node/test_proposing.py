@@ -299,6 +299,7 @@ def test_command_takes_effect_though_its_caller_timed_out_or_was_cancelled(run, 
     run(main())
 
 
+@pytest.mark.medium
 def test_without_majority_sent_commands_expire_and_unsent_ones_are_dropped(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3, node_timeout=ELECTIONS, patience=2.0) as cluster:

@@ -17,6 +17,8 @@ from node_cluster import CONFIG, HOST, PATIENCE, Journal, cluster_of, error_of, 
 from raftfast import ClusterReset, Node, NodeClosed, Rejected, StorageError
 from real_nodes import next_turn
 
+pytestmark = pytest.mark.medium
+
 BEGINNING = """
 import asyncio, contextlib, sys, time
 import raftfast

@@ -42,6 +42,7 @@ def test_others_dial_a_member_as_soon_as_it_is_back(run_on_both, tmp_path: Path,
 # ---------------------------------------------------------------------- state that stays
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("how", ["close", "kill"])
 def test_all_nodes_restart_with_all_acknowledged_commands(run_on_both, tmp_path: Path, how: str) -> None:
     async def main() -> None:
@@ -133,6 +134,7 @@ def test_killed_node_applies_its_log_again_when_it_restarts(run, tmp_path: Path)
     run(main())
 
 
+@pytest.mark.medium
 def test_no_command_is_lost_if_nodes_that_rewrite_their_files_are_killed(run, tmp_path: Path) -> None:
     """The limits are small, so the stored state moves many times under load."""
 
@@ -301,6 +303,7 @@ def test_killed_joiner_restarts_as_joiner_and_is_added_when_its_cluster_is_back(
     run(main())
 
 
+@pytest.mark.medium
 def test_joiner_without_a_leader_becomes_a_single_node_with_a_new_id(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 0, node_timeout=0.5) as cluster:

@@ -35,6 +35,7 @@ def some_rows(rng: random.Random) -> bytes:
     return json.dumps({str(rng.randrange(20)): str(rng.random()) for _ in range(3)}).encode()
 
 
+@pytest.mark.medium
 def test_table_survives_the_simulator(tmp_path: Path) -> None:
     faults = Faults(crash=0.5, compact=0.5)
     Simulation(1, 3, state_machine=partial(new_table, tmp_path), command=some_rows, digest=digest, faults=faults).run()

@@ -16,6 +16,8 @@ from raftfast import Node, Rejected, StorageError
 from raftfast.cli.node_process import unused_ports
 from raftfast.node import takeover
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("end", ["close", "abort"])

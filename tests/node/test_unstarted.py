@@ -59,6 +59,7 @@ async def test_local_reads_raise_while_the_start_waits_and_after_it_has_failed(t
     assert_refused(node)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("mode", ["member", "auto"])
 @pytest.mark.parametrize("has_crashed", [False, True])
 @on_a_loop

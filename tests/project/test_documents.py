@@ -26,6 +26,8 @@ import raftfast
 from raftfast import blocking
 from raftfast.cli.node_process import HOST, unused_ports
 
+pytestmark = pytest.mark.medium
+
 ROOT = Path(__file__).parents[2]
 
 

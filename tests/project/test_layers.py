@@ -46,6 +46,7 @@ def test_package_keeps_all_contracts() -> None:
     assert linted.returncode == 0, linted.stdout + linted.stderr
 
 
+@pytest.mark.medium
 def test_each_contract_can_be_broken(tmp_path: Path) -> None:
     copy = shutil.copytree(PACKAGE, tmp_path / "raftfast", ignore=shutil.ignore_patterns("*.so", "__pycache__"))
     for path, source in BREACHES.values():

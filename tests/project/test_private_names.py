@@ -12,7 +12,11 @@ from collections import defaultdict
 from collections.abc import Mapping
 from pathlib import Path
 
+import pytest
+
 import raftfast
+
+pytestmark = pytest.mark.medium
 
 PACKAGE = Path(raftfast.__file__).parent
 OF_NAMED_TUPLES = {"_fields", "_replace"}

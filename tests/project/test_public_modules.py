@@ -14,6 +14,8 @@ import raftfast
 from raftfast.typed.locks import Lock
 from twins import IMPLEMENTATIONS
 
+pytestmark = pytest.mark.medium
+
 PROGRAM = """
 import raftfast.nodesconf
 import raftfast.wire as wire

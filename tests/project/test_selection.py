@@ -9,12 +9,26 @@ from pathlib import Path
 
 import pytest
 
+ROOT = Path(__file__).parents[2]
+ENVIRON = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+
 
 @pytest.mark.slow
 def test_pytest_selects_the_snapshot_scenarios_and_says_how_to_run_other_processes() -> None:
     files = ["tests/processes/test_snapshot_scenarios.py", "tests/processes/test_kill_all.py"]
     command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-p", "no:cacheprovider", *files]
-    environ = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-    shown = subprocess.check_output(command, cwd=Path(__file__).parents[2], env=environ, text=True)
+    shown = subprocess.check_output(command, cwd=ROOT, env=ENVIRON, text=True)
     assert [shown.count(f"{file}::") for file in files] == [3, 0]
     assert "add: -m ''" in shown
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", ["0", "1"])
+def test_medium_tests_run_only_with_a_path(workers: str) -> None:
+    """The parts of CI for pure and newest Python name paths, and rely on this."""
+    file = "tests/project/test_public_modules.py"
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-n", workers, "-o", f"testpaths={file}"]
+    codes = [
+        subprocess.run([*command, *paths], cwd=ROOT, env=ENVIRON, check=False).returncode for paths in ([], [file])
+    ]
+    assert codes == [pytest.ExitCode.NO_TESTS_COLLECTED, pytest.ExitCode.OK]

@@ -39,6 +39,7 @@ def test_only_collections_within_the_delay_count(
     assert collector_times.was_collecting(10) is is_cause
 
 
+@pytest.mark.medium
 def test_recording_runs_no_python_code_in_which_a_signal_would_be_lost() -> None:
     collector_times.watch_collector()
     gc.collect()
@@ -72,6 +73,7 @@ class Work(raftfast.State):
         time.sleep(0.3)
 
 
+@pytest.mark.medium
 def test_command_is_blamed_only_for_its_own_time(tmp_path: Path, caplog) -> None:
     with blocking.Node(tmp_path, state=Work()) as node:
         node.state.collect_garbage()

@@ -8,6 +8,8 @@ import textwrap
 
 import pytest
 
+pytestmark = pytest.mark.medium
+
 START = """
 import errno, os, resource
 from raftfast.runtime import descriptors

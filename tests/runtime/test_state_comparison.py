@@ -16,6 +16,8 @@ from raftfast.runtime import state_comparison
 from raftfast.testing import Cluster
 from raftfast.valkey.store import KeyValueStore, encode_command
 
+pytestmark = pytest.mark.medium
+
 numbers = itertools.count()
 
 

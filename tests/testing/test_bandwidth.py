@@ -107,6 +107,7 @@ def test_clock_runs_in_the_process_that_replaces_a_starved_one() -> None:
     assert leader.clock() - began == pytest.approx(0.1)
 
 
+@pytest.mark.medium
 @pytest.mark.raft_seeds(1)
 def test_slow_links_and_starved_processes_break_no_invariant(raft_seed: int) -> None:
     faults = replace(CALM, slow_link=0.5, starve=0.3, crash=0.1, partition=0.1, trim=0.3, message_chaos=0.02)

@@ -127,6 +127,7 @@ def test_simulator_detects_a_call_that_expires_during_a_pause(monkeypatch: pytes
         write_during_pause()
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("slow_is_silent")
 @pytest.mark.parametrize(
     "situation",

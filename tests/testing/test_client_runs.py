@@ -23,6 +23,7 @@ def run(seed: int, **options: Any) -> ClientSimulation:
     return simulation
 
 
+@pytest.mark.medium
 @pytest.mark.raft_seeds(1)
 @pytest.mark.parametrize(
     "options", [{}, {"by_name": True}, {"config": FEW_SESSIONS, "faults": LATE}], ids=["crashes", "by name", "late"]

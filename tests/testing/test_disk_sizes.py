@@ -17,6 +17,8 @@ from raftfast.testing import CALM, SimulatedNode, Simulation, SimulationFailure,
 from raftfast.testing.invariants import BrokenInvariant
 from raftfast.testing.workload import Operation
 
+pytestmark = pytest.mark.medium
+
 RESERVE = 20_000
 SETTINGS = Config(node_timeout=1.0, disk_reserve_bytes=RESERVE, session_result_bytes=0)
 

@@ -155,6 +155,7 @@ def test_simulator_keeps_a_majority_of_the_folders_once_all_have_stored_the_foun
 # ------------------------------------------------------------------ two processes with the same name
 
 
+@pytest.mark.medium
 def test_second_process_with_the_same_name_waits_until_the_first_is_gone() -> None:
     simulation = simulated()
     assert simulation.run_until(lambda: is_formed(simulation), 10.0)

@@ -47,6 +47,7 @@ def number(rng: Random) -> bytes:
     return b"%d" % rng.randrange(100)
 
 
+@pytest.mark.medium
 @pytest.mark.raft_seeds(1)
 def test_members_that_change_between_two_releases_have_equal_data(raft_sim) -> None:
     simulation = raft_sim(3, state_machine=Sum, command=number, digest=lambda machine: b"%d" % machine.sum)

@@ -13,6 +13,8 @@ from raftfast.testing import CALM, Faults, Simulation, SimulationFailure
 from raftfast.testing.__main__ import base_seed
 from raftfast.testing.states import KnownStates, MachineFault, MachineLife
 
+pytestmark = pytest.mark.medium
+
 CONFIG = Config(node_timeout=1.0, trim_keep=8, trim_keep_time=0.0, snapshot_piece_bytes=5)
 FAULTS = Faults(crash=0.2, compact=1.0)
 SEED = base_seed()

@@ -22,6 +22,8 @@ from raftfast.runtime.facts import NodeFacts
 from raftfast.testing import CALM, Faults, Simulation, SimulationFailure
 from raftfast.testing.scenarios.overload import Overload
 
+pytestmark = pytest.mark.medium
+
 
 def test_commands_take_virtual_time_and_timers_run_between_them() -> None:
     simulation = Simulation(1, config=Config(node_timeout=1.0), faults=CALM)

@@ -13,6 +13,8 @@ from raftfast.hot.nodesconf_filled import BLANK
 from raftfast.records import HardState, NodeRecord, StoredState
 from raftfast.testing import CALM, Simulation, SimulationFailure, simulated_disk
 
+pytestmark = pytest.mark.medium
+
 FAULTS = replace(CALM, power_cut=1.5, partition=0.1, transfer=0.1, compact=0.1, disk_delay=0.005)
 
 

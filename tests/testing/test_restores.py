@@ -15,6 +15,8 @@ from raftfast.testing.process import SimulatedNode
 from raftfast.testing.scenarios import restores
 from raftfast.testing.scenarios.client_runs import ClientSimulation, SimulatedClient
 
+pytestmark = pytest.mark.medium
+
 T = SETTINGS.node_timeout
 
 

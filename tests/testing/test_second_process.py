@@ -12,6 +12,8 @@ import pytest
 import raftfast
 from raftfast.testing import Simulation, SimulationFailure
 
+pytestmark = pytest.mark.medium
+
 
 class Hashes(raftfast.State):
     value: int = 0

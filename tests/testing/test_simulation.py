@@ -18,6 +18,8 @@ from raftfast.testing import CALM, Faults, Registers, Simulation, SimulationFail
 from raftfast.testing.__main__ import base_seed, main, run_seed
 from raftfast.testing.simulation import drawn_machine
 
+pytestmark = pytest.mark.medium
+
 SOURCES = Path(__file__).resolve().parents[2] / "src"
 PLAIN = Config(node_timeout=1.0)
 BASE = base_seed()

@@ -18,6 +18,8 @@ from raftfast.testing.network import End
 from raftfast.testing.simulated_disk import SimulatedDisk
 from raftfast.testing.workload import Operation
 
+pytestmark = pytest.mark.medium
+
 SETTINGS = Config(node_timeout=1.0, max_append_bytes=1, max_inflight=1, disk_reserve_bytes=2000)
 
 

@@ -14,6 +14,8 @@ from raftfast.testing.drawing import commands_of
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import OWN, TABLES, Router
 
+pytestmark = pytest.mark.medium
+
 
 class Bank(State):
     accounts: dict[str, int]

@@ -12,6 +12,8 @@ from raftfast import State
 from raftfast.testing import CALM, SimulationFailure
 from releases import release
 
+pytestmark = pytest.mark.medium
+
 
 class Shop(State):
     sold: int = 0

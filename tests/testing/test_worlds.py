@@ -50,6 +50,7 @@ def run(name: str, *seeds: int) -> None:
         Simulation(seed, nodes, config=settings, faults=faults, keep=100).run(duration=25.0)
 
 
+@pytest.mark.medium
 @pytest.mark.raft_seeds(1)
 @pytest.mark.parametrize("name", WORLDS)
 def test_many_faults_break_no_invariant(name: str, raft_seed: int) -> None:

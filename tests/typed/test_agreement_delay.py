@@ -64,6 +64,7 @@ class Service(Cluster):
         return {node.status().agreed_program for node in self.nodes}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("max_level", [None, 3])
 def test_a_held_update_is_taken_back_after_a_change_of_leader(run, tmp_path: Path, max_level: int | None) -> None:
     async def main() -> None:

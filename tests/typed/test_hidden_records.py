@@ -19,7 +19,10 @@ from raftfast.typed.router import OWN, Router
 from raftfast.typed.values.encoding import form_of
 from raftfast.version import since
 
-pytestmark = pytest.mark.skipif(not raftfast.COMPILED, reason="only compiled code can hide an object")
+pytestmark = [
+    pytest.mark.medium,
+    pytest.mark.skipif(not raftfast.COMPILED, reason="only compiled code can hide an object"),
+]
 
 
 class Color(enum.Enum):

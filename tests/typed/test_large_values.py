@@ -25,6 +25,8 @@ from raftfast.typed.router import OWN, TABLES, Router
 from raftfast.typed.values.encoding import form_of
 from raftfast.typed.values.freeing import free
 
+pytestmark = pytest.mark.medium
+
 
 def with_dict(count: int, text: str) -> Router:
     router = Router(None, longest=60)

@@ -19,6 +19,8 @@ from raftfast.typed.state.commands import CommandSpec
 from raftfast.typed.state.compat import shape_of
 from releases import release
 
+pytestmark = pytest.mark.medium
+
 
 class Rollout:
     """A cluster whose members can each run another release."""

@@ -76,6 +76,7 @@ def test_submitted_commands_are_answered_or_dropped_within_three_timeouts() -> N
     assert all(isinstance(token.error, Dropped) and "overloaded" in str(token.error) for token in tokens[count:])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("max_pending", [100_000, 300])
 def test_lists_wait_for_as_long_as_the_cluster_answers(max_pending: int) -> None:
     host = slow_node(max_pending=max_pending)
@@ -269,6 +270,7 @@ def test_member_that_is_far_behind_sends_no_command(compacts: bool) -> None:
     assert b"late" not in world["a"].machine.applied
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_client", [False, True])
 def test_process_that_catches_up_asks_for_time_renews_and_lets_patient_calls_wait(is_client: bool) -> None:
     world, client = cluster_with_client("b")
@@ -396,6 +398,7 @@ def test_leader_closes_an_unused_session_of_no_member_and_ignores_its_late_entri
     assert leader.machine.applied.count(b"once") == 1
 
 
+@pytest.mark.medium
 def test_outage_does_not_count_as_time_in_which_a_session_is_unused() -> None:
     world = cluster()
     client = ClientSession("c" * 40)

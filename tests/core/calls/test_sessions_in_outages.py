@@ -17,6 +17,8 @@ from raftfast import Session, UnknownOutcome
 from raftfast.messages import Propose
 from wiring import Host, Wiring
 
+pytestmark = pytest.mark.medium
+
 LONG_LOG = {"trim_keep": 1000}
 SHORT_LOG = {"trim_keep": 1, "trim_keep_time": 0.0, "max_log_bytes": 400}
 

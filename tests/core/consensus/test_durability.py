@@ -5,6 +5,7 @@ A test that is named after another project and a number is for a bug that this p
 
 from __future__ import annotations
 
+import pytest
 from raft_steps import (
     acks,
     append,
@@ -274,6 +275,7 @@ def test_member_that_lost_acknowledged_entries_gets_no_new_ones(log_class: type)
 # ---------------------------------------------------------------------- stalled disks
 
 
+@pytest.mark.medium
 def test_hashicorp_503_leader_hands_over_if_its_disk_hangs(log_class: type) -> None:
     """Also hashicorp/raft#612: the leader still sent heartbeats, so nobody else was elected."""
     world = led(log_class)

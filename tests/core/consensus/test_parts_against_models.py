@@ -97,6 +97,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.medium
 @settings(max_examples=300)
 @given(base=st.frozensets(st.sampled_from(IDS)), steps=STEPS)
 def test_voter_history_agrees_with_a_replay_of_the_log(base: frozenset[str], steps: list[tuple[str, Any]]) -> None:
@@ -154,6 +155,7 @@ class DumbDisk:
         return agree
 
 
+@pytest.mark.medium
 @settings(max_examples=300)
 @given(steps=st.lists(st.tuples(st.sampled_from(["append", "cut", "issue", "stored"]), st.integers(1, 5)), max_size=60))
 def test_durable_index_never_exceeds_what_the_disk_has(steps: list[tuple[str, int]]) -> None:
@@ -251,6 +253,7 @@ PROGRESS_STEPS = st.lists(
 )
 
 
+@pytest.mark.medium
 @settings(max_examples=300)
 @given(steps=PROGRESS_STEPS)
 def test_progress_keeps_its_invariants(steps: list[tuple[str, int]]) -> None:

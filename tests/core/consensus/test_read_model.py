@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 from read_model import RULES, Bounds, Model
 
+pytestmark = pytest.mark.medium
+
 _SMALLEST = {"majority": Bounds(5, 5, 2, 0), "voter": Bounds(4, 3, 2, 0)}
 
 

@@ -182,6 +182,7 @@ def test_long_divergence_is_corrected_in_few_round_trips(log_class: type) -> Non
     trips_until_2_agrees(log_class, [1] * 10 + [2] * 50, [1] * 10 + [3] * 3000, 10)
 
 
+@pytest.mark.medium
 def test_long_tail_of_older_terms_is_corrected_in_few_round_trips(log_class: type) -> None:
     # No hint can skip the tail, because its terms are not above those of the leader's entries at the same indexes.
     trips_until_2_agrees(log_class, [1] * 10 + [3] * 3000, [1] * 10 + [2] * 2900, 20)

@@ -312,6 +312,7 @@ def test_removed_node_follows_no_leader(log_class: type) -> None:
     assert (raft.hard_state, raft.leader_id) == (HardState(0, None), None)
 
 
+@pytest.mark.medium
 def test_hashicorp_476_removed_node_does_not_depose_the_leader(log_class: type) -> None:
     world = led(log_class, 4)
     world.isolate("4")

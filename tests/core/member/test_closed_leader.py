@@ -107,6 +107,7 @@ def test_proxy_that_cuts_all_links_again_and_again_causes_no_election(order: str
     assert (world.leader, term(world)) == (world["a"], before)
 
 
+@pytest.mark.medium
 def test_proxy_that_cuts_the_links_of_each_leader_causes_one_election() -> None:
     world = cluster()
     before = term(world)

@@ -35,6 +35,7 @@ def attempts(world: Wiring) -> int:
     return sum(isinstance(message, TimeoutNow) for *_, message in world.passed)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("names", "pairs"), [("abc", "ba ca"), ("abcde", "ca da ea")])
 def test_majority_that_cannot_connect_gets_a_new_leader_and_loses_no_call(names: str, pairs: str) -> None:
     world = refusing(names, pairs)

@@ -6,12 +6,15 @@ import sys
 from collections.abc import Callable
 from types import FrameType
 
+import pytest
 from crowd import Crowd, client_of
 
 from raftfast.core.metadata.entries import NodeInfo, SlotChange
 from raftfast.runtime.ready import waits_for
 from raftfast.valkey.server import cluster_views
 from raftfast.valkey.server.request_parser import Parts
+
+pytestmark = pytest.mark.medium
 
 
 def calls_of(work: Callable[[], object]) -> int:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import itertools
 
+import pytest
+
 from raftfast.core.metadata.entries import AddVoter, DelVoter, SetReplicaOf
 from wiring import Host, Wiring
 
@@ -13,6 +15,7 @@ def voters(world: Wiring) -> str:
     return "".join(name for name, host in world.hosts.items() if host.id in world.leader.member.raft.voters)
 
 
+@pytest.mark.medium
 def test_cluster_has_max_voters_and_keeps_voters_that_were_added_by_hand() -> None:
     world = Wiring("abcde", max_voters=3)
     for name in "bcde":

@@ -186,6 +186,7 @@ class Pair:
         return found
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + SEEDS))
 def test_steady_path_gives_the_same_results_as_whole_turns(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     print(f"seed {seed}")

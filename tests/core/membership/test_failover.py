@@ -56,6 +56,7 @@ def owner(world: Wiring) -> Host | None:
     return next((host for host in world.hosts.values() if host.id == world.leader.member.state.owner_of(0)), None)
 
 
+@pytest.mark.medium
 def test_replica_with_the_most_data_replaces_a_failed_primary() -> None:
     for offsets, expected in (({"q": 90, "r": 95}, "r"), ({"q": 95, "r": 90}, "q"), ({}, "q")):
         world = shard(**offsets)

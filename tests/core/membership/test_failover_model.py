@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 from failover_model import RELEASE_0_4_LACKS, RULES, Bounds, Model
 
+pytestmark = pytest.mark.medium
+
 _TWO_CALLS = Bounds(entries=2, requests=2, restarts=0, elections=0)
 _ONE_CALL = Bounds(entries=3, requests=1, restarts=1, elections=1)
 

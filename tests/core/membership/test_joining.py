@@ -95,6 +95,7 @@ def joins_up_to(world: Wiring, index: int) -> None:
     assert d.member.raft.standing is Standing.JOINER
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("named", [True, False])
 def test_joiner_gives_up_after_a_timeout_only_if_its_log_does_not_name_it(named: bool) -> None:
     """PROTOCOL 3: if its log has its NODE_JOIN, it may be a voter by now, and others may count on it."""

@@ -18,6 +18,8 @@ from raftfast.statemachine import LeveledMachine
 from raftfast.version import LEVEL, LEVELS
 from wiring import Host, Token, Wiring
 
+pytestmark = pytest.mark.medium
+
 T = 1.0
 
 

@@ -8,6 +8,8 @@ from test_founding import begun, is_one
 from raftfast.core.metadata.entries import NodeForget
 from wiring import Host, Wiring
 
+pytestmark = pytest.mark.medium
+
 
 def lines(host: Host, part: str) -> list[str]:
     return [text for text in host.said if part in text]

@@ -24,6 +24,7 @@ def test_node_that_meets_a_cluster_does_not_step_down_for_a_fresh_node(first: st
     assert_one_cluster(world, [world[first].meet(world[middle]), world[middle].meet(world["a"])])
 
 
+@pytest.mark.medium
 def test_chain_of_fresh_nodes_becomes_one_cluster_without_a_timeout() -> None:
     for order in permutations("abcd"):
         world = Wiring("abcd")

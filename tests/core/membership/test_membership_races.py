@@ -659,6 +659,7 @@ def test_forwarded_command_that_is_too_long_for_a_log_line_is_refused() -> None:
     assert leader.member.raft.log.last_index == last + 1
 
 
+@pytest.mark.medium
 def test_uncommitted_log_does_not_grow_without_limit() -> None:
     """PROTOCOL 6.6: proposals expire and callers propose again, while the disk of the only voter hangs."""
     world = Wiring("ab", max_voters=1, max_log_bytes=1000, max_pending_bytes=5 * 80)

@@ -9,6 +9,8 @@ from raftfast.core.consensus import Standing
 from raftfast.messages import AppendEntries, AppendEntriesAck, Hello
 from wiring import Host, Wiring
 
+pytestmark = pytest.mark.medium
+
 TYPES = (b"NODE_JOIN", b"ADD_VOTER", b"DEL_VOTER", b"NODE_FORGET")
 
 

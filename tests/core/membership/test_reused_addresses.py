@@ -40,6 +40,7 @@ def names_of(world: Wiring, names: str = "abc") -> str:
 # ---------------------------------------------------------------------- two clusters
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("knows_name", [True, False])
 @pytest.mark.parametrize("heir", ["x", "y"], ids=["founder", "other"])
 def test_process_of_another_cluster_is_not_invited(heir: str, knows_name: bool) -> None:
@@ -133,6 +134,7 @@ def test_replacement_that_can_dial_nobody_is_invited(monkeypatch: pytest.MonkeyP
 # ---------------------------------------------------------------------- the name of a member
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("late", [{"a": "b", "b": ""}, {"a": "b", "b": "a"}], ids=["moved", "swapped"])
 def test_members_keep_their_names_and_serve_while_the_name_server_is_late(late: dict[str, str]) -> None:
     world = untold()

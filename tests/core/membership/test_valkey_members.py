@@ -234,6 +234,7 @@ def test_node_learns_that_a_valkey_leader_has_forgotten_it() -> None:
     world.until(lambda: world["a"].member.raft.standing is Standing.REMOVED)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_far_behind", [False, True])
 def test_returning_node_follows_a_valkey_leader_that_joined_in_the_meantime(is_far_behind: bool) -> None:
     world = Mixed("VWXa")

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Protocol, TypeVar
 
+import pytest
 from cluster_cases import FREE, SA, SB, SC, A, B, C, join, three
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -29,6 +30,8 @@ from raftfast.core.metadata.entries import (
 from raftfast.core.metadata.snapshot_format import node_lines, parse_nodes
 from raftfast.core.metadata.state import ClusterState, Verdict, VerdictKind
 from raftfast.hot import nodesconf
+
+pytestmark = pytest.mark.medium
 
 T = TypeVar("T")
 

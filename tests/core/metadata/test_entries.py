@@ -136,6 +136,7 @@ def test_a_malformed_entry_is_refused(text: bytes, reason: str) -> None:
         parse_entry(text)
 
 
+@pytest.mark.medium
 def test_length_limit_of_an_entry_leaves_room_for_any_term() -> None:
     head = b"SLOT_CHANGE - 0 %s 0 5" % a
     longest = head + b" " * (MAX_TERMLESS_BYTES - len(head))

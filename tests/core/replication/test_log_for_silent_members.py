@@ -11,6 +11,8 @@ from raftfast.statemachine import LeveledMachine
 from raftfast.typed.router import Router
 from wiring import Commands, Wiring
 
+pytestmark = pytest.mark.medium
+
 STATE_BYTES = 50_000
 
 

@@ -16,6 +16,8 @@ from raftfast.messages import AppendEntries, Message, SnapshotPiece
 from raftfast.runtime.snapshots.transfers import SnapshotIO
 from wiring import Host, Wiring
 
+pytestmark = pytest.mark.medium
+
 PIECE = 50
 LIMITS: dict[str, Any] = {
     "snapshot_piece_bytes": PIECE,

@@ -155,6 +155,7 @@ uvicorn.run(app, port=0, log_level="critical")
 """
 
 
+@pytest.mark.medium
 def test_web_server_exits_with_1_if_its_node_has_failed(tmp_path: Path) -> None:
     """systemd's `Restart=on-failure` does not restart a service that ends by SIGTERM or with 0."""
     ended = subprocess.run([sys.executable, "-c", SERVICE, tmp_path / "n"], capture_output=True, text=True, timeout=60)

@@ -12,6 +12,8 @@ import pytest
 
 from raftfast import Config, Job, Lease, Node, blocking
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.mark.parametrize("has_block", [True, False], ids=["async with", "close"])
 def test_cancel_scope_of_anyio_lets_a_running_job_end(run, tmp_path: Path, has_block: bool) -> None:

@@ -46,6 +46,7 @@ def looks_often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access, "RELINK_INTERVAL", 0.02)
 
 
+@pytest.mark.medium
 def test_secret_can_be_changed_node_by_node_while_cluster_runs(run_on_both, tmp_path: Path, caplog) -> None:
     async def main() -> None:
         cluster = Guarded(tmp_path)

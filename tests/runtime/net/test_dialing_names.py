@@ -205,6 +205,7 @@ def test_error_of_a_dial_is_that_of_an_address_that_the_machine_can_use(
     run(main())
 
 
+@pytest.mark.medium
 def test_distant_host_with_many_addresses_is_reached(run, fake_names, monkeypatch) -> None:
     async def main() -> None:
         ours = Recorder()

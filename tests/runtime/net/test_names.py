@@ -89,6 +89,7 @@ def test_full_thread_pool_does_not_delay_a_look_up(run: Any) -> None:
     run(main())
 
 
+@pytest.mark.medium
 def test_process_can_end_while_an_abandoned_look_up_still_runs() -> None:
     program = """
 import asyncio, socket, time

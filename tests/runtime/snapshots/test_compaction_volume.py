@@ -19,6 +19,8 @@ from raftfast.hot import PythonWriter, Writer
 from raftfast.runtime.storage import Disk, folder
 from real_nodes import settled
 
+pytestmark = pytest.mark.medium
+
 MAX_AMPLIFICATION = 3.0
 """The most bytes that may be written for each byte of the entries while the node runs."""
 

@@ -15,6 +15,8 @@ from raftfast.runtime.snapshots import early_restore, transfers
 from raftfast.runtime.storage import folder
 from raftfast.testing import Cluster
 
+pytestmark = pytest.mark.medium
+
 TEXT = "a" * 20_000
 CONFIG = Config(node_timeout=1.0, trim_keep=2, trim_keep_time=0.0, max_log_bytes=1000, snapshot_piece_bytes=1000)
 

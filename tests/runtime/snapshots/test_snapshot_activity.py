@@ -11,6 +11,8 @@ from raftfast.messages import Module, SnapshotPiece
 from raftfast.runtime.ready import is_ready
 from wiring import Host, Wiring
 
+pytestmark = pytest.mark.medium
+
 
 def lines(host: Host, beginning: str) -> list[str]:
     return [line for line in host.said if line.startswith(beginning)]

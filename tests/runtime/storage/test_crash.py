@@ -34,6 +34,8 @@ from raftfast.hot import nodesconf
 from raftfast.records import AppFile, HardState
 from raftfast.runtime.storage import Storage
 
+pytestmark = pytest.mark.medium
+
 
 @dataclass
 class Run:

@@ -171,6 +171,7 @@ def test_storage_opens_whichever_sectors_of_the_last_write_were_written(log, las
     assert {last.allowed[0], last.allowed[-1]} <= found <= set(last.allowed)
 
 
+@pytest.mark.medium
 def test_a_sector_may_end_at_any_byte_of_a_vote_a_line_or_a_seal():
     for length in range(1, SECTOR_BYTES + 1):
         log = Log()

@@ -94,6 +94,7 @@ def test_transaction_over_the_whole_dict_notices_any_other_write(users: blocking
         read_all()
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(not COMPILED, reason="the pure twin has ordinary objects")
 @pytest.mark.parametrize("begin", [iter, blocking.SharedDict.watch])
 def test_loop_or_watch_begins_without_a_copy_of_the_keys(node: blocking.Node[None], begin) -> None:

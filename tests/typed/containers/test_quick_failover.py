@@ -26,6 +26,8 @@ from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES, Router
 from raftfast.version import LEVEL
 
+pytestmark = pytest.mark.medium
+
 NODE_TIMEOUT = 1.0
 TTL = 6.0
 PATIENCE = 60.0

@@ -97,6 +97,7 @@ USES = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("level", [1, LEVEL])
 def test_ready_made_types_work_side_by_side_and_reach_late_members(run, tmp_path: Path, level: int) -> None:
     async def main() -> None:

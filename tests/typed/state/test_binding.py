@@ -25,6 +25,7 @@ def outcome(call: Callable[[], Any]) -> Any:
         return str(error)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("twin", IMPLEMENTATIONS)
 @settings(max_examples=150)
 @given(

@@ -208,6 +208,7 @@ def test_quotes_are_read_at_each_distance_from_the_end_of_the_buffer(impl: str) 
             assert form.decode(json.dumps(text).encode()) == text
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["dict:a", "queue:a"])
 def test_pages_stay_as_they_were_while_a_large_table_grows_and_shrinks(impl: str, name: str) -> None:
     rows = load_twin(impl, "dispatch").TableSet(Lifetimes(0.0), {}, Fifo, "queue:", "lock:")

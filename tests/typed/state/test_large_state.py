@@ -19,6 +19,8 @@ from raftfast.runtime.state_comparison import Comparison
 from raftfast.statemachine import LiveSnapshot
 from raftfast.testing import Cluster
 
+pytestmark = pytest.mark.medium
+
 RECORDS = 20_000
 
 

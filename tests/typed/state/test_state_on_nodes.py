@@ -14,6 +14,8 @@ from node_cluster import CONFIG, error_of
 from raftfast import CommandFailed, Config, ConfigError, Node, NodeClosed, Rejected, State, blocking
 from raftfast.testing import Cluster
 
+pytestmark = pytest.mark.medium
+
 
 class Bank(State):
     accounts: dict[str, int]

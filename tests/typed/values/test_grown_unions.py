@@ -154,6 +154,7 @@ def test_two_types_that_can_read_an_old_value_are_logged_once(caplog: pytest.Log
     assert ["read as Audio, which comes first in the hint; Image could" in each for each in caplog.messages] == [True]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("before", "after", "wrap"),
     [

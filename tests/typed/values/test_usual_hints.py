@@ -269,6 +269,7 @@ def web(count: int, *more: Any) -> Any:
     return classes
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("count", [4, 12])
 def test_classes_that_all_contain_each_other_can_be_stored_and_updated(count: int) -> None:
     old, new = web(count), web(12, ("note", str, field(default="")))

@@ -12,6 +12,8 @@ from raftfast.errors import Rejected
 from raftfast.valkey.governor import Group
 from raftfast.valkey.governor.reports import NOWHERE
 
+pytestmark = pytest.mark.medium
+
 
 async def is_replaced(world: World, old: SimulatedServer, seconds: float = 10) -> bool:
     """Waits until another server has taken a write."""

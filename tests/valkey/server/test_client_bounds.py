@@ -144,6 +144,7 @@ def test_output_for_a_client_that_does_not_read_stays_out_of_the_transport():
     run(body)
 
 
+@pytest.mark.medium
 def test_client_that_does_not_read_a_large_reply_is_disconnected_at_the_limit():
     async def body(site: ServerSite) -> None:
         site.node.store.apply(1, encode_command("SET", "k", b"v" * MIB))
@@ -282,6 +283,7 @@ def test_clients_that_connected_before_a_reset_get_an_error():
     run(body, record(), record("b" * 40, 7001))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("request_", "reply"),
     [

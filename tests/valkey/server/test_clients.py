@@ -353,6 +353,7 @@ def test_long_pipeline_succeeds_if_its_own_writes_fill_the_node():
     run(body)
 
 
+@pytest.mark.medium
 def test_client_info_has_all_fields_that_valkey_py_reads(threaded_site):
     """valkey-py raises KeyError if a field is missing."""
     site = threaded_site(limits=Limits(max_clients=10))

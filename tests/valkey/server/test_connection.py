@@ -352,6 +352,7 @@ def test_replies_are_the_same_wherever_a_request_is_split():
     run(body)
 
 
+@pytest.mark.medium
 def test_close_ends_all_connections_and_can_be_called_twice():
     async def body(site: ServerSite) -> None:
         site.node.held = True
@@ -367,6 +368,7 @@ def test_close_ends_all_connections_and_can_be_called_twice():
     run(body)
 
 
+@pytest.mark.medium
 def test_close_does_not_wait_for_a_client_that_never_reads():
     async def body(site: ServerSite) -> None:
         site.node.store.apply(1, encode_command("SET", "k", b"v" * (8 << 20)))

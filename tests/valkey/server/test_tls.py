@@ -21,6 +21,8 @@ from raftfast.cli.node_process import unused_ports
 from raftfast.node.settings import watched
 from raftfast.valkey.server import Limits
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory) -> dict[str, Path]:

@@ -206,6 +206,7 @@ WORDS = st.sampled_from(
 LINES = st.tuples(st.sampled_from(sorted(COMMANDS)), st.lists(WORDS, max_size=5)).map(lambda line: [line[0], *line[1]])
 
 
+@pytest.mark.medium
 @given(st.lists(st.tuples(st.integers(-20, 40), LINES), max_size=60), st.integers(0, 60))
 @settings(deadline=None)
 def test_members_that_apply_the_same_entries_have_the_same_state(entries, cut):
@@ -335,6 +336,7 @@ def test_snapshot_is_restored_from_pieces_of_any_size(size):
     restored.check()
 
 
+@pytest.mark.medium
 def test_keys_are_stored_in_small_parts():
     """During one such step of the interpreter no other thread runs, so the event loop would stand still."""
     store = store_of(**{f"k{number}": b"v" for number in range(50_000)})

@@ -167,6 +167,7 @@ print(store.digest(), replies.hexdigest())
 """
 
 
+@pytest.mark.medium
 def test_state_and_replies_do_not_depend_on_the_hash_seed_of_python():
     found = [
         subprocess.run(
@@ -187,6 +188,7 @@ def test_spop_takes_the_same_elements_on_each_member():
     assert taken != sorted(taken, key=int)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("add", "scan"), [("HSET k {} v", "HSCAN"), ("SADD k {}", "SSCAN"), ("ZADD k 1 {}", "ZSCAN")])
 def test_scan_of_a_value_returns_all_elements_that_stay(add, scan):
     store = KeyValueStore()
@@ -222,6 +224,7 @@ def some_line(random: Random) -> list[str]:
     ])  # fmt: skip
 
 
+@pytest.mark.medium
 def test_member_that_restarts_from_snapshots_gives_the_same_replies():
     random = Random(1)
     first, second = KeyValueStore(), KeyValueStore()

@@ -24,6 +24,8 @@ from raftfast.metrics import NodeCollector
 from raftfast.node.internals import tables_of
 from raftfast.typed.containers.background import periodic, records
 
+pytestmark = pytest.mark.medium
+
 DAY = 86400
 
 OFFSET = contextvars.ContextVar("OFFSET", default=0.0)

@@ -203,6 +203,7 @@ def test_closing_a_node_gives_its_jobs_back(run, tmp_path: Path, level: int) -> 
     run(main())
 
 
+@pytest.mark.medium
 def test_queue_and_taken_jobs_carry_over_to_level_3(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with Node(tmp_path, bus_port=0, config=replace(CONFIG, max_level=2)) as node:

@@ -61,6 +61,7 @@ def test_stops_count_as_starts_but_not_toward_the_limit(run, tmp_path: Path, way
     run(main())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("way", ["stop", "cancel", "stop before the end"])
 def test_lease_is_renewed_while_the_confirmation_waits_for_room(run, tmp_path: Path, way: str) -> None:
     async def main() -> None:

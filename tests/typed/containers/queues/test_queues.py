@@ -18,6 +18,8 @@ from raftfast.typed.containers.queues.fetches import Fetch
 from raftfast.typed.containers.queues.queues import SharedQueue
 from raftfast.typed.containers.queues.workers import Workers
 
+pytestmark = pytest.mark.medium
+
 
 class Nothing(State):
     """An empty state: these tests only need queues."""

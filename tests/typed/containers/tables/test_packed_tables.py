@@ -20,6 +20,8 @@ import pytest
 import raftfast
 from raftfast.typed.containers.tables.tables import Tables
 
+pytestmark = pytest.mark.medium
+
 KEYS = 3000
 WORDS = ["", "ann", '"\\', "Zoë", "安\n", "😀\0", "x" * 500]
 
