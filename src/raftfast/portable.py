@@ -60,9 +60,12 @@ def start_writeback(fd: int, offset: int) -> None:
 
 
 def probe_peer(sock: socket.socket, interval: float) -> float:
-    """Makes TCP probe an idle connection. Returns for how many seconds the peer has ignored repeated packets, or 0.
+    """Returns for how many seconds the peer's machine has been silent, if it ignores repeated packets. Otherwise 0.
 
-    Only Linux tells that. Its TCP_USER_TIMEOUT is not used, because it also ends a connection whose peer only pauses.
+    The call also sets the keepalive times, so that TCP probes an idle connection every `interval` whole seconds.
+
+    Only Linux reports the silence, so the result is always 0 on other systems. Linux could end the connection itself,
+    by TCP_USER_TIMEOUT. That option is not used, because it also ends the connection if the peer's process only pauses.
     """
     # The transport reports a connection that has ended. A sandbox may lack an option, and QEMU returns only four bytes.
     with suppress(OSError, struct.error):

@@ -140,7 +140,10 @@ class Model:
         self._spared: set[tuple[str, int]] = set()
         """The leases that have begun with one attempt too many."""
         self._receipts: dict[str, dict[str, tuple[int, list[int], str]]] = {}
-        """The keys that `get` has removed, with what `_forget` returned, by ticket."""
+        """For the ticket of each fetch by `get`, the jobs that it has removed. `_undo` needs them to put a job back.
+
+        The inner dict maps the key of a job to its number of attempts, its excused attempts, and the user's key.
+        """
         self._fence = 0
         self._now = now
         self._max_rate = max_rate

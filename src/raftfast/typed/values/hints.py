@@ -143,10 +143,13 @@ class Builder:
     """Builds the shape of one type hint. It calls a default factory only if a default is needed."""
 
     def __init__(self, hint: Any, known: Tree, dialect: Dialect, scope: Scope | None = None) -> None:
-        """Raises TypeError if the type is not supported.
+        """Builds `self.shape`. Raises TypeError if the type is not supported.
 
-        `known` is the tree of this type in the program that the cluster has agreed on, or None if it is the same as
-        here. Texts have the names of its unions, and fields that a text lacks get its defaults.
+        `known` describes this type as it is in the program that the cluster has agreed on. The caller passes None if
+        that program has the same type as this one.
+
+        The shape follows `known` in two ways. It writes the alternatives of a union under the names that `known` has
+        for them. If it reads a text that lacks a field, it takes the default that `known` has for that field.
         """
         self._dialect = dialect
         self._only_known = dialect.unwritten is Unwritten.UNKNOWN_DEFAULTS
