@@ -170,8 +170,8 @@ class LeveledMachine(StateMachine):
         """Returns whether `snapshot` and `restore` call those of a user's class."""
         return False
 
-    def may_refuse_snapshot(self) -> bool:
-        """Returns whether a command can leave a value that makes `snapshot` raise until another command corrects it."""
+    def has_wrong_value(self) -> bool:
+        """Returns whether a quick search finds a value that makes `snapshot` raise until a command corrects it."""
         return False
 
     def may_read_unchecked(self) -> bool:

@@ -192,9 +192,12 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         """Returns whether the user's state has its own `snapshot` and `restore`."""
         return self.own is not None and type(self.own).snapshot is not State.snapshot
 
-    def may_refuse_snapshot(self) -> bool:
-        """Returns whether there is a user's state. A command may leave a value of a wrong type in it."""
-        return self.own is not None
+    def has_wrong_value(self) -> bool:
+        """Returns whether a quick search finds a value of a wrong type in the user's state."""
+        own = self.own
+        if own is None or self.has_user_snapshot() or self._conversion is not None:
+            return False
+        return own._inner.forms.has_wrong_value(vars(own))
 
     def snapshot(self) -> Iterable[bytes]:
         """Returns the size of the tables in bytes and LF, then the tables, then the user's own state."""

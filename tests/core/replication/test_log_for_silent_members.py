@@ -6,9 +6,8 @@ from collections.abc import Iterable
 
 import pytest
 
-from raftfast import SnapshotError, State
+from raftfast import SnapshotError
 from raftfast.statemachine import LeveledMachine
-from raftfast.typed.router import Router
 from wiring import Commands, Wiring
 
 pytestmark = pytest.mark.medium
@@ -24,8 +23,8 @@ class Sized(Commands):
 class Refusing(Sized, LeveledMachine):
     """Like a `State`, it can't be written while it has a wrong value."""
 
-    def may_refuse_snapshot(self) -> bool:
-        return True
+    def has_wrong_value(self) -> bool:
+        return b"wrong" in self.applied
 
     def snapshot(self) -> Iterable[bytes]:
         if b"wrong" in self.applied:
@@ -84,19 +83,9 @@ def test_member_catches_up_although_no_snapshot_can_be_written(name: str) -> Non
     assert not returns_by_snapshot(world, name, 2 * STATE_BYTES)
 
 
-@pytest.mark.parametrize(("share", "compactions"), [(0.5, 0), (3, 1)])
-def test_leader_stores_its_state_once_instead_of_keeping_a_larger_log(share: float, compactions: int) -> None:
-    world = filled(Refusing)
-    counters = world.leader.member.counters
-    before = counters.get("compactions", 0)
-    assert returns_by_snapshot(world, "c", int(share * STATE_BYTES)) is bool(compactions)
-    assert counters.get("compactions", 0) - before == compactions
-
-
 def test_log_that_is_kept_for_a_state_stays_within_its_limit() -> None:
-    assert returns_by_snapshot(filled(Refusing, max_log_bytes=5_000), "c", STATE_BYTES // 2)
-
-
-def test_log_is_kept_longer_only_for_a_state_of_the_user() -> None:
-    assert Router(State()).may_refuse_snapshot()
-    assert not Router(None).may_refuse_snapshot()
+    world = filled(Refusing, max_log_bytes=5_000)
+    world.done(world.leader.propose(b"wrong"))
+    world["c"].crash()
+    write(world, STATE_BYTES)
+    assert world.leader.member.raft.log.nbytes <= 5_000

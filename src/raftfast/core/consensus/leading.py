@@ -272,8 +272,6 @@ class Leadership:
         self.reads = ReadRounds()
         self.snapshot_bytes = 0
         """About how large a snapshot is. Up to this size the log is kept for members that are silent."""
-        self.kept_from = (1 << 64) - 1
-        """For a silent member that has this entry, the log is kept even if it is larger than a snapshot."""
         self.heartbeat_at = now + config.heartbeat_interval
         self._announced_index = 0
         """Members that do not know this commit index yet are notified, even without new entries."""
@@ -691,7 +689,7 @@ class Leadership:
         """Returns the index up to which no member needs the log.
 
         A silent member counts while the log can still bring it up to date, and is smaller than a snapshot. If the
-        member may be installing a snapshot, or has the entry `kept_from`, the log may also be larger.
+        member may be installing a snapshot, the log may also be larger.
         """
         boundary = self._log.boundary_index
         is_cheaper = self._log.nbytes <= self.snapshot_bytes
@@ -701,19 +699,18 @@ class Leadership:
                 continue
             needed = progress.snapshot_index or progress.hold_index or progress.match_index
             # A member that has not answered this leader probably has most of what the leader had at the beginning.
-            has = needed or progress.begun_after
-            is_awaited = has >= boundary and (is_cheaper or progress.may_be_installing or has >= self.kept_from)
+            fits_log = (needed or progress.begun_after) >= boundary
+            is_awaited = fits_log and (is_cheaper or progress.may_be_installing)
             if progress.snapshot_index or self.is_live(peer, now) or is_awaited:
                 least = min(least, needed)
         return least
 
-    def awaits_stored_state(self, stored_index: int, last_applied: int, now: float) -> bool:
-        """Returns whether a compaction would free a log that is larger than a snapshot, and kept by `kept_from`."""
-        if self.kept_from > last_applied or self._log.nbytes <= self.snapshot_bytes:
-            return False
-        least = max(stored_index, self._log.boundary_index)
-        silent = (each for each in self.peers.values() if now - each.silent_since > self._config.node_timeout)
-        return any(least <= (each.match_index or each.begun_after) < last_applied for each in silent)
+    def has_log_for_silent_member(self, now: float) -> bool:
+        """Returns whether a member has been silent for T / 2, and the log can still bring it up to date."""
+        boundary = self._log.boundary_index
+        limit = self._config.node_timeout / 2
+        silent = (each for each in self.peers.values() if not (each.lost_log or self._is_heard(each, now, limit)))
+        return any((each.match_index or each.begun_after) >= boundary for each in silent)
 
     # ------------------------------------------------------------------ transfer of leadership
 

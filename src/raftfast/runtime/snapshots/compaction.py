@@ -61,7 +61,6 @@ class Reason(StrEnum):
     SIZE = "the log was large"
     REPLAY = "the log was slow to apply"
     DISK = "the disk needed the space"
-    SILENT = "a member was down for long"
     STOP = "the node is stopping"
     REQUEST = "compact() was called"
     MISSING = "the folder had no stored state"
@@ -258,22 +257,13 @@ class Compaction:
         )
 
     def start_if_due(self) -> None:
-        """Starts a compaction if there is a reason. It may wait for other members first."""
+        """Starts a compaction if `reason_to_compact` finds a reason. It may wait for other members first."""
         is_possible = self._has_new_entries and not self.is_busy
-        if is_possible and (reason := reason_to_compact(self.figures(), self._member.config) or self._leaders_reason()):
+        if is_possible and (reason := reason_to_compact(self.figures(), self._member.config)):
             self._start_staggered(reason)
         elif self._owed is None:
             self._wait = None
         self._claim_space()
-
-    def _leaders_reason(self) -> Reason | None:
-        raft = self._member.raft
-        leadership = raft.leadership
-        if leadership is not None and leadership.awaits_stored_state(
-            self._storage.stored_index, raft.last_applied, raft.now
-        ):
-            return Reason.SILENT
-        return None
 
     def _start_staggered(self, reason: Reason) -> None:
         """Starts a compaction, unless callers would notice it and another member goes first. `tick` asks again."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 from raftfast.core.member import FeedClient, Member
 from raftfast.runtime.disk_space import DiskSpace
 from raftfast.runtime.storage import Storage
@@ -24,6 +26,8 @@ class StateSize:
         self._storage = storage
         self._when_stored = None if isinstance(member, FeedClient) else self.reported()
         self._when_captured = self._when_stored
+        self._last_search = (0, False)
+        """The applied index at the last search for a wrong value, and whether it has found one."""
 
     def on_captured(self) -> None:
         """Notes that a compaction begins."""
@@ -71,14 +75,20 @@ class StateSize:
             return not space.is_full or space.fits(self._storage.state_bytes)
         return space.fits(min(size, self.expected(), self._storage.rewrite_bytes))
 
+    def _has_wrong_value(self) -> bool:
+        machine = self._member.state_machine
+        index = self._member.raft.last_applied
+        if index != self._last_search[0] and isinstance(machine, LeveledMachine):
+            self._last_search = (index, machine.has_wrong_value())
+        return self._last_search[1]
+
     def set_log_retention(self, next_index: int | None) -> None:
         """Tells Raft up to which size the log is cheaper than a new snapshot. A compaction is storing `next_index`."""
         member = self._member
         if member.raft.leadership is not None and member.keeps_log_for_silent_members and not member.installing:
-            member.raft.leadership.snapshot_bytes = self.of_snapshot()
-            if isinstance(member.state_machine, LeveledMachine) and member.state_machine.may_refuse_snapshot():
-                # Only a stored state shows that a snapshot can replace the entries that a silent member lacks.
-                member.raft.leadership.kept_from = self._storage.stored_index
+            # If no snapshot can be written, only the log can bring a silent member up to date.
+            needs_log = member.raft.leadership.has_log_for_silent_member(member.raft.now) and self._has_wrong_value()
+            member.raft.leadership.snapshot_bytes = sys.maxsize if needs_log else self.of_snapshot()
         index = self._storage.stored_index
         stored_bytes = self._storage.state_bytes
         if next_index is not None and (index < member.raft.log.boundary_index or stored_bytes < _MIN_SENT_STATE):

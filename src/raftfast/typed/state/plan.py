@@ -292,6 +292,17 @@ class ClusterSchema:
                 return False
         return True
 
+    def has_wrong_value(self, values: dict[str, Any]) -> bool:
+        """Returns whether a field can't be written. To be quick, it sees only the start of a large one."""
+        for name, form in self._fields.items():
+            try:
+                form.codec.encode(values[name], MAX_STORED_DEPTH, _SMALL_BYTES)
+            except TooLarge:
+                continue
+            except Exception:  # also of the user's code, which must not end the node
+                return True
+        return False
+
     def write(self, values: dict[str, Any]) -> Iterator[bytes]:
         """Yields the fields as JSON, and does the work for one piece in each step. They must not change meanwhile.
 
