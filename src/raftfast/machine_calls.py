@@ -164,7 +164,7 @@ class SnapshotCalls:
 
     @property
     def open_results(self) -> list[Pieces]:
-        """The results that are not closed yet. Only a digest that can't wait makes them more than one."""
+        """The results that are not closed yet. Only a digest, which rarely waits, makes them more than one."""
         return [pieces for pieces in self._results if not pieces.is_closed]
 
     @property

@@ -20,8 +20,9 @@ _POLL_SECONDS = 0.001
 def digest_steps(member: Member, *, is_read_at_once: bool = False) -> Iterator[str]:
     """Computes a digest of the current cluster metadata and state machine in steps.
 
-    Yields an empty text after each piece of state, and the digest last: 40 hex digits. If a result of a user's
-    `snapshot` is still being read, the first steps wait for that. The digest is then that of the state after them.
+    Yields an empty text after each piece of state, and the digest last: 40 hex digits. If a copy that a user's
+    `snapshot` has left on `self` is still being read, the first steps wait for that. The digest is then that of the
+    state after them.
 
     The node takes steps too, so that a slow caller holds up no compaction. It takes none if the digest
     `is_read_at_once`, because that caller may be another thread.
@@ -35,7 +36,9 @@ def digest_steps(member: Member, *, is_read_at_once: bool = False) -> Iterator[s
 
 
 def _is_in_use(calls: SnapshotCalls) -> bool:
-    return calls.read_on_loop is not None or any(pieces.is_lazy for pieces in calls.open_results)
+    # A wait for a worker blocks the event loop for as long as the disk needs. Only a copy on `self` is worth that.
+    shares_copy = any(pieces.is_lazy and pieces.relies_on_attribute for pieces in calls.open_results)
+    return shares_copy or calls.read_on_loop is not None
 
 
 def _steps_after_others(member: Member, is_read_at_once: bool) -> Iterator[str]:

@@ -672,8 +672,8 @@ class Node(MembershipCalls, Shared[S]):
         were commands. That may take only a thousandth of the time, so a store of 100 MB is compared once an hour at
         most. For a large `State`, the leader and one other member pause meanwhile.
 
-        **Cost**: serialises the whole state on the event loop. If a compaction or a backup is reading the result of
-        your own `snapshot`, it first waits for that, which also blocks the event loop.
+        **Cost**: serialises the whole state on the event loop. If a compaction or a backup is reading a copy that
+        your `snapshot` has assigned to `self`, it first waits for that, which also blocks the event loop.
         """
         *_, digest = digest_steps(self._member(), is_read_at_once=True)
         return digest

@@ -46,9 +46,18 @@ class Counting(Commands):
         pass
 
 
-def lone_member() -> Host:
+class CopyOnSelf(Counting):
+    def snapshot(self) -> Iterator[bytes]:
+        self.copy = super().snapshot()
+        return self.read_copy()
+
+    def read_copy(self) -> Iterator[bytes]:
+        yield from self.copy
+
+
+def lone_member(machine: type[Counting] = Counting) -> Host:
     """Returns a member with new entries, whose "state" worker is held."""
-    world = Wiring("a", machine=Counting, trim_keep=1, trim_keep_time=0.0)
+    world = Wiring("a", machine=machine, trim_keep=1, trim_keep_time=0.0)
     world.run(0.1)
     for command in (b"1", b"2", b"3", b"4", b"5"):
         world.done(world["a"].propose(command))
@@ -163,7 +172,7 @@ def test_error_of_a_digest_reaches_its_caller_and_not_the_node() -> None:
 
 def test_digest_gives_up_waiting_for_a_reader_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(digest, "time", SimpleNamespace(monotonic=itertools.count().__next__))
-    host = lone_member()
+    host = lone_member(CopyOnSelf)
     *_, expected = digest_steps(host.member)
     host.compact()
     assert list(digest_steps(host.member))[-1] == expected
@@ -178,7 +187,7 @@ def test_only_a_state_with_its_own_snapshot_makes_a_digest_wait() -> None:
 
 def test_state_digest_waits_for_the_thread_of_a_compaction(run, tmp_path: Path) -> None:
     async def main() -> None:
-        machine = Counting()
+        machine = CopyOnSelf()
         may_read = threading.Event()
         async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=60)) as node:
             await node.propose(b"1")
