@@ -158,6 +158,8 @@ class SnapshotCalls:
         """`report` logs a warning, unless it has logged one with the same key."""
         self._report = report
         self._results: list[Pieces] = []
+        self.waiting: list[Callable[[], bool]] = []
+        """The callers that wait for their turn, oldest first. Each returns whether something else holds it up."""
         self.read_on_loop: Callable[[], None] | None = None
         """Reads one more piece of a result that no worker reads. The node calls it, so that a slow caller holds up
         nothing. None if there is no such result."""
