@@ -76,24 +76,42 @@ class Founding:
         self._expire_own_names(now)
         since, _ = self._own_names.get(name, (now, now))
         self._own_names[name] = (since, now)
+        self._take_name_if_due(name, now)
+
+    def _take_name_if_due(self, name: str, now: float) -> None:
+        context = self._context
+        since, _ = self._own_names[name]
         if context.name not in self._own_names and now - since >= self._wait_for_name(name):
             context.log(f"this node is {name}")
-            self._lifecycle.set_address(address.named(name), now)
+            self._lifecycle.set_address(context.identity.address.named(name), now)
             self._greet_anew("this node knows its name now")
             self._peers.members_changed = True
 
     def _wait_for_name(self, name: str) -> float:
         """Returns for how many seconds `name` must lead to this node before the node takes it.
 
-        The node may only have got the former address of that name. Nothing but time tells this from a folder that was
-        moved to another host. The node dials its present name meanwhile, and keeps it if it leads here too.
+        The node may only have got the former address of that name. If it took the name of a member that nobody
+        reaches, it would replace that member. It dials its present name meanwhile, and keeps it if it leads here too.
         """
         context = self._context
-        if not context.name:
+        if not context.name or self._has_moved_to(name):
             return 0.0
-        if name in self._peers.names_of_others():
+        if name in self._peers.names_by_id().values():
             return _OUTDATED_SECONDS
         return self._redial_timeout if context.name in context.names.listed else 0.0
+
+    def _has_moved_to(self, name: str) -> bool:
+        """Returns whether this node's present name leads to a new process, or to a member that has changed places.
+
+        That is how moved folders look. Swapped addresses look the same, but then the change of names replaces nobody.
+        """
+        context = self._context
+        outbound = self._links.outbound
+        heir = next((node_id for node_id, info in outbound.items() if info.target == context.name), None)
+        if context.phase.may_found or heir not in self._links.inbound:
+            return False
+        others = self._peers.names_by_id()
+        return heir not in others or all(node_id in outbound for node_id, held in others.items() if held == name)
 
     @property
     def _redial_timeout(self) -> float:
@@ -206,6 +224,8 @@ class Founding:
         names = context.names.listed
         if self._own_names:
             self._expire_own_names(now)
+            for name in self._own_names:
+                self._take_name_if_due(name, now)
             self._peers.dial_own_name(any(name != context.name for name in self._own_names))
         if self._began_without_peers and context.raft.last_applied == context.raft.log.last_index:
             self._began_without_peers = False

@@ -52,7 +52,7 @@ class Peers:
         """Returns whether the applied state, or a NODE_JOIN that is not applied yet, names the node."""
         return node_id in self._context.state.nodes or node_id in self.tail
 
-    def names_of_others(self) -> set[str]:
+    def names_by_id(self) -> dict[str, str]:
         """Returns the names of all other nodes. After a start, some of them are only in the log."""
         context = self._context
         names = {node_id: node.name for node_id, node in context.state.nodes.items()}
@@ -61,7 +61,7 @@ class Peers:
                 entry = parse_entry(line.split(b" ", 1)[1])
                 if isinstance(entry, (NodeJoin, NodeInfo)):
                     names[entry.node_id] = nodesconf.parse_address(entry.address).name
-        return {name for node_id, name in names.items() if name and node_id != context.node_id}
+        return {node_id: name for node_id, name in names.items() if node_id != context.node_id}
 
     def serves(self, info: LinkInfo) -> bool:
         """Returns whether Raft messages on the link are handled (PROTOCOL 9)."""
@@ -148,7 +148,7 @@ class Peers:
         if not self._is_free(info) or info.node_id in self._links.inbound:
             return False
         names = self._names_in(info)
-        return bool(names) and names.isdisjoint({*self._context.names.listed, *self.names_of_others()})
+        return bool(names) and names.isdisjoint({*self._context.names.listed, *self.names_by_id().values()})
 
     @staticmethod
     def _names_in(info: LinkInfo) -> set[str]:
