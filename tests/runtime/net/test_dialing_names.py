@@ -85,15 +85,15 @@ def test_last_address_is_not_dialled_if_another_peer_has_it_now(run, fake_names)
 
 
 @pytest.mark.parametrize(
-    ("look_up_error", "dial_error", "is_kept"),
+    ("look_up_error", "dial_error"),
     [
-        (socket.EAI_NONAME, ConnectionRefusedError, False),
-        (socket.EAI_NONAME, TimeoutError, True),
-        (socket.EAI_AGAIN, ConnectionRefusedError, True),
+        (socket.EAI_NONAME, ConnectionRefusedError),
+        (socket.EAI_NONAME, TimeoutError),
+        (socket.EAI_AGAIN, ConnectionRefusedError),
     ],
 )
-def test_last_address_is_forgotten_only_if_name_and_process_are_gone(
-    run, fake_names, monkeypatch, look_up_error, dial_error, is_kept
+def test_last_address_is_kept_while_its_process_is_down(
+    run, fake_names, monkeypatch, look_up_error, dial_error
 ) -> None:
     async def fail(loop, new_protocol, ip, port) -> None:
         raise dial_error
@@ -111,7 +111,7 @@ def test_last_address_is_forgotten_only_if_name_and_process_are_gone(
             await ours.until(lambda: ours.failed)
 
     run(main())
-    assert names.last_addresses("a") == ([FIRST] if is_kept else [])
+    assert names.last_addresses("a") == [FIRST]
 
 
 def test_last_address_is_forgotten_if_another_cluster_has_it(run, fake_names) -> None:

@@ -24,7 +24,7 @@ from raftfast.runtime.tasks import start_task
 
 from .handshake import ANOTHER_SECRET, CLOSED, Handshake
 from .link import BEFORE_HI, Link, LinkOwner, call_owner, reason_of
-from .names import forget, is_gone, is_shared, is_unconfirmed, last_addresses, leads_elsewhere_too, look_up
+from .names import forget, is_shared, is_unconfirmed, last_addresses, leads_elsewhere_too, look_up
 from .peer_auth import PeerAuth
 from .stats import LinkStats
 
@@ -333,8 +333,6 @@ class Dialer:
                     misses[ip] -= 1
                 if not errors or error.errno not in _UNUSABLE_ADDRESS:
                     errors.append(error)
-        if is_gone(host) and not any(isinstance(error, TimeoutError) for error in errors):
-            forget(host)  # the process has gone with its name, and any other may get the address
         raise errors.pop()
 
     async def addresses_of(self, host: str, port: int) -> list[str]:
