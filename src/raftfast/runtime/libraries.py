@@ -9,7 +9,7 @@ from typing import Any, TypeVar, cast
 
 from .storage.disk import has_green_threads
 
-__all__ = ["join_task", "let_green_threads_wake", "shield_from_cancelled_scope"]
+__all__ = ["TaskScope", "join_task", "let_green_threads_wake", "shield_from_cancelled_scope"]
 
 _T = TypeVar("_T")
 
@@ -38,15 +38,35 @@ def shield_from_cancelled_scope() -> AbstractContextManager[object]:
     return nullcontext()
 
 
-async def join_task(task: asyncio.Task[_T], clean_up_seconds: float) -> _T:
+class TaskScope:
+    """A scope of anyio around all the work of a task, if the program uses anyio. It swallows no cancellation."""
+
+    scope: Any = None
+
+    def __enter__(self) -> None:
+        if (anyio := sys.modules.get("anyio")) is not None:
+            with suppress(RuntimeError):  # as in `shield_from_cancelled_scope`
+                self.scope = anyio.CancelScope().__enter__()
+
+    def __exit__(self, *_: object) -> None:
+        if self.scope is not None:
+            with suppress(RuntimeError):  # the work may have left a scope of its own open
+                self.scope.__exit__(None, None, None)
+
+
+async def join_task(task: asyncio.Task[_T], inner: TaskScope, clean_up_seconds: float) -> _T:
     """Does `await task`. A scope of anyio then cancels the task once, and leaves it `clean_up_seconds` to end.
 
-    After that the scope cancels each `await` of the task. Code that is written for anyio may need that to end at all.
+    After that `inner`, which the task has entered, cancels each `await` that is not shielded. Code that is written for
+    anyio may need that to end at all.
     """
     await _wait_until_cancelled(task, None)
     if not task.done():
-        with shield_from_cancelled_scope():
+        with shield_from_cancelled_scope() as shield:
             await _wait_until_cancelled(task, clean_up_seconds)
+            if shield is not None and inner.scope is not None:
+                inner.scope.cancel()
+                return await task
     return await task
 
 

@@ -20,7 +20,7 @@ from types import FrameType
 from typing import TypeVar
 
 from raftfast.errors import LeaseLost
-from raftfast.runtime.libraries import join_task
+from raftfast.runtime.libraries import TaskScope, join_task
 from raftfast.runtime.tasks import start_for_program
 
 from .leases import Held
@@ -44,18 +44,20 @@ async def call_in_task(title: str, function: Callable[[_H], Awaitable[object]], 
     async def call() -> BaseException | None:
         try:
             held.check()  # other tasks have run since the caller got the lease, and may have blocked the loop
-            await function(held)
+            with scope:
+                await function(held)
         except asyncio.CancelledError:
             raise
         except BaseException as error:  # asyncio would end the loop at SystemExit, behind the caller's back
             return error
         return None
 
+    scope = TaskScope()
     task = start_for_program(call, asyncio.get_running_loop())
     caller = asyncio.current_task() or task
     cancellations = caller.cancelling()
     try:
-        error = await join_task(task, _CLEAN_UP_TIMEOUTS * held._facts.config.node_timeout)
+        error = await join_task(task, scope, _CLEAN_UP_TIMEOUTS * held._facts.config.node_timeout)
     except asyncio.CancelledError as cancelled:
         error = None if task.cancelled() else stop_in(task.result())
         if error is None and caller.cancelling() > cancellations:
