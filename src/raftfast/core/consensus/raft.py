@@ -544,7 +544,7 @@ class Raft(FollowerRules):
         live = {voter: leadership.peers[voter] for voter in self.voters if leadership.is_live(voter, now)}
         able = {voter for voter, progress in live.items() if now - progress.shut_out_at < timeout / 2}
         reason = "most voters can't connect to the port of this leader"
-        if self.disk_stalled and (successors := self._voters_with_better_disks(live)):
+        if self.disk_stalled and (successors := self._voters_with_better_disks(leadership, live)):
             able = successors
             reason = "the disk of this leader hangs or is too slow"
         if is_majority(self.voters, able):
@@ -552,18 +552,19 @@ class Raft(FollowerRules):
             self.transfer_to(leadership.best_successor(able, now), now)
             leadership.may_give_way_at = now + 4 * timeout  # commands wait during each attempt
 
-    def _voters_with_better_disks(self, live: Mapping[str, Progress]) -> set[str]:
+    def _voters_with_better_disks(self, leadership: Leadership, live: Mapping[str, Progress]) -> set[str]:
         """Returns the live voters that could go on without this leader, if its stalled disk calls for that now."""
         now = self.now
         timeout = self.config.node_timeout
         # After a stall of all disks, the others may be one write ahead, or be back a moment earlier.
         waiting = self._durability.issued_by(now - 2.5 * timeout)
         ahead = {voter for voter, progress in live.items() if progress.match_index >= waiting > self.durable_index}
-        blocked = {voter for voter, progress in live.items() if progress.state is ProgressState.SNAPSHOT}
-        if ahead and blocked:  # a snapshot needs this disk
-            return ahead | blocked
+        waiting_peers = (peer for peer, each in leadership.peers.items() if each.state is ProgressState.SNAPSHOT)
+        blocked = {peer for peer in waiting_peers if leadership.is_live(peer, now)}  # a snapshot needs this disk
+        if ahead and (blocked_voters := blocked & live.keys()):
+            return ahead | blocked_voters
         # A hand-over gains no commit. It fails the calls of this node, which can't store the new term.
-        is_due = self.is_overfull(0) or self._durability.has_lasted(now, _MAX_STALL_TIMEOUTS * timeout)
+        is_due = blocked or self.is_overfull(0) or self._durability.has_lasted(now, _MAX_STALL_TIMEOUTS * timeout)
         return ahead if is_due and waiting <= self.lag.committed_by(now - timeout / 2) else set()
 
     # ------------------------------------------------------------------ compaction and invariants
