@@ -38,7 +38,7 @@ def fake_names(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNames]:
     service = FakeNames()
     monkeypatch.setattr(socket, "getaddrinfo", service.getaddrinfo)
     monkeypatch.setattr(names, "_last_found", {})
-    monkeypatch.setattr(names, "_unconfirmed", set())
+    monkeypatch.setattr(names, "_last_errors", {})
     monkeypatch.setattr(names, "_quiet_until", 0.0)
     yield service
     service.is_answering.set()

@@ -85,33 +85,37 @@ def test_last_address_is_not_dialled_if_another_peer_has_it_now(run, fake_names)
 
 
 @pytest.mark.parametrize(
-    ("look_up_error", "dial_error"),
+    ("look_up_errors", "dial_error", "other_host", "is_kept"),
     [
-        (socket.EAI_NONAME, ConnectionRefusedError),
-        (socket.EAI_NONAME, TimeoutError),
-        (socket.EAI_AGAIN, ConnectionRefusedError),
+        ({"a": socket.EAI_NONAME}, ConnectionRefusedError, "b", False),
+        ({"a": socket.EAI_NONAME}, TimeoutError, "b", True),
+        ({"a": socket.EAI_AGAIN}, ConnectionRefusedError, "b", True),
+        ({"a": socket.EAI_NONAME, "b": socket.EAI_NONAME}, ConnectionRefusedError, "b", True),
+        ({"a": socket.EAI_NONAME}, ConnectionRefusedError, SECOND, True),
     ],
 )
-def test_last_address_is_kept_while_its_process_is_down(
-    run, fake_names, monkeypatch, look_up_error, dial_error
+def test_last_address_is_forgotten_only_if_name_and_process_are_gone_and_another_name_is_found(
+    run, fake_names, monkeypatch, look_up_errors, dial_error, other_host, is_kept
 ) -> None:
     async def fail(loop, new_protocol, ip, port) -> None:
         raise dial_error
 
     async def main() -> None:
         ours = Recorder()
-        fake_names.addresses["a"] = [FIRST]
+        fake_names.addresses = {"a": [FIRST], "b": [SECOND]}
         await names.look_up("a")
-        fake_names.errors["a"] = look_up_error
-        with pytest.raises(socket.gaierror):
-            await names.look_up("a")
-        monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", fail)
         async with dialer_and_port(ours) as (dialer, port):
-            dialer.want({"a": ("a", port)})
+            dialer.want({"b": (other_host, port)})
+            await ours.until(lambda: ours.opened)
+            fake_names.errors = look_up_errors
+            with pytest.raises(socket.gaierror):
+                await names.look_up("a")
+            monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", fail)
+            dialer.want({"a": ("a", port), "b": (other_host, port)})
             await ours.until(lambda: ours.failed)
 
     run(main())
-    assert names.last_addresses("a") == [FIRST]
+    assert names.last_addresses("a") == ([FIRST] if is_kept else [])
 
 
 def test_last_address_is_forgotten_if_another_cluster_has_it(run, fake_names) -> None:

@@ -24,7 +24,7 @@ from raftfast.runtime.tasks import start_task
 
 from .handshake import ANOTHER_SECRET, CLOSED, Handshake
 from .link import BEFORE_HI, Link, LinkOwner, call_owner, reason_of
-from .names import forget, is_shared, is_unconfirmed, last_addresses, leads_elsewhere_too, look_up
+from .names import forget, is_gone, is_shared, is_unconfirmed, last_addresses, leads_elsewhere_too, look_up
 from .peer_auth import PeerAuth
 from .stats import LinkStats
 
@@ -333,7 +333,19 @@ class Dialer:
                     misses[ip] -= 1
                 if not errors or error.errno not in _UNUSABLE_ADDRESS:
                     errors.append(error)
+        is_refused = not any(isinstance(error, TimeoutError) for error in errors)
+        if is_refused and is_gone(host) and await self._finds_name_of_linked_peer():
+            forget(host)  # the process has gone with its name, and any other may get the address
         raise errors.pop()
+
+    async def _finds_name_of_linked_peer(self) -> bool:
+        """Returns whether the name server works. If it does not, some resolvers say that no name exists."""
+        links = ((each.address[0], each.link) for each in self._wanted.values() if each.link)
+        hosts = (host for host, link in links if link.opened and last_addresses(host) != [host])
+        other = next(hosts, None)
+        with contextlib.suppress(OSError):  # `look_up` logs it
+            return other is not None and bool(await look_up(other))
+        return False
 
     async def addresses_of(self, host: str, port: int) -> list[str]:
         """Looks up a host. Returns its last addresses if that fails or is slow; a later dial gets a late answer."""

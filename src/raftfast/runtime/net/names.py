@@ -18,6 +18,7 @@ from .threads import in_own_thread
 
 __all__ = [
     "forget",
+    "is_gone",
     "is_ours",
     "is_shared",
     "is_unconfirmed",
@@ -39,8 +40,8 @@ _lookups: dict[str | None, Future[list[str]]] = {}
 """Look-ups that have not ended, by name. All callers that ask for the same name share one."""
 _last_found: dict[str | None, list[str]] = {}
 """The last answer for each name, the newest last. A forked child keeps them."""
-_unconfirmed: set[str | None] = set()
-"""The names in `_last_found` whose last look-up has failed."""
+_last_errors: dict[str | None, int | None] = {}
+"""The error number for each name in `_last_found` whose last look-up has failed."""
 _quiet_until = 0.0
 
 
@@ -70,7 +71,12 @@ def last_addresses(host: str) -> list[str]:
 
 def is_unconfirmed(host: str) -> bool:
     """Returns whether a look-up of a host has failed since its last addresses were found."""
-    return host in _unconfirmed
+    return host in _last_errors
+
+
+def is_gone(host: str) -> bool:
+    """Returns whether that look-up has said that there is no such name. Some resolvers say so if no server answers."""
+    return _last_errors.get(host) == socket.EAI_NONAME
 
 
 def forget(host: str) -> None:
@@ -81,7 +87,7 @@ def forget(host: str) -> None:
 
 def _drop(host: str | None) -> None:
     _last_found.pop(host, None)
-    _unconfirmed.discard(host)
+    _last_errors.pop(host, None)
 
 
 def is_shared(ips: list[str]) -> bool:
@@ -136,7 +142,7 @@ def _getaddrinfo(host: str | None) -> list[str]:
     except OSError as error:
         with _guard:
             if was_found := host in _last_found:
-                _unconfirmed.add(host)
+                _last_errors[host] = error.errno
         if was_found:  # otherwise the dial fails, and reports the reason
             _warn(host, reason_of(error))
         raise
