@@ -42,8 +42,11 @@ def test_majority_serves_if_a_voter_needs_the_snapshot_of_a_leader_whose_disk_ha
 
 
 def test_simulator_detects_a_leader_that_keeps_its_snapshot_from_the_majority() -> None:
-    def ignores_snapshots(self: Raft, live: dict[str, Any], real: Any = Raft._voters_with_better_disks) -> set[str]:
-        return real(self, {voter: each for voter, each in live.items() if each.state.value != "snapshot"})
+    real = Raft._voters_with_better_disks
+
+    def ignores_snapshots(self: Raft, leadership: Any, live: dict[str, Any]) -> set[str]:
+        with patch.object(leadership, "peers", {}):  # so none of them waits for a snapshot
+            return real(self, leadership, live)
 
     with patch.object(Raft, "_voters_with_better_disks", ignores_snapshots):
         run = with_hung_leader_whose_snapshot_is_needed()
