@@ -24,10 +24,9 @@ PUBLIC_TESTS = (
 )
 
 RENAMED = {
-    r"core\.replication\.(pace|pending|proposals|unused_sessions)\b": r"core.calls.\1",
-    r"proposals\.(refusal|_refuse)\b": r"proposals.calls.\1",
-    r"proposals\.low_disk_reason\b": "shortage.low_disk_reason",
-    r"job\._hand_back\b": "job._interrupt",
+    r"\b_begin_pre_vote\b": "_become_pre_candidate",
+    r"member\.unused_sessions\b": "member._flow_control._unused_sessions",
+    r"member\._tick_proposals\((.*)\)": r"member._flow_control.tick(member.raft.commit_index, \1, is_far_behind=False)",
 }
 """Patterns for internal names of the last release, and their replacements. A public name must never be listed."""
 
