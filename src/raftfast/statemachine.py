@@ -171,7 +171,10 @@ class LeveledMachine(StateMachine):
         return False
 
     def has_wrong_value(self) -> bool:
-        """Returns whether a quick search finds a value that makes `snapshot` raise until a command corrects it."""
+        """Returns whether a quick search finds a value that makes `snapshot` raise until a command corrects it.
+
+        The search may run code of the user's classes, and raises its errors.
+        """
         return False
 
     def may_read_unchecked(self) -> bool:

@@ -75,6 +75,27 @@ def test_member_returns_by_the_log_if_the_state_has_a_wrong_value(run) -> None:
     run(main())
 
 
+@pytest.mark.slow
+def test_error_of_the_search_is_logged_once_and_ends_no_node(run, monkeypatch, caplog) -> None:
+    searches: list[Router] = []
+
+    def fail(router: Router) -> bool:
+        searches.append(router)
+        raise LookupError("of a user's class")
+
+    async def main() -> None:
+        async with Cluster(3, state=Shop, config=CONFIG) as cluster:
+            await cluster.kill((await cluster.followers())[0])
+            while len(searches) < 3:
+                await cluster.live[0].state.note("one more")
+                await asyncio.sleep(0.025)
+            await cluster.live[0].state.note("last")
+
+    monkeypatch.setattr(Router, "has_wrong_value", fail)
+    run(main())
+    assert caplog.text.count("for a silent member: LookupError: of a user's class") == len(set(map(id, searches)))
+
+
 @pytest.mark.parametrize("notes", [[], ["x" * 1000] * 1000], ids=["small", "beside a large field"])
 @pytest.mark.parametrize(
     ("kind", "total", "is_found"), [(Shop, Decimal(0), False), (Shop, 0, True), (Paused, 0, False)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 
 from raftfast.core.member import FeedClient, Member
+from raftfast.errors import describe
 from raftfast.runtime.disk_space import DiskSpace
 from raftfast.runtime.storage import Storage
 from raftfast.statemachine import LeveledMachine, StateMachine
@@ -79,7 +80,13 @@ class StateSize:
         machine = self._member.state_machine
         index = self._member.raft.last_applied
         if index != self._last_search[0] and isinstance(machine, LeveledMachine):
-            self._last_search = (index, machine.has_wrong_value())
+            try:
+                is_found = machine.has_wrong_value()
+            except Exception as error:  # the user's code must not end the node, and would fail a snapshot too
+                text = f"the state can't be written, so the log is kept for a silent member: {describe(error)}"
+                self._member.report(text, once=f"search {type(error).__name__}")
+                is_found = True
+            self._last_search = (index, is_found)
         return self._last_search[1]
 
     def set_log_retention(self, next_index: int | None) -> None:

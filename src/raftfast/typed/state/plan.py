@@ -299,7 +299,7 @@ class ClusterSchema:
                 form.codec.encode(values[name], MAX_STORED_DEPTH, _SMALL_BYTES)
             except TooLarge:
                 continue
-            except Exception:  # also of the user's code, which must not end the node
+            except Refused:
                 return True
         return False
 
