@@ -50,7 +50,10 @@ def test_cancel_scope_of_anyio_lets_a_running_job_end(run, tmp_path: Path, has_b
     run(main())
 
 
-def test_cancel_scope_of_anyio_lets_a_singleton_clean_up(run, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_slow", [False, True], ids=["at once", "for longer than 3 T"])
+def test_cancel_scope_of_anyio_lets_a_singleton_clean_up(run, tmp_path: Path, is_slow: bool) -> None:
+    config = Config(node_timeout=0.2) if is_slow else Config()
+
     async def main() -> None:
         async def work(lease: Lease) -> None:
             try:
@@ -58,18 +61,33 @@ def test_cancel_scope_of_anyio_lets_a_singleton_clean_up(run, tmp_path: Path) ->
                 await anyio.sleep_forever()
             finally:
                 with anyio.CancelScope(shield=True):
+                    if is_slow:
+                        await anyio.sleep(4 * config.node_timeout)
                     await node.dict("progress", int).set("done", 1)
                     lease.check()
                     seen.append("cleaned up")
+                if is_slow:
+                    await anyio.sleep_forever()  # outside the shield, the clean-up is cancelled again
 
         seen: list[str] = []
-        async with Node(tmp_path) as node:
+        async with Node(tmp_path, config=config) as node:
             with anyio.CancelScope() as scope:
                 await node.singleton("report", work, ttl=3600)
             assert scope.cancelled_caught
             assert seen == ["cleaned up"]
             async with node.lock("report"):
-                pass
+                assert await node.dict("progress", int).get("done") == 1
+
+    run(main())
+
+
+def test_singleton_may_leave_a_scope_of_anyio_open(run, tmp_path: Path) -> None:
+    async def work(lease: Lease) -> None:
+        anyio.CancelScope().__enter__()
+
+    async def main() -> None:
+        async with Node(tmp_path) as node:
+            await node.singleton("report", work)
 
     run(main())
 
