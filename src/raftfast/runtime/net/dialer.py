@@ -339,7 +339,10 @@ class Dialer:
         raise errors.pop()
 
     async def _finds_name_of_linked_peer(self) -> bool:
-        """Returns whether the name server works. If it does not, some resolvers say that no name exists."""
+        """Returns whether a look-up finds the name of another peer, which shows that the name server works.
+
+        "No such name" alone does not show that, because some resolvers give that answer if the name server is dead.
+        """
         links = ((each.address[0], each.link) for each in self._wanted.values() if each.link)
         hosts = (host for host, link in links if link.opened and last_addresses(host) != [host])
         other = next(hosts, None)
