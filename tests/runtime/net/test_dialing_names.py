@@ -113,9 +113,11 @@ def test_last_address_is_forgotten_only_if_name_and_process_are_gone_and_another
             monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", fail)
             dialer.want({"a": ("a", port), "b": (other_host, port)})
             await ours.until(lambda: ours.failed)
+            assert names.last_addresses("a") == ([FIRST] if is_kept else [])
+            dialer.hurry("a")  # the peer is back, and has dialled this node
+            assert names.last_addresses("a") == [FIRST]
 
     run(main())
-    assert names.last_addresses("a") == ([FIRST] if is_kept else [])
 
 
 def test_last_address_is_forgotten_if_another_cluster_has_it(run, fake_names) -> None:

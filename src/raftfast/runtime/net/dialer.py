@@ -24,7 +24,7 @@ from raftfast.runtime.tasks import start_task
 
 from .handshake import ANOTHER_SECRET, CLOSED, Handshake
 from .link import BEFORE_HI, Link, LinkOwner, call_owner, reason_of
-from .names import forget, is_gone, is_shared, is_unconfirmed, last_addresses, leads_elsewhere_too, look_up
+from .names import forget, is_gone, is_shared, is_unconfirmed, last_addresses, leads_elsewhere_too, look_up, recall
 from .peer_auth import PeerAuth
 from .stats import LinkStats
 
@@ -181,10 +181,12 @@ class Dialer:
     def hurry(self, key: str) -> None:
         """Makes the delay before the next dial of `key` the shortest one, or none after its first few dials.
 
-        Unknown keys are ignored.
+        That dial may use the last addresses again, because a peer can be back before its name is. Unknown keys are
+        ignored.
         """
-        if key in self._wanted:
-            self._wanted[key].is_up.set()
+        if (target := self._wanted.get(key)) is not None:
+            target.is_up.set()
+            recall(target.address[0], list(target.misses))  # it has a count for each address of a failed dial
 
     async def close(self, reason: str = "the node is closing") -> None:
         """Stops dialling and closes all links. Returns when all sockets are closed, after at most `LINGER` seconds.

@@ -25,6 +25,7 @@ __all__ = [
     "last_addresses",
     "leads_elsewhere_too",
     "look_up",
+    "recall",
 ]
 
 _MAX_LOOKUPS = 256
@@ -83,6 +84,14 @@ def forget(host: str) -> None:
     """Drops the last addresses of a host."""
     with _guard:
         _drop(host)
+
+
+def recall(host: str, ips: list[str]) -> None:
+    """Undoes `forget`, unless a look-up has found the host since."""
+    with _guard:
+        if ips and not _is_ip(host) and host not in _last_found:
+            _last_found[host] = ips
+            _last_errors[host] = socket.EAI_NONAME
 
 
 def _drop(host: str | None) -> None:
