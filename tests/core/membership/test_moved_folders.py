@@ -29,6 +29,16 @@ def test_empty_process_joins_under_the_name_that_a_moved_folder_had() -> None:
     assert names_of(world) == "acb"
 
 
+def test_member_whose_name_another_has_taken_takes_that_of_a_lost_one() -> None:
+    world = untold()
+    lead(world, a="c", b="a", c="b")
+    world["c"].lose()
+    restart(world, "ab")
+    world.start("c")
+    world.until(lambda: is_one(world), 30.0)
+    assert names_of(world) == "bca"
+
+
 @pytest.mark.parametrize("is_down", [False, True])
 @pytest.mark.parametrize(
     "late",

@@ -110,6 +110,8 @@ class Founding:
         heir = next((node_id for node_id, info in outbound.items() if info.target == context.name), None)
         if context.phase.may_found or heir not in self._links.inbound:
             return False
+        if _name_of(self._links.inbound[heir]) == context.name:  # two voters must not keep one name
+            return True
         others = self._peers.names_by_id()
         return heir not in others or all(node_id in outbound for node_id, held in others.items() if held == name)
 
