@@ -76,6 +76,27 @@ def test_member_returns_by_the_log_if_the_state_has_a_wrong_value(run) -> None:
 
 
 @pytest.mark.slow
+def test_leader_does_not_search_while_it_keeps_the_log_anyway(run, monkeypatch) -> None:
+    searches: list[Router] = []
+
+    async def main() -> None:
+        async with Cluster(3, state=Shop, config=CONFIG) as cluster:
+            await cluster.nodes[0].state.note("x" * 60_000)
+            await asyncio.gather(*(node.compact() for node in cluster.nodes))
+            for _ in range(10):  # the long entry is trimmed
+                await cluster.nodes[0].state.note("short")
+            await cluster.wait_until(cluster.converged)
+            await cluster.kill((await cluster.followers())[0])
+            monkeypatch.setattr(Router, "has_wrong_value", lambda router: searches.append(router))
+            for _ in range(30):
+                await cluster.live[0].state.note("short")
+                await asyncio.sleep(0.025)
+
+    run(main())
+    assert not searches
+
+
+@pytest.mark.slow
 def test_error_of_the_search_is_logged_once_and_ends_no_node(run, monkeypatch, caplog) -> None:
     searches: list[Router] = []
 
@@ -87,7 +108,7 @@ def test_error_of_the_search_is_logged_once_and_ends_no_node(run, monkeypatch, c
         async with Cluster(3, state=Shop, config=CONFIG) as cluster:
             await cluster.kill((await cluster.followers())[0])
             while len(searches) < 3:
-                await cluster.live[0].state.note("one more")
+                await cluster.live[0].state.note("x" * 10_000)
                 await asyncio.sleep(0.025)
             await cluster.live[0].state.note("last")
 

@@ -92,10 +92,14 @@ class StateSize:
     def set_log_retention(self, next_index: int | None) -> None:
         """Tells Raft up to which size the log is cheaper than a new snapshot. A compaction is storing `next_index`."""
         member = self._member
-        if member.raft.leadership is not None and member.keeps_log_for_silent_members and not member.installing:
-            # If no snapshot can be written, only the log can bring a silent member up to date.
-            needs_log = member.raft.leadership.has_log_for_silent_member(member.raft.now) and self._has_wrong_value()
-            member.raft.leadership.snapshot_bytes = sys.maxsize if needs_log else self.of_snapshot()
+        leadership = member.raft.leadership
+        if leadership is not None and member.keeps_log_for_silent_members and not member.installing:
+            size = self.of_snapshot()
+            # If no snapshot can be written, only the log can bring a silent member up to date. The search for a wrong
+            # value takes the loop's time, so it waits until the log would be dropped.
+            is_silent = leadership.has_log_for_silent_member(member.raft.now)
+            needs_log = is_silent and (member.raft.log.nbytes <= size or self._has_wrong_value())
+            leadership.snapshot_bytes = sys.maxsize if needs_log else size
         index = self._storage.stored_index
         stored_bytes = self._storage.state_bytes
         if next_index is not None and (index < member.raft.log.boundary_index or stored_bytes < _MIN_SENT_STATE):
