@@ -5,7 +5,7 @@ import math
 import sys
 import threading
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from .storage.disk import has_green_threads
 
@@ -29,24 +29,29 @@ def let_green_threads_wake(loop: asyncio.AbstractEventLoop) -> None:
         vars(loop)["call_soon"] = call_soon
 
 
-def shield_from_cancelled_scope() -> AbstractContextManager[object]:
-    """Lets a clean-up wait inside a scope of anyio that is already cancelled, and would cancel each `await`."""
+def _is_in_cancelled_scope() -> bool:
     anyio = sys.modules.get("anyio")
     with suppress(RuntimeError):  # the context of a blocking call may tell anyio that this thread runs trio
-        if anyio is not None and anyio.current_effective_deadline() == -math.inf:
-            return cast(AbstractContextManager[object], anyio.CancelScope(shield=True))
-    return nullcontext()
+        return anyio is not None and anyio.current_effective_deadline() == -math.inf
+    return False
+
+
+def shield_from_cancelled_scope() -> AbstractContextManager[object]:
+    """Lets a clean-up wait inside a scope of anyio that is already cancelled, and would cancel each `await`."""
+    return TaskScope(shield=True) if _is_in_cancelled_scope() else nullcontext()
 
 
 class TaskScope:
-    """A scope of anyio around all the work of a task, if the program uses anyio. It swallows no cancellation."""
+    """A scope of anyio, if the program uses anyio. It swallows no cancellation."""
 
-    scope: Any = None
+    def __init__(self, *, shield: bool = False) -> None:
+        self._shield = shield
+        self.scope: Any = None
 
     def __enter__(self) -> None:
         if (anyio := sys.modules.get("anyio")) is not None:
-            with suppress(RuntimeError):  # as in `shield_from_cancelled_scope`
-                self.scope = anyio.CancelScope().__enter__()
+            with suppress(RuntimeError):  # as in `_is_in_cancelled_scope`
+                self.scope = anyio.CancelScope(shield=self._shield).__enter__()
 
     def __exit__(self, *_: object) -> None:
         if self.scope is not None:
@@ -61,12 +66,11 @@ async def join_task(task: asyncio.Task[_T], inner: TaskScope, clean_up_seconds: 
     anyio may need that to end at all.
     """
     await _wait_until_cancelled(task, None)
-    if not task.done():
-        with shield_from_cancelled_scope() as shield:
+    while not task.done():
+        with TaskScope(shield=True):  # a scope may also be cancelled later, such as `inner` of an outer call
             await _wait_until_cancelled(task, clean_up_seconds)
-            if shield is not None and inner.scope is not None:
-                inner.scope.cancel()
-                return await task
+        if inner.scope is not None and _is_in_cancelled_scope():
+            inner.scope.cancel()
     return await task
 
 

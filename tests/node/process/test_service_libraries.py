@@ -50,8 +50,12 @@ def test_cancel_scope_of_anyio_lets_a_running_job_end(run, tmp_path: Path, has_b
     run(main())
 
 
-@pytest.mark.parametrize("is_slow", [False, True], ids=["at once", "for longer than 3 T"])
-def test_cancel_scope_of_anyio_lets_a_singleton_clean_up(run, tmp_path: Path, is_slow: bool) -> None:
+@pytest.mark.parametrize(
+    ("is_slow", "is_nested"),
+    [(False, False), (True, False), (True, True)],
+    ids=["at once", "for longer than 3 T", "inside another singleton"],
+)
+def test_cancel_scope_of_anyio_lets_a_singleton_clean_up(run, tmp_path: Path, is_slow: bool, is_nested: bool) -> None:
     config = Config(node_timeout=0.2) if is_slow else Config()
 
     async def main() -> None:
@@ -69,10 +73,13 @@ def test_cancel_scope_of_anyio_lets_a_singleton_clean_up(run, tmp_path: Path, is
                 if is_slow:
                     await anyio.sleep_forever()  # outside the shield, the clean-up is cancelled again
 
+        async def outer_work(lease: Lease) -> None:
+            await node.singleton("inner", work, ttl=3600)
+
         seen: list[str] = []
         async with Node(tmp_path, config=config) as node:
             with anyio.CancelScope() as scope:
-                await node.singleton("report", work, ttl=3600)
+                await node.singleton("report", outer_work if is_nested else work, ttl=3600)
             assert scope.cancelled_caught
             assert seen == ["cleaned up"]
             async with node.lock("report"):
