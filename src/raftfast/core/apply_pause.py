@@ -30,19 +30,19 @@ class ApplyPause:
         self._config = config
         self.readers = 0
         """The number of threads that read the live state. Nothing is applied while there is one."""
-        self.kept_up = False
+        self._kept_up = False
         """Whether the member kept up with its leader when the pause began."""
         self._began_at = 0.0
-        self._excused_until = -math.inf
+        self._may_lag_until = -math.inf
         self._calls_wait_until = -math.inf
         self._others_until = -math.inf
 
     def begin(self, now: float, *, keeps_up: bool) -> None:
         """Adds a reader."""
         if not self.readers:
-            self.kept_up = keeps_up
+            self._kept_up = keeps_up
             self._began_at = now
-            self._excused_until = math.inf
+            self._may_lag_until = math.inf
         self.readers += 1
 
     def end(self, now: float, *, is_behind: bool) -> None:
@@ -52,7 +52,7 @@ class ApplyPause:
         """
         self.readers -= 1
         if not self.readers:
-            self._excused_until = now + max(self._config.node_timeout, now - self._began_at)
+            self._may_lag_until = now + max(self._config.node_timeout, now - self._began_at)
             if is_behind:
                 self._calls_wait_until = max(self._calls_wait_until, now + (now - self._began_at))
 
@@ -63,9 +63,13 @@ class ApplyPause:
         """
         return (is_behind and self.readers > 0) or now < self._calls_wait_until
 
-    def excuses(self, now: float) -> bool:
+    def may_cause_lag(self, now: float) -> bool:
         """Returns whether the member may be behind because of a pause."""
-        return now < self._excused_until
+        return now < self._may_lag_until
+
+    def explains_lag(self, now: float) -> bool:
+        """Returns whether a pause is the only reason to be behind, because the member kept up until it began."""
+        return self._kept_up and now < self._may_lag_until
 
     def on_notice(self, now: float) -> None:
         """Notes that another member pauses."""

@@ -137,14 +137,13 @@ class Context:
         return phase_of(self.raft, self.sessions, has_peers=bool(self.names.listed))
 
     def keeps_up(self, now: float) -> bool:
-        """Returns whether this node keeps up with its leader (PROTOCOL 5.7). Its own pause is excused."""
+        """Returns whether this node keeps up with its leader (PROTOCOL 5.7), or would without its own pause."""
         raft = self.raft
         if raft.keeps_up(now):
             return True
-        is_excused = self.pause.kept_up and self.pause.excuses(now)
-        return (
-            is_excused and raft.has_established_leader and (raft.is_leader or raft.lag.keeps_up(raft.commit_index, now))
-        )
+        if not (self.pause.explains_lag(now) and raft.has_established_leader):
+            return False
+        return raft.is_leader or raft.lag.keeps_up(raft.commit_index, now)
 
     @property
     def pause_holds_calls(self) -> bool:

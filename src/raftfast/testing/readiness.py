@@ -163,4 +163,4 @@ class ReadinessCheck:
 def _reached(node: SimulatedNode, member: Member) -> int:
     """Returns the applied index, or the commit index during an excused pause."""
     raft = member.raft
-    return raft.commit_index if member.pause.kept_up and member.pause.excuses(node.clock()) else raft.last_applied
+    return raft.commit_index if member.pause.explains_lag(node.clock()) else raft.last_applied

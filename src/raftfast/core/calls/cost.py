@@ -8,6 +8,8 @@ from __future__ import annotations
 import math
 from itertools import repeat
 
+from raftfast.statemachine import LeveledMachine
+
 __all__ = ["RAW_KIND", "SLOW_COMMAND", "Cost"]
 
 RAW_KIND = b""
@@ -53,6 +55,10 @@ class Cost:
         self.slow: dict[bytes, _Average] = {}
         self.has_kinds = False
         """Whether the state machine times each command, and calls `on_slow`."""
+
+    def time_kinds(self, machine: LeveledMachine) -> None:
+        """Lets `machine` report its slow commands, if it can."""
+        self.has_kinds = machine.report_slow_commands(self.on_slow)
 
     def on_sample(self, count: int, seconds: float, processor_seconds: float) -> None:
         """Takes the times of `count` commands of any kinds."""
