@@ -5,7 +5,7 @@
 Three members have a secret and default settings, and each gets a third of the requests. A request is timed from the
 moment at which it was due, so a pause counts for every request that it delays.
 
-    overload    `propose` of commands that take 0.5 ms, below and above the capacity of 2,000 a second
+    overload    `propose` of commands that take 0.5 ms, below and above the highest rate of 2,000 a second
     compaction  a minute of 15,000 writes a second, while a dict or a `State` grows to a million records
 """
 
@@ -102,7 +102,7 @@ class LoadedMember(Member):
 
 
 class SlowMachine(Machine):
-    """Sleeps in `apply`, so that the capacity is the same on any machine, and three members need no three cores."""
+    """Sleeps in `apply`, so that the highest rate is the same on any machine, also with few cores."""
 
     _owed = 0.0
 

@@ -1,10 +1,10 @@
-"""Sends HTTP requests to a service, below and above its capacity. Prints a Markdown table. Needs fastapi and uvicorn.
+"""Sends HTTP requests to a service, below and above its highest rate. Prints a table. Needs fastapi and uvicorn.
 
     python benchmarks/web_peak.py [--only one,two,threads,never]
 
 Three members run FastAPI under uvicorn, and answer with 503 if `node.overloaded` is true. Their commands sleep, so the
-capacity is the same on every machine. Requests come at random times, and their users wait for 2 s. `load` is the
-requests, and `share` the timely answers, each divided by the capacity. A row leaves out its first 2 s.
+highest rate is the same on every machine. Requests come at random times, and their users wait for 2 s. `load` is the
+requests, and `share` the timely answers, each divided by the highest rate. A row leaves out its first 2 s.
 """
 
 from __future__ import annotations
@@ -151,18 +151,18 @@ async def send(
 
 def rows(handler: Handler, seconds: float, warm_up: float = 2.0, timeout: float = 2.0) -> Iterator[list[str]]:
     """Starts a cluster, and yields a row for each load."""
-    capacity = 1 / (handler.commands * handler.command_seconds)
+    highest_rate = 1 / (handler.commands * handler.command_seconds)
     with Group("web", None, WebMember, handler) as group:
         ports = group.ask_all(range(3), "serve_orders", handler)
         for load in handler.loads:
-            outcomes = asyncio.run(send(ports, load * capacity, seconds, warm_up, timeout))
+            outcomes = asyncio.run(send(ports, load * highest_rate, seconds, warm_up, timeout))
             times = [took for status, took in outcomes if status == 200]
             refused = sum(status == 503 for status, _ in outcomes)
             failed = len(outcomes) - len(times) - refused
             yield [
                 handler.title,
                 f"{load:g}",
-                f"{len(times) / seconds / capacity:.2f}",
+                f"{len(times) / seconds / highest_rate:.2f}",
                 f"{median(times):.2f}" if times else "",
                 *(f"{count / len(outcomes):.0%}" for count in (refused, failed)),
             ]
