@@ -120,6 +120,29 @@ def test_last_address_is_forgotten_only_if_name_and_process_are_gone_and_another
     run(main())
 
 
+def test_last_address_is_kept_if_its_peer_dials_in_during_the_failed_dial(run, fake_names, monkeypatch) -> None:
+    async def main() -> None:
+        async def fail(loop, new_protocol, ip, port) -> None:
+            dialer.hurry("a")
+            raise ConnectionRefusedError
+
+        ours = Recorder()
+        fake_names.addresses = {"a": [FIRST], "b": [SECOND]}
+        await names.look_up("a")
+        async with dialer_and_port(ours) as (dialer, port):
+            dialer.want({"b": ("b", port)})
+            await ours.until(lambda: ours.opened)
+            fake_names.errors = {"a": socket.EAI_NONAME}
+            with pytest.raises(socket.gaierror):
+                await names.look_up("a")
+            monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", fail)
+            dialer.want({"a": ("a", port), "b": ("b", port)})
+            await ours.until(lambda: ours.failed)
+
+    run(main())
+    assert names.last_addresses("a") == [FIRST]
+
+
 def test_last_address_is_forgotten_if_another_cluster_has_it(run, fake_names) -> None:
     async def main() -> None:
         ours = Recorder()

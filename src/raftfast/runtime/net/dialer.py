@@ -336,7 +336,7 @@ class Dialer:
                 if not errors or error.errno not in _UNUSABLE_ADDRESS:
                     errors.append(error)
         is_refused = not any(isinstance(error, TimeoutError) for error in errors)
-        if is_refused and is_gone(host) and await self._finds_name_of_linked_peer():
+        if is_refused and is_gone(host) and await self._finds_name_of_linked_peer() and not target.is_up.is_set():
             forget(host)  # the process has gone with its name, and any other may get the address
         raise errors.pop()
 
