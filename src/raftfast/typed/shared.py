@@ -172,8 +172,8 @@ class Shared(Generic[S]):
         This call then waits for its turn again.
 
         `work` runs in a task of its own. This call raises its errors, and RuntimeError if that task alone is cancelled.
-        If a scope of anyio cancels this call, the clean-up of `work` gets three node timeouts. From then on it is
-        cancelled at each `await`, except in a shielded scope.
+        If a scope of anyio cancels this call, the clean-up of `work` usually gets three node timeouts. From then on it
+        is cancelled at each `await`, except in a shielded scope.
 
         Without `once`, `work` should run until it is cancelled. If it returns, this call returns too, and the next
         member that waits in `singleton` runs the work again.
