@@ -208,6 +208,16 @@ def test_invalid_entry_in_a_proposal_or_a_reject_is_refused(wire: ModuleType, en
             wire.encode(message)
 
 
+@pytest.mark.parametrize("kind", [b"NOOP", b"APP", b"BATCH"])
+@pytest.mark.parametrize("position", range(3))
+def test_blank_follows_a_type_without_data_in_any_line(wire: ModuleType, kind: bytes, position: int) -> None:
+    lines = [b"1 %b x" % kind] * 3
+    lines[position] = b"1 " + kind
+    frame = wire.encode(AppendEntries(ID, 1, 0, 0, 0, (1, 1, 1), tuple(lines)))
+    lines[position] += b" "
+    assert frame.endswith(b"\n" + b"\n".join(lines))
+
+
 def test_snapshot_piece_past_its_total_is_refused(wire: ModuleType) -> None:
     for offset, total in (
         (6, 10),
