@@ -84,6 +84,7 @@ def test_last_address_is_not_dialled_if_another_peer_has_it_now(run, fake_names)
     run(main())
 
 
+@pytest.mark.parametrize("dials_in_meanwhile", [False, True])
 @pytest.mark.parametrize(
     ("look_up_errors", "dial_error", "other_host", "is_kept"),
     [
@@ -95,12 +96,14 @@ def test_last_address_is_not_dialled_if_another_peer_has_it_now(run, fake_names)
     ],
 )
 def test_last_address_is_forgotten_only_if_name_and_process_are_gone_and_another_name_is_found(
-    run, fake_names, monkeypatch, look_up_errors, dial_error, other_host, is_kept
+    run, fake_names, monkeypatch, look_up_errors, dial_error, other_host, is_kept, dials_in_meanwhile
 ) -> None:
-    async def fail(loop, new_protocol, ip, port) -> None:
-        raise dial_error
-
     async def main() -> None:
+        async def fail(loop, new_protocol, ip, port) -> None:
+            if dials_in_meanwhile:
+                dialer.hurry("a")
+            raise dial_error
+
         ours = Recorder()
         fake_names.addresses = {"a": [FIRST], "b": [SECOND]}
         await names.look_up("a")
@@ -113,34 +116,11 @@ def test_last_address_is_forgotten_only_if_name_and_process_are_gone_and_another
             monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", fail)
             dialer.want({"a": ("a", port), "b": (other_host, port)})
             await ours.until(lambda: ours.failed)
-            assert names.last_addresses("a") == ([FIRST] if is_kept else [])
+            assert names.last_addresses("a") == ([FIRST] if is_kept or dials_in_meanwhile else [])
             dialer.hurry("a")  # the peer is back, and has dialled this node
             assert names.last_addresses("a") == [FIRST]
 
     run(main())
-
-
-def test_last_address_is_kept_if_its_peer_dials_in_during_the_failed_dial(run, fake_names, monkeypatch) -> None:
-    async def main() -> None:
-        async def fail(loop, new_protocol, ip, port) -> None:
-            dialer.hurry("a")
-            raise ConnectionRefusedError
-
-        ours = Recorder()
-        fake_names.addresses = {"a": [FIRST], "b": [SECOND]}
-        await names.look_up("a")
-        async with dialer_and_port(ours) as (dialer, port):
-            dialer.want({"b": ("b", port)})
-            await ours.until(lambda: ours.opened)
-            fake_names.errors = {"a": socket.EAI_NONAME}
-            with pytest.raises(socket.gaierror):
-                await names.look_up("a")
-            monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", fail)
-            dialer.want({"a": ("a", port), "b": ("b", port)})
-            await ours.until(lambda: ours.failed)
-
-    run(main())
-    assert names.last_addresses("a") == [FIRST]
 
 
 def test_last_address_is_forgotten_if_another_cluster_has_it(run, fake_names) -> None:
