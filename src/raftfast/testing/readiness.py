@@ -161,6 +161,6 @@ class ReadinessCheck:
 
 
 def _reached(node: SimulatedNode, member: Member) -> int:
-    """Returns the applied index, or the commit index during an excused pause."""
+    """Returns the applied index, or the commit index if a pause explains the lag."""
     raft = member.raft
     return raft.commit_index if member.pause.explains_lag(node.clock()) else raft.last_applied

@@ -186,7 +186,7 @@ class Dialer:
         """
         if (target := self._wanted.get(key)) is not None:
             target.is_up.set()
-            recall(target.address[0], list(target.misses))  # it has a count for each address of a failed dial
+            recall(target.address[0], list(target.misses))  # `misses` keeps the addresses that `forget` drops
 
     async def close(self, reason: str = "the node is closing") -> None:
         """Stops dialling and closes all links. Returns when all sockets are closed, after at most `LINGER` seconds.

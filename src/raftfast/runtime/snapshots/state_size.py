@@ -96,7 +96,7 @@ class StateSize:
         if leadership is not None and member.keeps_log_for_silent_members and not member.installing:
             size = self.of_snapshot()
             # If no snapshot can be written, only the log can bring a silent member up to date. The search for a wrong
-            # value takes the loop's time, so it waits until the log would be dropped.
+            # value takes the loop's time, so it begins only when the log is larger than a snapshot.
             is_silent = leadership.has_log_for_silent_member(member.raft.now)
             needs_log = is_silent and (member.raft.log.nbytes <= size or self._has_wrong_value())
             leadership.snapshot_bytes = sys.maxsize if needs_log else size

@@ -293,7 +293,7 @@ class ClusterSchema:
         return True
 
     def has_wrong_value(self, values: dict[str, Any]) -> bool:
-        """Returns whether a field can't be written. To be quick, it may miss that in a large one."""
+        """Returns whether a field can't be written. The search is quick, and may miss it in a large field."""
         for name, form in self._fields.items():
             try:
                 form.codec.encode(values[name], MAX_STORED_DEPTH, _SMALL_BYTES)
