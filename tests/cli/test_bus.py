@@ -108,9 +108,10 @@ def test_a_cluster_without_a_secret_needs_no_option(tmp_path, capsys):
 
 def test_status_shows_the_last_compaction(tmp_path, capsys):
     peers = [f"{HOST}:{unused_ports(1)[0]}"]
-    with blocking.Node(tmp_path / "n", peers=peers, config=Config(rewrite_min_bytes=50_000)) as node:
-        while node.status().counters.get("compacted_bytes", 0) < 50_000:
+    with blocking.Node(tmp_path / "n", peers=peers) as node:
+        for _ in range(5):
             node.dict("d", str).set("key", "x" * 10_000)
+        node.compact()  # a node that compacts by itself could do so again between the two calls below
         assert run(["status", peers[0], "--json"]) == 0
         (member,) = json.loads(capsys.readouterr().out)["members"]
         last = member["last_compaction"]
