@@ -20,7 +20,8 @@ from raftfast.core.consensus.leading import Leadership
 from raftfast.core.member import Member
 from raftfast.runtime.facts import NodeFacts
 from raftfast.testing import CALM, Faults, Simulation, SimulationFailure
-from raftfast.testing.scenarios.overload import Overload
+from raftfast.testing.process import CHEAP_MARK
+from raftfast.testing.scenarios.overload import Overload, _command
 
 pytestmark = pytest.mark.medium
 
@@ -48,6 +49,22 @@ def test_slow_burst_after_cheap_ones_has_no_unknown_outcome() -> None:
         calls = [simulation.propose(node, b"r x") for node in simulation.nodes for _ in range(count)]
         simulation.run_for(4.0)
     assert {call.state for call in calls} == {"done", "never"}
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_hundreds_of_earlier_cheap_commands_do_not_hide_a_slow_burst(seed: int) -> None:
+    run = Overload(seed)
+    simulation = run.simulation
+
+    def send_mostly_cheap_ones() -> None:
+        for node in (*simulation.nodes, *simulation.clients):
+            node.command_seconds = 0.02
+        for key, count in [("slow", 10), (CHEAP_MARK.decode(), 120)] * 8:
+            for _ in range(count):
+                simulation.propose(simulation.leader(), _command(key=key))
+            simulation.run_for(0.5)
+
+    run.run(send_mostly_cheap_ones, run.check_mixed_costs)
 
 
 def test_fault_slows_commands_and_the_cluster_recovers() -> None:

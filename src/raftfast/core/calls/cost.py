@@ -25,6 +25,9 @@ _CHEAP_PER_SLOW = 3
 _MAX_CHEAP_NEEDED = 128
 """After so many cheap commands of a slow kind, it no longer narrows the window. Its entries stay small."""
 
+_MAX_SURPLUS = 512
+"""The most cheap commands that an average forgets at once. A kind with thousands of them will soon be cheap again."""
+
 
 class _Average:
     def __init__(self, memory: float) -> None:
@@ -33,13 +36,35 @@ class _Average:
         self._seconds = 0.0
         self.each = 0.0
         """The seconds of one command; 0 if none was measured."""
-        self.cheap_needed = 0
 
-    def add(self, count: int, seconds: float, elapsed: float) -> None:
+    def add(self, count: float, seconds: float, elapsed: float) -> float:
+        """Adds commands, and returns the share of the earlier ones that still counts."""
         kept = math.exp(-elapsed / self._memory)
         self._commands = self._commands * kept + count
         self._seconds = self._seconds * kept + seconds
         self.each = self._seconds / max(self._commands, 1.0)
+        return kept
+
+
+class _SlowKind(_Average):
+    def __init__(self) -> None:
+        super().__init__(_SLOW_MEMORY)
+        self.cheap_needed = 0
+        self._surplus = 0.0
+        """How many commands lower the average although they came while no cheap one was needed."""
+
+    def on_commands(self, count: int, seconds: float) -> None:
+        self._surplus *= self.add(count, seconds, seconds)
+        change = _CHEAP_PER_SLOW * max(count, 1) if seconds > count * SLOW_COMMAND else -count
+        needed = self.cheap_needed + change
+        self.cheap_needed = max(0, min(needed, _MAX_CHEAP_NEEDED))
+        if needed < 0 and self.each > SLOW_COMMAND:
+            free = count - seconds / self.each  # commands that are barely cheap hardly lower the average
+            self._surplus = min(self._surplus + min(free, -needed), _MAX_SURPLUS)
+        elif needed >= _MAX_CHEAP_NEEDED and self._surplus:
+            # The kind is slow again. Cheap commands age nothing, so they would hide that for seconds.
+            self.add(-self._surplus, 0.0, 0.0)
+            self._surplus = 0.0
 
 
 class Cost:
@@ -52,7 +77,7 @@ class Cost:
         self.recent = _Average(_RECENT_MEMORY)
         self.processor = _Average(_RECENT_MEMORY)
         """The same by processor time."""
-        self.slow: dict[bytes, _Average] = {}
+        self.slow: dict[bytes, _SlowKind] = {}
         self.has_kinds = False
         """Whether the state machine times each command, and calls `on_slow`."""
 
@@ -104,9 +129,7 @@ class Cost:
         return [kind for kind in self.slow if lowest[: len(kind)] <= kind <= highest]
 
     def _add(self, kind: bytes, count: int, seconds: float) -> None:
-        average = self.slow.pop(kind, None) or _Average(_SLOW_MEMORY)
-        average.add(count, seconds, seconds)
-        change = _CHEAP_PER_SLOW * max(count, 1) if seconds > count * SLOW_COMMAND else -count
-        average.cheap_needed = max(0, min(average.cheap_needed + change, _MAX_CHEAP_NEEDED))
+        average = self.slow.pop(kind, None) or _SlowKind()
+        average.on_commands(count, seconds)
         if average.each > SLOW_COMMAND:
             self.slow[kind] = average
