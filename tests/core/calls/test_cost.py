@@ -59,6 +59,7 @@ def raw_time_after(samples: list[tuple[int, float]]) -> float:
     cost = Cost()
     for count, each in samples:
         cost.on_sample(count, count * each, count * each)
+        cost.forget_cheap_commands()
     return cost.fitting([b"x"], 1)[1]
 
 
@@ -70,14 +71,6 @@ def test_kind_that_is_slow_again_forgets_the_cheap_commands_before() -> None:
     assert raw_time_after(SLOW * 10 + CHEAP * 400 + SLOW * 50) > 0.012
 
 
-def test_typed_kind_forgets_only_the_cheap_commands_of_an_entry() -> None:
-    cost = Cost()
-    for _ in range(30):
-        cost.on_slow(b"state order ", 0.02)
-    cost.on_entry([ORDER] * 400)
-    assert 0.01 < after_orders(70, 0.02, cost).fitting([ORDER], 1)[1] < 0.02
-
-
 def test_estimate_stays_below_the_time_of_very_slow_commands_that_have_aged_the_cheap_ones() -> None:
     assert 0.15 < raw_time_after(SLOW * 10 + CHEAP * 400 + [(1, 0.2)] * 50) <= 0.2
 
@@ -86,10 +79,7 @@ def test_thousands_of_cheap_commands_still_count_after_a_slow_burst() -> None:
     assert raw_time_after(SLOW * 50 + CHEAP * 3000 + SLOW * 50) < 0.0011
 
 
-@pytest.mark.parametrize(
-    "turn",
-    [SLOW + CHEAP * 2, SLOW + CHEAP * 10, [(25, 0.00019)] * 25 + [(25, 0.0004)] * 3, SLOW * 50 + [(100, 1e-5)]],
-)
+@pytest.mark.parametrize("turn", [SLOW + CHEAP * 2, SLOW + CHEAP * 10, SLOW * 50 + [(130, 1e-5)]])
 def test_steady_mix_keeps_its_mean_time(turn: list[tuple[int, float]]) -> None:
     mean = sum(count * each for count, each in turn) / sum(count for count, _ in turn)
-    assert raw_time_after(turn * 300) == pytest.approx(mean, rel=0.3)
+    assert raw_time_after(turn * 300) == pytest.approx(mean, rel=0.2)

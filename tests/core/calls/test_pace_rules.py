@@ -147,6 +147,14 @@ def test_cheap_list_between_slow_commands_needs_few_round_trips(slow: int, secon
     assert round_trips <= most
 
 
+@pytest.mark.parametrize(
+    ("is_own", "seconds", "forgets"), [(True, 0.02, True), (False, 0.02, False), (True, 0.005, False)]
+)
+def test_who_forgets_the_cheap_commands_before_a_slow_burst(is_own: bool, seconds: float, forgets: bool) -> None:
+    proposer = Proposer().apply(10, seconds).apply(200, CHEAP).apply(1, seconds, times=50, is_own=is_own)
+    assert (proposer.pace.cost.slow_seconds([b"x"]) > seconds / 2) is forgets
+
+
 def test_time_in_which_committed_entries_wait_counts_as_busy() -> None:
     pace = Proposer().pace
     for now, has_backlog in [(1.0, True), (2.0, False), (9.0, False)]:

@@ -25,8 +25,8 @@ _CHEAP_PER_SLOW = 3
 _MAX_CHEAP_NEEDED = 128
 """After so many cheap commands of a slow kind, it no longer narrows the window. Its entries stay small."""
 
-_MAX_SURPLUS = 512
-"""The most cheap commands that an average forgets at once. A kind with thousands of them will soon be cheap again."""
+_MAX_FORGOTTEN = 512
+"""The most cheap commands that an average forgets. So a kind that is nearly always cheap keeps its low average."""
 
 
 class _Average:
@@ -50,21 +50,19 @@ class _SlowKind(_Average):
     def __init__(self) -> None:
         super().__init__(_SLOW_MEMORY)
         self.cheap_needed = 0
-        self._surplus = 0.0
-        """How many commands lower the average although they came while no cheap one was needed."""
+        """How many cheap commands must come until the kind no longer narrows the window."""
+        self.forgettable = 0.0
+        """The cheap commands in the average that came after `cheap_needed` had reached 0."""
 
     def on_commands(self, count: int, seconds: float) -> None:
-        self._surplus *= self.add(count, seconds, seconds)
+        """A typed command comes in two calls: its time with the count 0, then its count with 0 seconds."""
+        kept = self.add(count, seconds, seconds)
+        self.forgettable *= kept
         change = _CHEAP_PER_SLOW * max(count, 1) if seconds > count * SLOW_COMMAND else -count
         needed = self.cheap_needed + change
         self.cheap_needed = max(0, min(needed, _MAX_CHEAP_NEEDED))
-        if needed < 0 and self.each > SLOW_COMMAND:
-            free = count - seconds / self.each  # commands that are barely cheap hardly lower the average
-            self._surplus = min(self._surplus + min(free, -needed), _MAX_SURPLUS)
-        elif needed >= _MAX_CHEAP_NEEDED and self._surplus:
-            # The kind is slow again. Cheap commands age nothing, so they would hide that for seconds.
-            self.add(-self._surplus, 0.0, 0.0)
-            self._surplus = 0.0
+        if needed < 0:
+            self.forgettable = min(self.forgettable - needed, _MAX_FORGOTTEN)
 
 
 class Cost:
@@ -91,6 +89,16 @@ class Cost:
         self.processor.add(count, processor_seconds, seconds)
         if not self.has_kinds and (self.slow or seconds > count * SLOW_COMMAND):
             self._add(RAW_KIND, count, seconds)
+
+    def forget_cheap_commands(self) -> None:
+        """Takes the earlier cheap commands out of the average of raw ones, if a long run of slow ones has followed.
+
+        An average fades only with the time spent applying. So the cheap commands would hide that run for seconds.
+        """
+        average = self.slow.get(RAW_KIND)
+        if average and average.cheap_needed == _MAX_CHEAP_NEEDED:
+            average.add(-average.forgettable, 0.0, 0.0)
+            average.forgettable = 0.0
 
     def on_slow(self, kind: bytes, seconds: float) -> None:
         """Takes the time of a typed command that was slow. `on_entry` counts it."""

@@ -159,6 +159,9 @@ class Pace:
             self._new_processor_seconds += processor_seconds
             if self._new_seconds > _MIN_SAMPLE or _GROWTH * count > self._step_commands or RAW_KIND in self.cost.slow:
                 self._update(count, now)
+                # A higher estimate costs round trips. It pays only if 128 of this node's own commands would take T.
+                if answered == count and _MAX_COLD_COMMANDS * seconds / count > self._config.node_timeout:
+                    self.cost.forget_cheap_commands()
 
     def tick(self, last_applied: int, last_index: int, now: float) -> None:
         """Lets time pass. Call it at each heartbeat, with the present state of the log."""
