@@ -275,6 +275,9 @@ class Overload:
         simulation.padding = 5000  # no compaction fits
         disk_sizes.leave(full, 2500)
         simulation.run_for(0.5)
+        # A check that was in progress has seen the former space. The next one is due a second later.
+        has_noticed = simulation.run_until(lambda: bool(_member(full).shortage.low_disk_reason), 0.6)
+        self._require(has_noticed, "a voter has not noticed within a second that its disk is full")
         self._finish(simulation.propose(leader, _command(5000)), 0.25, "a command beside a full voter")
         simulation.run_for(0.5)
         call = simulation.propose(full, _command())
