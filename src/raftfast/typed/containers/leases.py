@@ -244,4 +244,8 @@ async def _renew(held: Held, facts: NodeFacts) -> None:
         if not held._until:
             return  # a node that gets no answers must not keep what its holder has given up
         pause /= 10
+    else:
+        # The safe time counts from the sending. After a late answer, a whole pause would leave none for the next one.
+        if (left := held._until - facts.lease_clock()) > 0:
+            pause = min(pause, left / 2)
     held._renew_later(facts, pause)
