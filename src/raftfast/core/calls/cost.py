@@ -26,7 +26,7 @@ _MAX_CHEAP_NEEDED = 128
 """After so many cheap commands of a slow kind, it no longer narrows the window. Its entries stay small."""
 
 _MAX_FORGOTTEN = 512
-"""The most cheap commands that an average forgets. So a kind that is nearly always cheap keeps its low average."""
+"""The most cheap commands that an average forgets at once. So it stays low for a kind that is nearly always cheap."""
 
 
 class _Average:
@@ -38,7 +38,7 @@ class _Average:
         """The seconds of one command; 0 if none was measured."""
 
     def add(self, count: float, seconds: float, elapsed: float) -> float:
-        """Adds commands, and returns the share of the earlier ones that still counts."""
+        """Returns the share of the earlier commands that still counts. A negative `count` removes commands."""
         kept = math.exp(-elapsed / self._memory)
         self._commands = self._commands * kept + count
         self._seconds = self._seconds * kept + seconds
