@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -50,25 +51,45 @@ async def test_lease_whose_ending_waits_is_renewed_without_an_answer(tmp_path: P
         assert await asyncio.wait_for(lease._renew_despite_pause(), 60)
 
 
-def test_lock_survives_a_slow_renewal_after_a_very_slow_one() -> None:
+@pytest.fixture
+def service() -> Iterator[Service]:
+    """A service on a simulated follower."""
     config = Config(node_timeout=2.0)
     simulation = Simulation(1, state_machine=partial(Router, None), command=lambda _: b"", config=config, faults=CALM)
     simulation.form()
-    node = next(node for node in simulation.nodes if node is not simulation.leader())
-    service = Service(node, count(1 << 40).__next__)
+    follower = next(node for node in simulation.nodes if node is not simulation.leader())
+    service = Service(follower, count(1 << 40).__next__)
+    yield service
+    service.loop.end()
 
+
+def start_holder(service: Service, ttl: float) -> asyncio.Task[None]:
     async def hold() -> None:
-        async with Lock(service.access, "lock:report", 4.0):
+        async with Lock(service.access, "lock:report", ttl):
             await asyncio.sleep(8)
 
-    try:
-        holder = service.loop.create_task(hold())
-        simulation.run_for(0.5)
-        for stall in (2.1, 0.5):
-            assert simulation.run_until(service.open_entries, 2.0)
-            node.pause(stall)
-            assert simulation.run_until(lambda: not service.open_entries(), 3.0)
-        assert simulation.run_until(holder.done, 10.0)
-        holder.result()
-    finally:
-        service.loop.end()
+    task = service.loop.create_task(hold())
+    service.node.simulation.run_for(0.5)
+    return task
+
+
+def delay_next_renewal(service: Service, seconds: float) -> None:
+    simulation = service.node.simulation
+    assert simulation.run_until(service.open_entries, 2.0)
+    service.node.pause(seconds)
+    assert simulation.run_until(lambda: not service.open_entries(), 3.0)
+
+
+def test_lock_survives_a_slow_renewal_after_a_very_slow_one(service: Service) -> None:
+    holder = start_holder(service, ttl=4.0)
+    delay_next_renewal(service, 2.1)
+    delay_next_renewal(service, 0.5)
+    assert service.node.simulation.run_until(holder.done, 10.0)
+    holder.result()
+
+
+def test_task_that_waits_for_a_lock_does_not_renew_sooner_after_a_slow_renewal(service: Service) -> None:
+    start_holder(service, ttl=600.0)
+    start_holder(service, ttl=4.0)
+    delay_next_renewal(service, 2.1)
+    assert not service.node.simulation.run_until(service.open_entries, 1.2)

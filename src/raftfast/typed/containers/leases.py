@@ -246,6 +246,8 @@ async def _renew(held: Held, facts: NodeFacts) -> None:
         pause /= 10
     else:
         # The safe time counts from the sending. After a late answer, a whole pause would leave none for the next one.
-        if (left := held._until - facts.lease_clock()) > 0:
+        # A task that waits for a lock relies on nothing yet, and many such tasks would slow a busy cluster further.
+        left = held._until - facts.lease_clock()
+        if left > 0 and held not in held._access.tables.waiting_leases:
             pause = min(pause, left / 2)
     held._renew_later(facts, pause)
