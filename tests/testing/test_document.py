@@ -19,7 +19,7 @@ def test_examples_in_the_document_pass(user: UserPytest):
     """The examples have one fixed seed and short runs. test_simulation tries new seeds."""
     user.write("test_page.py", "\n\n".join(re.findall(r"^```python\n(.*?)^```", TEXT, re.MULTILINE | re.DOTALL)))
     done = user.run("--raft-seed-count", "1", RAFTFAST_SIM_SEED="11")
-    assert done.outcomes == {"passed": 9}, done.stdout
+    assert done.outcomes == {"passed": 8}, done.stdout
 
 
 @pytest.mark.slow
