@@ -26,7 +26,7 @@ _MAX_CHEAP_NEEDED = 128
 """After so many cheap commands of a slow kind, it no longer narrows the window. Its entries stay small."""
 
 _MAX_FORGOTTEN = 512
-"""The most cheap commands that an average forgets at once. So it stays low for a kind that is nearly always cheap."""
+"""The limit for `forget_cheap_commands`. It keeps the average low if commands are nearly always cheap."""
 
 
 class _Average:
@@ -38,7 +38,7 @@ class _Average:
         """The seconds of one command; 0 if none was measured."""
 
     def add(self, count: float, seconds: float, elapsed: float) -> float:
-        """Returns the share of the earlier commands that still counts. A negative `count` removes commands."""
+        """Adds commands, or removes them if `count` is negative. Returns the factor by which earlier ones fade."""
         kept = math.exp(-elapsed / self._memory)
         self._commands = self._commands * kept + count
         self._seconds = self._seconds * kept + seconds
@@ -55,7 +55,7 @@ class _SlowKind(_Average):
         """The cheap commands in the average that came after `cheap_needed` had reached 0."""
 
     def on_commands(self, count: int, seconds: float) -> None:
-        """A typed command comes in two calls: its time with the count 0, then its count with 0 seconds."""
+        """Takes commands of this kind and their time. Typed ones come in two calls: the time, then the count."""
         kept = self.add(count, seconds, seconds)
         self.forgettable *= kept
         change = _CHEAP_PER_SLOW * max(count, 1) if seconds > count * SLOW_COMMAND else -count

@@ -159,8 +159,8 @@ class Pace:
             self._new_processor_seconds += processor_seconds
             if self._new_seconds > _MIN_SAMPLE or _GROWTH * count > self._step_commands or RAW_KIND in self.cost.slow:
                 self._update(count, now)
-                # A higher estimate costs round trips. It pays only for a node whose own commands are so slow that a
-                # cold window would take T. `answered` is a weight, so it differs if the estimate narrows the window.
+                # Forgetting costs round trips. So a node does it only if a cold window of its own commands takes T.
+                # `answered` is a weight. If it exceeds the count, the estimate narrows the window already.
                 if answered == count and _MAX_COLD_COMMANDS * seconds / count > self._config.node_timeout:
                     self.cost.forget_cheap_commands()
 

@@ -245,8 +245,8 @@ async def _renew(held: Held, facts: NodeFacts) -> None:
             return  # a node that gets no answers must not keep what its holder has given up
         pause /= 10
     else:
-        # The safe time counts from the sending. After a late answer, a whole pause would leave none for the next one.
-        # A task that waits for a lock relies on nothing yet, and many such tasks would slow a busy cluster further.
+        # The safe time counts from the sending. So after a late answer, a holder must renew sooner.
+        # Tasks that wait for a lock keep the whole pause, because many of them would slow a busy cluster further.
         left = held._until - facts.lease_clock()
         if left > 0 and held not in held._access.tables.waiting_leases:
             pause = min(pause, left / 2)
