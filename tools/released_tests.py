@@ -23,11 +23,7 @@ PUBLIC_TESTS = (
     "tests/testing/test_document.py tests/testing/test_plugin.py tests/testing/test_updating.py"
 )
 
-RENAMED = {
-    r"\b_begin_pre_vote\b": "_become_pre_candidate",
-    r"member\.unused_sessions\b": "member._flow_control._unused_sessions",
-    r"member\._tick_proposals\((.*)\)": r"member._flow_control.tick(member.raft.commit_index, \1, is_far_behind=False)",
-}
+RENAMED: dict[str, str] = {}
 """Patterns for internal names of the last release, and their replacements. A public name must never be listed."""
 
 FROM_THIS_CHECKOUT = ("src", "tests/support/wiring.py")
