@@ -93,7 +93,7 @@ def commands_of(new: Callable[[], State]) -> Callable[[Random], bytes]:
 
     def command(rng: Random) -> bytes:
         one = rng.choice(known)
-        return one.encode(tuple(_Drawing(form, rng).value(form.shape, 0) for form in one.forms.values()), {})
+        return one.encode_values(tuple(_Drawing(form, rng).value(form.shape, 0) for form in one.forms.values()))
 
     return command
 

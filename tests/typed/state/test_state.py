@@ -319,6 +319,14 @@ def variable_arguments() -> type[State]:
     return Bad
 
 
+def variable_keywords() -> type[State]:
+    class Bad(State):
+        @raftfast.command
+        def add(self, *, n: int, **more: int) -> None: ...
+
+    return Bad
+
+
 def unsupported_type() -> type[State]:
     class Bad(State):
         thing: complex
@@ -355,7 +363,8 @@ def snapshot_without_restore() -> type[State]:
         (snapshot_without_restore, r"Bad must define both snapshot\(\) and restore\(\), or neither"),
         (argument_without_hint, "Bad.add: n needs a type hint"),
         (result_without_hint, "Bad.add: its return value needs a type hint"),
-        (variable_arguments, "Bad.add: n must be a plain argument"),
+        (variable_arguments, r"Bad.add: a command can't take \*args or \*\*kwargs: make n a list or a dict"),
+        (variable_keywords, r"Bad.add: a command can't take \*args or \*\*kwargs: make more a list or a dict"),
         (unsupported_type, "Bad.thing: complex is not a supported type"),
         (no_initial_value, "Bad.user needs an initial value"),
         (reserved_name, "Bad.restore: State itself uses this name"),
@@ -402,10 +411,13 @@ class Counter(raftfast.State):
     def sub(self, n: int) -> int:
         return Counter.add(self, -n)
 
+    @raftfast.command
+    def book(self, key: str, /, *, note: str = "") -> None: ...
+
 
 class Threads(blocking.State):
     @raftfast.command
-    def add(self, n: int) -> int:
+    def add(self, n: int, *, times: int = 1) -> int:
         return n
 
 
@@ -415,6 +427,8 @@ async def main(any_node: raftfast.Node) -> None:
         both: tuple[int, int] = await asyncio.gather(node.state.add(1), node.state.add(n=node.state.value + total))
         less: int = await node.state.sub(5)
         task: asyncio.Task[int] = asyncio.create_task(node.state.add(1))
+        await node.state.book("a", note="b")
+        await node.call_many([Counter.book.call("a", note="b")])
         await main(node)
         config = node.dict("config", str)
         async with config.transaction() as t:
@@ -430,7 +444,7 @@ def threads() -> int:
         with config.transaction() as t, node.transaction() as all_of_it, node.lock("x", ttl=5) as lease:
             all_of_it.dict("config", str)["a"] = "x"
             t["a"] = config["b"] + config.get("b", "") + "".join(change.key for change in config.watch())
-            number: int = config.set("a", "b", if_rev=node.state.add(5)) + jobs.get() + lease.token
+            number: int = config.set("a", "b", if_rev=node.state.add(5, times=2)) + jobs.get() + lease.token
             {threads}
         return sum(jobs) + len(config)
 
@@ -442,6 +456,9 @@ node = raftfast.Node.from_env(state=Counter())
 WRONG = {
     'await node.state.add("abc")': "[arg-type]",
     "await node.state.add()": "[call-arg]",
+    "await node.state.book('a', 'b')": "[",
+    "await node.state.book(key='a')": "[call-arg]",
+    "Counter.book.call('a', 'b')": "[",
     'await node.state.sub("abc")': "[arg-type]",
     "text = await node.state.add(5)": "[assignment]",
     "node.state.add(5) + 1": "[operator]",
@@ -457,6 +474,7 @@ WRONG = {
 }
 WRONG_IN_THREADS = {
     'node.state.add("abc")': "[arg-type]",
+    "node.state.add(5, 2)": "[",
     "config.set('a', 5)": "[arg-type]",
     "config.set_many([('a', 5)])": "[list-item]",
     "t['a'] = 5": "[",

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from raftfast.errors import EntryError, InvariantViolation
 from raftfast.hot import batch
 from raftfast.typed.values import codec
-from raftfast.typed.values.annotations import method_hints, signature_of
+from raftfast.typed.values.annotations import method_hints, signature_of, wraps
 from raftfast.typed.values.encoding import (
     MAX_DEPTH,
     MAX_STORED_DEPTH,
@@ -32,7 +32,7 @@ from . import dispatch
 from .own_errors import Raised
 from .program import Program, by_position
 
-__all__ = ["OTHER_VERSION", "CommandSpec", "Method", "form_in"]
+__all__ = ["OTHER_VERSION", "CommandSpec", "Method", "form_in", "taking_positions"]
 
 OTHER_VERSION = "another version of the program wrote it to the log"
 
@@ -49,6 +49,22 @@ class Method(NamedTuple):
         return self.earlier[min(later)] if later else self.function
 
 
+def taking_positions(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Returns a command's function so that it takes all arguments by position, as the log has them."""
+    parameters = list(signature_of(function).parameters.values())
+    keywords = [each.name for each in parameters[1:] if each.kind is each.KEYWORD_ONLY]
+    if not keywords:
+        return function
+    first = len(parameters) - len(keywords)
+    positions = list(enumerate(keywords, first))
+
+    @wraps(function)
+    def call(*values: Any) -> Any:
+        return function(*values[:first], **{name: values[at] for at, name in positions})
+
+    return call
+
+
 class CommandSpec(dispatch.Spec):
     """A command's method, with the forms of its arguments and its return value."""
 
@@ -62,7 +78,8 @@ class CommandSpec(dispatch.Spec):
     ) -> None:
         """Raises TypeError for an argument or return value without a type hint, or with an unsupported one.
 
-        `agreed` is the program that the cluster has agreed on, or None if this is the only one.
+        `function` must come from `taking_positions`. `agreed` is the program that the cluster has agreed on, or None if
+        this is the only one.
         """
         self.verb = verb
         self.called = f"{owner}.{verb}"
@@ -73,14 +90,14 @@ class CommandSpec(dispatch.Spec):
         self._checks_types = agreed is not None and agreed.is_first
         """Whether the log may have commands of a program with other types, because nobody has compared them."""
         self.forms: dict[str, Form] = {}
-        for name in names:
-            if self.signature.parameters[name].kind is not inspect.Parameter.POSITIONAL_OR_KEYWORD:
-                raise TypeError(f"{self.called}: {name} must be a plain argument")
+        parameters = [self.signature.parameters[name] for name in names]
+        for name, each in zip(names, parameters, strict=True):
+            if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
+                raise TypeError(f"{self.called}: a command can't take *args or **kwargs: make {name} a list or a dict")
             known = self._known.get(name, [None])[0]
             self.forms[name] = form_in(hints, name, f"{self.called}: {name}", known, unwritten)
         self.result = form_in(hints, "return", f"{self.called}: its return value")
         self.hints = [hints[name] for name in names]
-        parameters = [self.signature.parameters[name] for name in names]
         super().__init__(
             function,
             packed(f"{verb} "),
@@ -97,6 +114,25 @@ class CommandSpec(dispatch.Spec):
         """The arguments that may hold more than is stored: the position, the form, and the name for an error."""
         if self._checked:
             self.encode = self._encode_checked  # type: ignore[method-assign]  # the others keep the compiled method
+        self._positional_only = {each.name for each in parameters if each.kind is each.POSITIONAL_ONLY}
+        self._max_positional = sum(each.kind is not each.KEYWORD_ONLY for each in parameters)
+        self.has_markers = bool(self._positional_only) or self._max_positional < self.count
+        """Whether the signature has `*` or `/`. Only `encode` and `check_markers` enforce them."""
+        if self.has_markers:
+            self.encode = self._encode_with_markers  # type: ignore[method-assign]
+
+    def check_markers(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        """Raises TypeError if a call passes an argument after `*` by position, or one before `/` by name."""
+        if len(args) > self._max_positional or not self._positional_only.isdisjoint(kwargs):
+            self._check_call(args, kwargs)
+
+    def _encode_with_markers(self, args: tuple[Any, ...], kwargs: dict[str, Any], level: int | None = None) -> bytes:
+        self.check_markers(args, kwargs)
+        return self._encode_checked(args, kwargs, level)
+
+    def encode_values(self, values: tuple[Any, ...]) -> bytes:
+        """Returns the command for the values of all arguments, in the order of the signature."""
+        return self._encode_checked(values, {})
 
     def _encode_checked(self, args: tuple[Any, ...], kwargs: dict[str, Any], level: int | None = None) -> bytes:
         values = self.bound(args, kwargs) if kwargs or len(args) != self.count else args

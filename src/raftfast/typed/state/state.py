@@ -47,7 +47,7 @@ from raftfast.typed.values.shapes import Refused
 from raftfast.version import since
 
 from . import dispatch
-from .commands import OTHER_VERSION, CommandSpec, Method
+from .commands import OTHER_VERSION, CommandSpec, Method, taking_positions
 from .own_errors import MARK, Declared, OwnErrors
 from .plan import ClusterSchema, Plan
 from .replacement import NewFields
@@ -123,7 +123,7 @@ class Command(Generic[_S, _P, _R]):
         """Returns the command with these arguments, to pass to `Node.call_many`: `Counter.add.call(5)`."""
         return Call(self, args, kwargs)
 
-    def encode(self, *args: _P.args, **kwargs: _P.kwargs) -> bytes:
+    def encode(self, /, *args: _P.args, **kwargs: _P.kwargs) -> bytes:
         """Returns the command as it is written to the log, for tests of a state: `Counter.add.encode(5)`."""
         return _plan_of(self.owner).commands[self.verb].encode_any_size(args, kwargs)
 
@@ -156,6 +156,9 @@ def command(function: Callable[..., Any] | None = None, /, *, raises: Declared =
 
     All arguments and the return value need type hints of supported types; docs/values.md lists them. During a
     rolling update, a call raises Rejected if it uses something that a member does not have yet; see docs/updating.md.
+
+    The signature may have defaults, `*` and `/`, but no `*args` or `**kwargs`. The log stores all arguments by
+    position. So a release may add `*` or `/`, but must keep the order of the arguments, also after `*`.
 
     If the command raises, its caller gets CommandFailed. With `@command(raises=OutOfStock)`, the caller gets that
     exception itself. `raises` is a class or a tuple of classes, as after `except`. The caller gets a copy of it. Give
@@ -277,7 +280,11 @@ class StateInternals(dispatch.Executor):
         return await self._answer(spec, await self._encoded(spec, args, kwargs))
 
     async def _encoded(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
-        return spec.encode(args, kwargs, self.level()) if self.adapt is None else await self.adapt(spec, args, kwargs)
+        if self.adapt is None:
+            return spec.encode(args, kwargs, self.level())
+        if spec.has_markers:  # `adapt` ignores them, because an earlier method of the command may have other ones
+            spec.check_markers(args, kwargs)
+        return await self.adapt(spec, args, kwargs)
 
     async def call_many(self, calls: Iterable[Call[Any]], *, return_exceptions: bool = False) -> list[Any]:
         """Proposes commands in order, and returns their results. See `Node.call_many`."""
@@ -512,12 +519,16 @@ def _plan_of(kind: type[State]) -> Plan:
     mistakes = _mistakes_of(kind)
     without_hint = {name: each for name, each in attributes.items() if has_fields and name not in all_hints}
     unhinted = Unhinted(kind.__name__, without_hint, mistakes)
+
+    def wrapped(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+        errors: OwnErrors = attributes[name].errors
+        return errors.caught_in(unhinted.watched(name, taking_positions(function)))
+
     methods = {}
     for name, found in attributes.items():
         if isinstance(found, Command):
-            caught_in = found.errors.caught_in
-            earlier = {version: caught_in(unhinted.watched(name, body)) for version, body in found.earlier.items()}
-            methods[name] = Method(caught_in(unhinted.watched(name, found.function)), earlier)
+            earlier = {version: wrapped(name, body) for version, body in found.earlier.items()}
+            methods[name] = Method(wrapped(name, found.function), earlier)
             if inspect.iscoroutinefunction(found.function) or inspect.isasyncgenfunction(found.function):
                 text = f"{kind.__name__}.{name} is `async def`, but a command can't wait: make it a `def`"
                 mistakes[name] = Mistake(text, is_refused=True)

@@ -1,0 +1,156 @@
+"""A command may have `*` and `/` in its signature. They restrict its calls, and change nothing in the log."""
+
+from __future__ import annotations
+
+import inspect
+import json
+from itertools import combinations, combinations_with_replacement, product
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from node_cluster import CONFIG
+from raftfast import Rejected, State, blocking, command
+from raftfast.testing import CALM, Cluster
+from raftfast.testing.drawing import commands_of
+from raftfast.typed.router import Router
+
+NAMES = ("a", "b", "c")
+
+
+def class_with(slash: int, star: int, optional: tuple[bool, ...]) -> Any:
+    """Returns a state whose command `f` returns its arguments. The markers stand before these positions."""
+    parts = [f"{name}: int{' = 7' * has_default}" for name, has_default in zip(NAMES, optional, strict=True)]
+    parts[star:star] = ["*"] * (star < len(NAMES))
+    parts.insert(slash, "/")
+    names: dict[str, Any] = {}
+    exec(f"def f(self, {', '.join(parts)}) -> list[int]: return [a, b, c]", names)
+    return type("Marked", (State,), {"f": command(names["f"])})
+
+
+@pytest.mark.parametrize(("slash", "star"), list(combinations_with_replacement(range(4), 2)))
+def test_each_call_binds_as_in_python(slash: int, star: int) -> None:
+    keywords = [names for count in range(4) for names in combinations((*NAMES, "self"), count)]
+    for optional in product((False, True), repeat=3):
+        if sorted(optional[:star]) != list(optional[:star]):
+            continue  # Python refuses such a signature
+        kind = class_with(slash, star, optional)
+        for index, (count, names) in enumerate(product(range(5), keywords), 1):
+            args = tuple(range(count))
+            kwargs = {name: ord(name[0]) for name in reversed(names)}
+            try:
+                wanted = kind.f.function(None, *args, **kwargs)
+            except TypeError:
+                with pytest.raises(TypeError):
+                    kind.f.encode(*args, **kwargs)
+            else:
+                encoded = kind.f.encode(*args, **kwargs)
+                assert encoded == b"f [%d,%d,%d]" % tuple(wanted)
+                assert json.loads(kind().apply(index, encoded)) == wanted
+
+
+class Full(Exception):
+    pass
+
+
+class Released(State):
+    notes: dict[str, str]
+
+    @command(raises=Full)
+    def book(self, key: str, note: str = "") -> str:
+        if note == "d":
+            raise Full
+        self.notes[key] = note
+        return note
+
+
+class Marked(State):
+    refused = ["d"]  # noqa: RUF012  # an attribute without a hint puts one more wrapper around the command
+    notes: dict[str, str]
+
+    @command(raises=Full)
+    def book(self, key: str, /, *, note: str = "") -> str:
+        if note in self.refused:
+            raise Full
+        self.notes[key] = note
+        return note
+
+
+class Unmarked(State, version=2):
+    """Has dropped the markers, which its earlier method still has, and has gained an argument."""
+
+    notes: dict[str, str]
+
+    @command(raises=Full)
+    def book(self, key: str, note: str = "", *, times: int = 1) -> str:
+        self.notes[key] = note * times
+        return note * times
+
+    @book.before(2)
+    def _book_1(self, key: str, /, *, note: str = "", times: int = 1) -> str:
+        return Marked.book(self, key, note=note)
+
+    refused = ("d",)
+
+
+def test_markers_change_neither_the_log_nor_the_program() -> None:
+    assert Marked.book.encode("a", note="b") == Released.book.encode("a", "b") == b'book ["a","b"]'
+    assert Marked().apply(1, Released.book.encode("a", "b")) == b'"b"'
+    released, marked = (Router(kind()).own._inner.forms.program.text() for kind in (Released, Marked))
+    assert marked == released
+    assert list(inspect.signature(Marked.book).parameters) == ["self", "key", "note"]
+
+
+def test_drawn_commands_are_those_of_the_class_without_markers() -> None:
+    assert all(commands_of(Marked)(Random(seed)) == commands_of(Released)(Random(seed)) for seed in range(20))
+
+
+@pytest.mark.medium
+@pytest.mark.raft_seeds(seeds=[1])
+def test_simulator_runs_commands_with_markers(raft_sim) -> None:
+    raft_sim(1, state=Marked, faults=CALM).run(1.0)
+
+
+@pytest.mark.medium
+def test_each_member_of_a_mixed_cluster_binds_by_its_own_signature(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        kinds = [Released, Marked, Unmarked]
+        async with Cluster(3, state=lambda: kinds.pop(0)(), directory=tmp_path, config=CONFIG) as cluster:
+            released, marked, unmarked = cluster.nodes
+            assert await released.state.book("a", "1") == "1"
+            assert await marked.state.book("b", note="2") == "2"
+            assert await marked.call_many([Marked.book.call("c", note="3"), Marked.book.call("d")]) == ["3", ""]
+            assert await unmarked.state.book("e", "4") == await unmarked.state.book(key="e", note="4") == "4"
+            with pytest.raises(Full):
+                await marked.state.book("f", note="d")
+            with pytest.raises(Rejected, match="the argument times of book"):
+                await unmarked.state.book("f", times=2)
+            for node, args in ((marked, ("f", "5")), (unmarked, ("f", "5", 1))):
+                with pytest.raises(TypeError, match="too many positional arguments"):
+                    node.state.book(*args)
+                with pytest.raises(TypeError, match="too many positional arguments"):
+                    await node.call_many([type(node.state).book.call(*args)])
+            for node in cluster.nodes:
+                await node.barrier()
+                assert node.state.notes == {"a": "1", "b": "2", "c": "3", "d": "", "e": "4"}
+
+    run(main())
+
+
+@pytest.mark.medium
+def test_blocking_node_replays_the_log_of_the_class_without_markers(raft_cluster) -> None:
+    class Before(Released, blocking.State): ...
+
+    class After(Marked, blocking.State): ...
+
+    kinds = [Before, After]
+    cluster = raft_cluster(1, state=lambda: kinds.pop(0)())
+    cluster.leader().state.book("a", "1")
+    cluster.kill(cluster.nodes[0])
+    node = cluster.restart(cluster.nodes[0])
+    assert node.state.book("b", note="2") == "2"
+    with pytest.raises(TypeError, match=r"positional.only"):
+        node.state.book(key="c")
+    assert node.state.notes == {"a": "1", "b": "2"}
