@@ -32,8 +32,12 @@ def needs(module: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(not is_installed, reason=f"there is no {module}")
 
 
+# `-k log` must select only the ring buffer, so the parser's log lines are called entries here.
+IDS = [f"{module}: {task.replace('log lines', 'entries')}" for _, task, module, _ in TASKS]
+
+
 @pytest.mark.parametrize("twin", ["compiled", "pure"])
-@pytest.mark.parametrize(("heading", "task", "module", "make"), TASKS, ids=[f"{each[0]}: {each[1]}" for each in TASKS])
+@pytest.mark.parametrize(("heading", "task", "module", "make"), TASKS, ids=IDS)
 def test_module(benchmark: Any, heading: str, task: str, module: str, make: Any, twin: str) -> None:
     place(benchmark, heading, task, twin)
     benchmark(make(load(f"hot.{module}", twin)))
@@ -92,7 +96,7 @@ def test_snapshot(benchmark: Any, verb: str, name: str, ttl: float, twin: str) -
 
 @needs("msgspec")
 @pytest.mark.parametrize("task", [DECODE, ENCODE])
-def test_msgspec(benchmark: Any, task: str) -> None:
+def test_wire_beside_msgspec(benchmark: Any, task: str) -> None:
     """Uses the cheapest schema for msgspec: a list of terms and a list of lines, neither of which it validates."""
     import msgspec
 
@@ -110,7 +114,7 @@ def test_msgspec(benchmark: Any, task: str) -> None:
 
 @needs("google.protobuf")
 @pytest.mark.parametrize("task", [DECODE, ENCODE])
-def test_protobuf(benchmark: Any, task: str) -> None:
+def test_wire_beside_protobuf(benchmark: Any, task: str) -> None:
     message = append_entries(100)
     kind = protobuf_class()
     values = {name: getattr(message, name) for name in FIELDS}
@@ -141,7 +145,7 @@ def protobuf_class() -> Any:
 
 
 @needs("redis")
-def test_redis_py(benchmark: Any) -> None:
+def test_nodesconf_beside_redis_py(benchmark: Any) -> None:
     """Parses the output of CLUSTER NODES, which has no aux fields. redis-py keeps the text and validates nothing."""
     from redis._parsers import helpers
 

@@ -15,7 +15,6 @@ import threading
 from pathlib import Path
 
 import pytest
-import uvloop
 
 from platforms import linux_only
 from raftfast.errors import InvariantViolation
@@ -79,8 +78,10 @@ def test_written_data_is_in_the_file(writer, file):
     assert Path(file.name).read_bytes() == b"firet second"
 
 
-@pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-def test_event_loop_can_watch_the_writer(writer, file, run):
+@pytest.mark.parametrize("module", ["asyncio", "uvloop"])
+def test_event_loop_can_watch_the_writer(writer, file, module):
+    run = pytest.importorskip(module, reason="uvloop comes with the extra `test`").run
+
     async def write_lines() -> None:
         loop, done = asyncio.get_running_loop(), asyncio.Event()
         sizes: list[int] = []

@@ -92,9 +92,18 @@ def output_of_benchmarks(folder: Path, *arguments: str) -> str:
 @pytest.mark.skipif(not raftfast.COMPILED, reason="it compares the compiled modules with their twins")
 def test_command_of_the_readme_ends_with_the_report_and_skips_nothing(tmp_path: Path) -> None:
     (tmp_path / "google.py").write_text("__path__ = []")  # hides protobuf, which the extra `test` lacks
-    shown = output_of_benchmarks(tmp_path, "-k", "truncate or test_protobuf or bench_programs or function_calls")
+    shown = output_of_benchmarks(tmp_path, "-k", "truncate or protobuf or bench_programs or function_calls")
     assert re.search(r"\nring buffer\n  merge and truncate 64 entries .* [\d.]+\n\n=+ 12 passed, \d+ deselected", shown)
     assert "skipped" not in shown.lower()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("module", ["log", "wire", "nodesconf"])
+def test_name_of_a_module_selects_its_rows_and_no_others(module: str, tmp_path: Path) -> None:
+    shown = output_of_benchmarks(tmp_path, "--collect-only", "-q", "-k", module)
+    own = set(re.findall(rf"::test_module\[0-{module}: (.*)-compiled", shown))
+    assert len(own) == sum(name == module for _, _, name, _ in import_module("cases").TASKS)
+    assert re.findall(rf"::(?!test_module\[\d-{module}: |test_{module}_beside_).*", shown) == []
 
 
 @pytest.mark.slow

@@ -32,3 +32,14 @@ def test_medium_tests_run_only_with_a_path(workers: str) -> None:
         subprocess.run([*command, *paths], cwd=ROOT, env=ENVIRON, check=False).returncode for paths in ([], [file])
     ]
     assert codes == [pytest.ExitCode.NO_TESTS_COLLECTED, pytest.ExitCode.OK]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", ["tests/node/test_blocking.py", "tests/runtime/net/test_channel.py"])
+def test_one_line_names_the_extra_if_a_package_is_missing(path: str, tmp_path: Path) -> None:
+    """The first file imports uvloop itself. The second one has a conftest.py that does."""
+    (tmp_path / "uvloop.py").write_text("raise ModuleNotFoundError(\"No module named 'uvloop'\")")
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", path]
+    done = subprocess.run(command, cwd=ROOT, env={**ENVIRON, "PYTHONPATH": str(tmp_path)}, capture_output=True)
+    assert done.returncode != pytest.ExitCode.OK
+    assert (done.stdout + done.stderr).count(b"Not installed: uvloop. These tests need the extra `test`") == 1
