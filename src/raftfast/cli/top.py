@@ -102,4 +102,4 @@ def lines(view: ClusterReport, before: dict[str, tuple[float, int]], now: float)
     def rate(member: dict[str, Any]) -> str:
         return f"{max(rates[member['id']], 0):,.0f}"
 
-    return [view.headline(), "", *table(view, "WRITES/S", rate), *view.split_notes()]
+    return [view.headline(), "", *table(view, "WRITES/S", rate), *view.alarms()]

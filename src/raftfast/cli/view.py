@@ -50,6 +50,7 @@ class ClusterReport:
         """Returns what `--json` prints."""
         common = ("cluster", "term", "leader", "level", "waits_for")
         facts = {name: self.best[name] for name in common}
+        facts["differs_from"] = self.differs_from
         return {**facts, "level_waits_for": self.level_waits_for, **self.agreement, "members": self.members}
 
     @property
@@ -83,18 +84,28 @@ class ClusterReport:
             next((each["level_waits_for"] for each in (self.best, *self.members) if "level_waits_for" in each), ())
         )
 
-    def split_notes(self) -> list[str]:
-        """Returns a line that names the peers that answer as another cluster, or no line."""
+    @property
+    def differs_from(self) -> list[str] | None:
+        """The members whose state differs from the leader's. None if no leader of release 0.9 or newer answers."""
+        return None if self.leader is None else self.leader.get("differs_from")
+
+    def alarms(self) -> list[str]:
+        """Returns lines that name the peers that answer as another cluster, and the members whose states differ."""
+        lines = []
         names = {member["name"] for member in self.members if member.get("error") == _FOREIGN}
         names.update(self.asked.get("foreign_peers", ()))  # members of release 0.6 and older don't tell
-        return [printable(f"TWO CLUSTERS: another one answers at {', '.join(sorted(names))}")] if names else []
+        if names:
+            lines.append(f"TWO CLUSTERS: another one answers at {', '.join(sorted(names))}")
+        if self.differs_from:
+            lines.append(f"STATES DIFFER: {self.best['name']} has another state than {', '.join(self.differs_from)}")
+        return _wrapped(lines)
 
     def notes(self) -> list[str]:
         """Returns the lines that follow the table."""
-        lines = self.split_notes() + self._program_notes()
+        lines = self._program_notes()
         if self.level_waits_for:
             lines.append(f"the next level waits for: {', '.join(self.level_waits_for)}")
-        return [part for line in lines for part in _WRAPPER.wrap(printable(line))]
+        return self.alarms() + _wrapped(lines)
 
     def headline(self) -> str:
         """Returns a line that names the leader, or says why there is none."""
@@ -104,6 +115,10 @@ class ClusterReport:
         count = len(self.members)
         what = f"leads {count} member{'s' if count > 1 else ''} (term {best['term']}, level {best['level']})"
         return printable(f"{best['leader']} {what}")
+
+
+def _wrapped(lines: list[str]) -> list[str]:
+    return [part for line in lines for part in _WRAPPER.wrap(printable(line))]
 
 
 def addresses_of(member: dict[str, Any]) -> list[str]:

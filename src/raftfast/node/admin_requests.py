@@ -265,6 +265,8 @@ def report_of(engine: Engine, programs: Programs | None) -> dict[str, Any]:
         "version": VERSION,
         "cluster": status.cluster_id,
         "foreign_peers": member.founding.foreign_peers(engine.clock()),
+        # Only the leader compares, so nothing would correct the finding of an earlier term.
+        "differs_from": sorted(name_of(each) for each in nodes if engine.differing.get(each) == status.term),
         "role": "learner" if status.learner else status.role.value,
         "ready": is_ready(member, engine.clock()),
         "waits_for": status.waits_for,

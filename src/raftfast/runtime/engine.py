@@ -95,6 +95,8 @@ class Engine(NodeFacts):
         """The leader's link, while the writer's thread has it."""
         self.auth = auth
         self.pubsub = PubSub(self._pubsub_links)
+        self.differing: dict[str, int] = {}
+        """The members whose state differed from this node's at their last comparison, each with the term of that."""
         self._drive(opened)
 
     def _drive(self, opened: Opened | FeedClient) -> None:

@@ -167,7 +167,10 @@ class Comparison:
             if digest[:_FORM_DIGITS] != own[:_FORM_DIGITS]:
                 continue
             self._member.count("states_compared")
-            if digest != own:
+            if digest == own:
+                self._engine.differing.pop(node_id, None)
+            else:
+                self._engine.differing[node_id] = self._member.raft.current_term
                 self._member.count("states_different")
                 self._due = max(self._due, self._engine.clock() + _PAUSE_AFTER_DIFFERENCE)
                 self._engine.log(
