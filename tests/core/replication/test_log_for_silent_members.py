@@ -89,3 +89,40 @@ def test_log_that_is_kept_for_a_state_stays_within_its_limit() -> None:
     world["c"].crash()
     write(world, STATE_BYTES)
     assert world.leader.member.raft.log.nbytes <= 5_000
+
+
+class Searched(Refusing):
+    """Its snapshot is smaller than any log. It counts the searches for a wrong value."""
+
+    searches = 0
+
+    def snapshot_bytes(self) -> int:
+        return 1
+
+    def has_wrong_value(self) -> bool:
+        self.searches += 1
+        return b"wrong" in self.applied and b"corrected" not in self.applied
+
+
+@pytest.mark.parametrize("is_wrong", [False, True], ids=["sound", "wrong value"])
+@pytest.mark.parametrize(("count", "seconds"), [(20, 0.0), (1, 4.0)], ids=["kept by number", "kept by time"])
+def test_leader_searches_once_before_it_drops_the_log(count: int, seconds: float, is_wrong: bool) -> None:
+    world = Wiring("abc", machine=Searched, trim_keep=count, trim_keep_time=seconds)
+    world.form("abc")
+    leader = world.leader
+    world.done(leader.propose(b"wrong" if is_wrong else b"sound"))
+    world.run(0.2)
+    needed = leader.member.raft.log.last_index
+    world["c"].crash()
+
+    def repeat(command: bytes, heartbeats: int) -> None:
+        for _ in range(heartbeats):
+            leader.propose(command)
+            world.run(world.config.heartbeat_interval)
+
+    repeat(b"x", 80)
+    assert leader.machine.searches == 1
+    assert (leader.member.raft.log.boundary_index <= needed) is is_wrong
+    repeat(b"corrected", 100)
+    assert leader.machine.searches == 1 + is_wrong
+    assert leader.member.raft.log.boundary_index > needed

@@ -9,6 +9,7 @@ from decimal import Decimal
 import pytest
 
 from raftfast import Config, State, command
+from raftfast.runtime.snapshots import state_size
 from raftfast.testing import Cluster
 from raftfast.typed.router import Router
 
@@ -113,6 +114,7 @@ def test_error_of_the_search_is_logged_once_and_ends_no_node(run, monkeypatch, c
             await cluster.live[0].state.note("last")
 
     monkeypatch.setattr(Router, "has_wrong_value", fail)
+    monkeypatch.setattr(state_size, "_SEARCH_PAUSE_TIMEOUTS", 0)
     run(main())
     assert caplog.text.count("for a silent member: LookupError: of a user's class") == len(set(map(id, searches)))
 

@@ -705,12 +705,16 @@ class Leadership:
                 least = min(least, needed)
         return least
 
-    def has_log_for_silent_member(self, now: float) -> bool:
-        """Returns whether a member has been silent for T / 2, and the log can still bring it up to date."""
+    def silent_index(self, now: float) -> int | None:
+        """Returns the index after which the members that have been silent for T / 2 need the log.
+
+        None if there is no such member that the log can still bring up to date.
+        """
         boundary = self._log.boundary_index
         limit = self._config.node_timeout / 2
         silent = (each for each in self.peers.values() if not (each.lost_log or self._is_heard(each, now, limit)))
-        return any((each.match_index or each.begun_after) >= boundary for each in silent)
+        indexes = (each.match_index or each.begun_after for each in silent)
+        return min((index for index in indexes if index >= boundary), default=None)
 
     # ------------------------------------------------------------------ transfer of leadership
 

@@ -569,10 +569,14 @@ class Raft(FollowerRules):
 
     # ------------------------------------------------------------------ compaction and invariants
 
+    def trim_target(self) -> int:
+        """Returns the index up to which the log in memory would be trimmed now."""
+        needed = self.leadership.min_needed_index if self.leadership is not None else lambda now: _MAX_INDEX
+        return self._trimming.target(self.log, min(self.last_applied, self._durability.index), needed, self.now)
+
     def _trim(self) -> None:
         """Drops entries that are applied and durable from the front of the log in memory (PROTOCOL 7)."""
-        needed = self.leadership.min_needed_index if self.leadership is not None else lambda now: _MAX_INDEX
-        target = self._trimming.target(self.log, min(self.last_applied, self._durability.index), needed, self.now)
+        target = self.trim_target()
         if target > self.log.boundary_index:
             self.log.trim_to(target)
             self._voters.forget_to(target)

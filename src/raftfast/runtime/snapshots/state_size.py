@@ -18,6 +18,9 @@ _MIN_SENT_STATE = 4 << 20
 _MAX_GUESSED_GROWTH = 4 << 20
 """Bytes by which a state of unknown size is assumed to have grown at most since it was stored."""
 
+_SEARCH_PAUSE_TIMEOUTS = 10
+"""After a search has found a wrong value, the log is kept for this many `node_timeout`s without another search."""
+
 
 class StateSize:
     """Combines the size of the stored state with what `StateMachine.snapshot_bytes` reports. All sizes are bytes."""
@@ -29,6 +32,7 @@ class StateSize:
         self._when_captured = self._when_stored
         self._last_search = (0, False)
         """The applied index at the last search for a wrong value, and whether it has found one."""
+        self._next_search_at = 0.0
 
     def on_captured(self) -> None:
         """Notes that a compaction begins."""
@@ -79,7 +83,8 @@ class StateSize:
     def _has_wrong_value(self) -> bool:
         machine = self._member.state_machine
         index = self._member.raft.last_applied
-        if index != self._last_search[0] and isinstance(machine, LeveledMachine):
+        now = self._member.raft.now
+        if index != self._last_search[0] and now >= self._next_search_at and isinstance(machine, LeveledMachine):
             try:
                 is_found = machine.has_wrong_value()
             except Exception as error:  # the user's code must not end the node, and would fail a snapshot too
@@ -87,6 +92,8 @@ class StateSize:
                 self._member.report(text, once=f"search {type(error).__name__}")
                 is_found = True
             self._last_search = (index, is_found)
+            if is_found:
+                self._next_search_at = now + _SEARCH_PAUSE_TIMEOUTS * self._member.config.node_timeout
         return self._last_search[1]
 
     def set_log_retention(self, next_index: int | None) -> None:
@@ -94,12 +101,13 @@ class StateSize:
         member = self._member
         leadership = member.raft.leadership
         if leadership is not None and member.keeps_log_for_silent_members and not member.installing:
-            size = self.of_snapshot()
+            leadership.snapshot_bytes = self.of_snapshot()
             # If no snapshot can be written, only the log can bring a silent member up to date. The search for a wrong
-            # value takes the loop's time, so it begins only when the log is larger than a snapshot.
-            is_silent = leadership.has_log_for_silent_member(member.raft.now)
-            needs_log = is_silent and (member.raft.log.nbytes <= size or self._has_wrong_value())
-            leadership.snapshot_bytes = sys.maxsize if needs_log else size
+            # value takes the loop's time, so it runs only just before that member's entries would be dropped. Until
+            # then they are held, because Raft also trims between two calls of this method.
+            needed = leadership.silent_index(member.raft.now)
+            if needed is not None and (member.raft.trim_target() <= needed or self._has_wrong_value()):
+                leadership.snapshot_bytes = sys.maxsize
         index = self._storage.stored_index
         stored_bytes = self._storage.state_bytes
         if next_index is not None and (index < member.raft.log.boundary_index or stored_bytes < _MIN_SENT_STATE):
