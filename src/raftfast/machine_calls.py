@@ -160,9 +160,8 @@ class SnapshotCalls:
         self._results: list[Pieces] = []
         self.waiting: list[Callable[[], bool]] = []
         """The callers that wait for their turn, oldest first. Each returns whether something else holds it up."""
-        self.read_on_loop: Callable[[], None] | None = None
-        """Reads one more piece of a result that no worker reads. The node calls it, so that a slow caller holds up
-        nothing. None if there is no such result."""
+        self.digests: dict[Pieces, Callable[[float], bool]] = {}
+        """The results that a digest's caller reads, and no worker. Each has the function that `step_digest` calls."""
 
     @property
     def open_results(self) -> list[Pieces]:
@@ -178,6 +177,13 @@ class SnapshotCalls:
     def read_count(self) -> int:
         """A number that grows while the open results are read."""
         return sum(pieces.read_count for pieces in self._results)
+
+    def step_digest(self, now: float) -> bool:
+        """Reads one more piece of a digest whose caller is slow or gone. Returns whether it did, and never waits.
+
+        A caller in another thread gets some time for its next step. It gets none if `now` is infinite.
+        """
+        return any(step(now) for step in self.digests.copy().values())
 
     def take(self, machine: Any) -> Pieces:
         """Calls `machine.snapshot`, and raises what that raises."""

@@ -83,8 +83,9 @@ class StateMachine(ABC):
         or a generator with further arguments.
 
         The node calls the method again only after the last result was read or closed. If it stops reading early, it
-        closes the iterator. `Node.state_digest` is the one exception, because it blocks the event loop. It waits only
-        in the case that the node warns of, and until that result has given no piece for half a `node_timeout`.
+        closes the iterator. `Node.state_digest` and `Node.digest_steps` are the exception, because they block the event
+        loop. They wait only for unfinished `digest_steps` and in the case that the node warns of, and only until that
+        result has given no piece for half a `node_timeout`.
 
         If the method or the iterable raises, the node warns, keeps its log, and tries again later.
         """

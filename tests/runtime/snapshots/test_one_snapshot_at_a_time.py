@@ -155,6 +155,7 @@ def test_caller_who_leaves_a_digest_unread_holds_up_no_compaction() -> None:
     assert list(second)[-1] == list(first)[-1] == expected
     unread = digest_steps(host.member)
     advance(host, start(host))
+    host.wiring.run(host.member.config.node_timeout)
     assert host.disk.stored_index == host.member.raft.last_applied
     assert list(unread) == [expected]
     assert host.machine.early_calls == 0
@@ -164,7 +165,7 @@ def test_error_of_a_digest_reaches_its_caller_and_not_the_node() -> None:
     host = lone_member()
     host.machine.before_piece = lambda: {}["gone"]
     steps = digest_steps(host.member)
-    host.wiring.settle()
+    host.wiring.run(host.member.config.node_timeout)
     assert not host.member.snapshot_calls.is_busy
     with pytest.raises(KeyError):
         list(steps)

@@ -74,7 +74,7 @@ class SnapshotIO:
 
     def carry_out(self, orders: Orders) -> None:
         """Carries out a turn's orders about snapshots."""
-        if self._member.snapshot_calls.read_on_loop is not None:
+        if self._member.snapshot_calls.digests:
             self._read_on_loop(orders)
         order = orders.build_snapshot or self._waiting_order
         if order is not None:
@@ -97,10 +97,8 @@ class SnapshotIO:
 
     def _read_on_loop(self, orders: Orders) -> None:
         """Reads a part of a digest's snapshot in each turn, because its caller may be slow or gone."""
-        calls = self._member.snapshot_calls
         began = self._world.clock()
-        while calls.read_on_loop is not None:
-            calls.read_on_loop()
+        while self._member.snapshot_calls.step_digest(began):
             if self._world.is_time_up(began):
                 orders.busy = True
                 return
