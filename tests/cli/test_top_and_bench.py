@@ -23,6 +23,13 @@ from raftfast.cli import run
 from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.cli.plot import plot
 
+WITH_CTRL_C = """
+import runpy, signal
+signal.signal(signal.SIGINT, signal.default_int_handler)
+runpy.run_module("raftfast", run_name="__main__")
+"""
+"""Runs `raftfast`. A shell starts background jobs with SIGINT ignored, and children of the tests inherit that."""
+
 
 @pytest.mark.medium
 @pytest.mark.parametrize("end", ["q", "Ctrl-C"])
@@ -32,7 +39,7 @@ def test_top_shows_a_live_view_and_leaves_the_terminal_as_it_was(end: str, tmp_p
     ioctl(terminal, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
     before = termios.tcgetattr(terminal)
     with blocking.Node(tmp_path / "n", peers=[f"{HOST}:{port}"], state=State()):
-        command = [sys.executable, "-m", "raftfast", "top", f"{HOST}:{port}", "--interval", "0.1"]
+        command = [sys.executable, "-c", WITH_CTRL_C, "top", f"{HOST}:{port}", "--interval", "0.1"]
         top = subprocess.Popen(command, stdin=terminal, stdout=terminal, stderr=terminal, start_new_session=True)
         shown = b""
         deadline = time.monotonic() + 60
