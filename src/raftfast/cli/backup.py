@@ -6,6 +6,7 @@ file.
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -13,6 +14,7 @@ from pathlib import Path
 import click
 
 from raftfast.errors import SnapshotError, StorageError
+from raftfast.node.process.signals import exit_by_term
 from raftfast.node.settings.access import Access
 from raftfast.runtime.storage import BackupHead, BackupWriter
 from raftfast.valkey.resp import ReplyError, Value
@@ -22,7 +24,7 @@ from .bus import Bus, Unanswered, access_options, endpoint, open_bus
 from .resp_client import RespClient
 from .text import printable, warn
 
-__all__ = ["command", "fetch", "fetch_from_bus"]
+__all__ = ["cleanup_at_sigterm", "command", "fetch", "fetch_from_bus"]
 
 _PIECE_BYTES = 1 << 20
 _REPLY_TIMEOUT = 60.0
@@ -68,7 +70,7 @@ def command(
     password = client_port.read_password(password_file) if password_file else None
     tls = client_port.client_tls(tls_cert, tls_key, tls_ca)
     try:
-        with open_bus(access) as bus:
+        with cleanup_at_sigterm(), open_bus(access) as bus:
             address = bus.choose(address)
             if is_bus or (access.is_guarded and not (password or tls) and _is_bus(bus, address)):
                 head, size = fetch_from_bus(bus, address, str(out))
@@ -92,6 +94,18 @@ def command(
         raise click.ClickException(f"{address}: {error.strerror or error}") from None
     click.echo(f"{printable(str(out))}: {size} bytes, state at index {head.index}, term {head.term}")
     return 0
+
+
+@contextmanager
+def cleanup_at_sigterm() -> Iterator[None]:
+    """Makes SIGTERM raise SystemExit in the body, so that it removes its temporary files."""
+    before = signal.getsignal(signal.SIGTERM)
+    exit_by_term()
+    try:
+        yield
+    finally:
+        if signal.getsignal(signal.SIGTERM) is not before:
+            signal.signal(signal.SIGTERM, before)
 
 
 def fetch(client: RespClient, path: str) -> tuple[BackupHead, int]:

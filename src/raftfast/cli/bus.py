@@ -149,7 +149,10 @@ class Bus:
         self._has_answered: set[str] = set()
 
     async def close(self) -> None:
-        """Closes all connections."""
+        """Closes all connections, and cancels the questions that a signal has interrupted."""
+        for waiting in (self._links, self._answers):
+            while waiting:
+                waiting.popitem()[1].cancel()
         self._wanted = {}
         await self._dialer.close()
 

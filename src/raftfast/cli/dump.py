@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import sys
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import click
@@ -15,7 +15,7 @@ from raftfast.typed.containers.tables.job_moves import names_of
 from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.typed.values.library_types import masked, masked_command
 
-from .backup import fetch_from_bus
+from .backup import cleanup_at_sigterm, fetch_from_bus
 from .bus import access_options, open_bus, path_of
 from .stored import Stored, read_stored, value_of
 from .text import json_line
@@ -52,7 +52,7 @@ def command(source: str | None, show_secrets: bool, access: Access) -> int:
     if path is not None:
         stored = read_stored(path)
     else:
-        with open_bus(access) as bus, tempfile.TemporaryDirectory(prefix="raftfast-dump-") as folder:
+        with cleanup_at_sigterm(), open_bus(access) as bus, TemporaryDirectory(prefix="raftfast-dump-") as folder:
             address = bus.choose(source)
             backup = Path(folder, "backup")
             fetch_from_bus(bus, address, str(backup))

@@ -38,6 +38,9 @@ _PIECE_BYTES = 1 << 20
 _IDLE_SECONDS = 60.0
 """Seconds after which a backup ends if no piece of it was asked for."""
 
+_CHECK_SECONDS = 0.25
+"""Seconds between two checks whether the link of a backup has ended."""
+
 
 class AdminCalls(Protocol):
     """The calls of a node that tools may make."""
@@ -197,7 +200,7 @@ class AdminRequests:
             backup = await self._node.backup()
         except NotLinearizable as error:
             raise Rejected(f"{error}; without a majority, `raftfast dump FOLDER` shows a member's data") from error
-        self._keep(link, backup)
+        self._keep(link, backup, _IDLE_SECONDS)
         return backup.head.encode().decode()
 
     async def _read(self, link: int, offset: int) -> bytes:
@@ -205,14 +208,18 @@ class AdminRequests:
             raise Rejected("the backup has ended, because no piece was read for a minute")
         backup, timer = self._backups[link]
         timer.cancel()
-        self._keep(link, backup)
+        self._keep(link, backup, _IDLE_SECONDS)
         piece = await backup.read(offset, _PIECE_BYTES)
         if offset + len(piece) >= backup.head.total:
             self._end_backup(link)
         return piece
 
-    def _keep(self, link: int, backup: Backup) -> None:
-        self._backups[link] = backup, self._engine.loop.call_later(_IDLE_SECONDS, self._end_backup, link)
+    def _keep(self, link: int, backup: Backup, seconds: float) -> None:
+        """Keeps a backup for that long, unless its link ends. No other link can go on with it."""
+        timer = self._engine.loop.call_later(_CHECK_SECONDS, self._keep, link, backup, seconds - _CHECK_SECONDS)
+        self._backups[link] = backup, timer
+        if seconds <= 0 or link not in self._engine.links:
+            self._end_backup(link)
 
     def _end_backup(self, link: int) -> None:
         if link in self._backups:

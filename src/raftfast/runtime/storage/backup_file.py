@@ -90,23 +90,23 @@ class BackupWriter:
         """Creates the temporary file. Raises StorageError, also if `path` exists already."""
         self._disk = disk or Disk()
         self._path = path
-        self._part = ""
-        """Path of the temporary file. Empty if there is none."""
+        self._part = f"{path}.part-{os.getpid()}-{secrets.token_hex(4)}"
+        """Path of the temporary file. Empty after it has got its final name."""
         self._missing = head.total
         self._fd = -1
         if os.path.lexists(path):
             raise StorageError(f"{path} exists already and was not changed")
         text = head.encode()
-        part = f"{path}.part-{os.getpid()}-{secrets.token_hex(4)}"
-        try:
-            self._fd = self._disk.open(part, os.O_RDWR | os.O_CREAT | os.O_EXCL)
-            self._part = part
-            write_all(self._disk, self._fd, text, 0)
-        except OSError as error:
-            self.abandon()
-            raise error_at(path, error) from error
         self._size = len(text)
         self._crc = nodesconf.crc64(text)
+        try:
+            self._fd = self._disk.open(self._part, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+            write_all(self._disk, self._fd, text, 0)
+        except BaseException as error:  # a signal may interrupt this too
+            self.abandon()
+            if isinstance(error, OSError):
+                raise error_at(path, error) from error
+            raise
 
     def write(self, piece: bytes) -> None:
         """Writes the next piece. Raises StorageError, or SnapshotError if there are more bytes than announced."""
