@@ -165,7 +165,7 @@ def test_inspect_of_a_folder_lists_stray_files_copies_and_the_lock(tmp_path, cap
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == f"{tmp_path}/nodes.conf: sound"
     assert lines[-3:] == [
-        "  stray      app-41-ffffffffffffffff: being written, or left by a crash (then the node removes it)",
+        "  temporary  app-41-ffffffffffffffff: for a backup, transfer or compaction; the node removes it",
         "  copy       nodes.conf.copy-1: kept by a repair or a recovery",
         "  lock       last taken by process 4711",
     ]

@@ -41,6 +41,8 @@ _MINORITY_SECONDS = 0.5
 _TOO_OLD = "too old for this command: it runs raftfast 0.1, or it is a Valkey server (unless it has just ended)"
 _NOT_OURS = "it has another secret, or this is not the bus port of a node"
 _NEEDS_SECRET = "it has a secret, or this is not the bus port of a node: use --secret-file"
+_NO_TLS = ("TLS: wrong version number", "TLS: record layer failure")
+"""What the versions of OpenSSL say if the other side answers in plain text, as a web server does."""
 _NO_ADDRESS = "give HOST:PORT, the bus port of a member, or set RAFTFAST_PEERS or RAFTFAST_DIR"
 _REFUSAL_SECONDS = 0.05
 """Seconds within which a node with a secret closes a plain link. Older nodes first wait at least 0.1 s for HELLO."""
@@ -278,7 +280,11 @@ class Bus:
     # ------------------------------------------------------------------ called by the dialer and its links
 
     def dial_failed(self, key: str, reason: str) -> None:
-        self._fail_question(key, _NOT_OURS if "no common secret" in reason else reason)
+        if "no common secret" in reason:
+            reason = _NOT_OURS
+        elif reason.endswith(_NO_TLS):
+            reason = f"it answers without TLS, so this is not the bus port of a node ({reason})"
+        self._fail_question(key, reason)
 
     def fail(self, error: MemoryError) -> None:
         for key in list(self._wanted):

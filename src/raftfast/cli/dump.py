@@ -31,7 +31,9 @@ _LEVELS = {"state": 2, "later_commands": 1, "dicts": 2, "sets": 2, "counters": 1
 @click.option("--show-secrets", is_flag=True, help="Print the values of SecretStr and the like, and not stars.")
 @access_options
 def command(source: str | None, show_secrets: bool, access: Access) -> int:
-    """Print a service's state, dicts, sets, counters, locks and queues as JSON.
+    """Print all data of a service as JSON.
+
+    That is its state, dicts, sets, counters, locks and queues.
 
     HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS, or that of RAFTFAST_DIR. The output
     then has every write that was acknowledged before. A folder is read as it is, also while its node runs. Nothing is

@@ -105,10 +105,10 @@ def command(
     server_cert: Path | None,
     server_key: Path | None,
 ) -> int:
-    """Govern the Valkey or Redis server at HOST:PORT until SIGTERM or SIGINT.
+    """Govern the Valkey or Redis server at HOST:PORT.
 
     Clients and the other servers must be able to reach it at that address, or at the one in --announce. Without
-    HOST:PORT, the process only votes: two servers need such a third process.
+    HOST:PORT, the process only votes: two servers need such a third process. It runs until SIGTERM or SIGINT.
     """
     server_at = _normal(address)
     announced = _normal(announce) or server_at

@@ -26,6 +26,7 @@ from raftfast.runtime.opening import check_folder
 from raftfast.typed.router import state_command
 from raftfast.version import LEVELS, since
 
+from .folder_in_use import advice_if_in_use
 from .text import printable
 
 __all__ = ["command", "describe", "facts"]
@@ -98,7 +99,8 @@ def _read_checked(file: Path) -> tuple[NodesConf, int]:
 
 def _repair(file: Path) -> Iterator[str]:
     """Removes a damaged last log line and says what was done. Raises StorageError if no repair is safe."""
-    done = storage.repair_tail(str(file.parent), file.name)
+    with advice_if_in_use(file.parent, "stop the node first"):
+        done = storage.repair_tail(str(file.parent), file.name)
     if done is None:
         yield f"{printable(str(file))}: no damaged line, nothing to repair"
         return
@@ -115,7 +117,7 @@ def _other_files(folder: Path, conf: NodesConf) -> Iterator[str]:
             pid = path.read_text("ascii", "replace").partition("\n")[0]
             yield f"  lock       last taken by process {printable(pid) or '-'}"
         elif path.name.startswith(("app-", f"{storage.CONF_NAME}.tmp-")) and (app is None or path.name != app.name):
-            yield f"  stray      {printable(path.name)}: being written, or left by a crash (then the node removes it)"
+            yield f"  temporary  {printable(path.name)}: for a backup, transfer or compaction; the node removes it"
         elif path.name.startswith(f"{storage.CONF_NAME}.copy-"):
             yield f"  copy       {printable(path.name)}: kept by a repair or a recovery"
 

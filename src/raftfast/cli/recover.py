@@ -14,6 +14,7 @@ from raftfast.node.restore import Recovery, plan_of_folder, recover
 from raftfast.runtime.storage import LOCK_NAME, Disk
 from raftfast.runtime.storage.folder import refuse_if_copied
 
+from .folder_in_use import advice_if_in_use
 from .text import printable, warn
 
 __all__ = ["command"]
@@ -39,7 +40,8 @@ def command(directory: Path, understood: bool) -> int:
         plan = plan_of_folder(str(directory))
         _print_plan(directory, plan, "would become a single-node cluster; nothing was changed")
         raise click.ClickException(f"nothing was changed; to recover the cluster, add {_FLAG}")
-    plan, copy = recover(str(directory))
+    with advice_if_in_use(directory, "stop the node first"):
+        plan, copy = recover(str(directory))
     _print_plan(directory, plan, "is now a single-node cluster")
     click.echo(f"  copy       {printable(copy)}: the file before the change")
     click.echo(

@@ -11,6 +11,7 @@ import click
 
 from raftfast.node.restore import restore
 
+from .folder_in_use import advice_if_in_use
 from .text import printable
 
 __all__ = ["command"]
@@ -30,7 +31,8 @@ def command(file: Path, directory: Path) -> int:
 
     One lost member needs no backup: start it with an empty folder. A restore there would make a second cluster.
     """
-    done = restore(str(file), str(directory))
+    with advice_if_in_use(directory, "restore the backup into a new or empty folder"):
+        done = restore(str(file), str(directory))
     click.echo(f"{printable(str(directory))}: restored, state at index {done.index}")
     click.echo(f"  node       {done.node_id}, new")
     click.echo(f"  cluster    {done.cluster_id}, new")

@@ -31,7 +31,7 @@ __all__ = ["command", "lines"]
 @click.option("--interval", default=1.0, show_default=True, type=Duration("s", 0.1, 60), help="Seconds per update.")
 @access_options
 def command(address: str | None, interval: float, access: Access) -> int:
-    """Watch a running cluster: who leads, who lags, and how much it writes.
+    """Watch who leads a cluster, who lags, and how much it writes.
 
     HOST:PORT is the bus port of any member; the default is one from RAFTFAST_PEERS, or that of RAFTFAST_DIR. If that
     member ends, the others are asked. Press q to leave.
