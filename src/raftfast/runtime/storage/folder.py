@@ -43,6 +43,11 @@ _APP_NAME = re.compile(r"app-[0-9]{1,20}-[0-9a-f]{16}")
 
 _SYNCED_BYTES = 4 << 20
 
+_WAY_OUT = (
+    "if you can't bring the file back, move the folder away; then start with an empty folder if the other members have "
+    "a majority, and they send the state; if there are no others, use `raftfast restore` with a backup"
+)
+
 
 def check_app(directory: str, app: AppFile, disk: Disk | None = None) -> None:
     """Reads a whole app state file. Raises StorageError if it is missing or does not match `app`."""
@@ -51,17 +56,18 @@ def check_app(directory: str, app: AppFile, disk: Disk | None = None) -> None:
     try:
         fd = disk.open(path, os.O_RDONLY)
     except OSError as error:
-        raise StorageError(f"{path}: can't open the app state file that nodes.conf names: {error.strerror}") from error
+        text = f"{path}: can't open the app state file that nodes.conf names: {error.strerror}"
+        raise StorageError(f"{text}; {_WAY_OUT}" if isinstance(error, FileNotFoundError) else text) from error
     try:
         size = disk.size(fd)
         if size != app.length:
-            raise StorageError(f"{path}: the app state file has {size} bytes, nodes.conf says {app.length}")
+            raise StorageError(f"{path}: the app state file has {size} bytes, nodes.conf says {app.length}; {_WAY_OUT}")
         crc = 0
         for piece in read_pieces(disk, fd, 0, size):
             crc = nodesconf.crc64(piece, crc)
         if crc != app.crc:
             raise StorageError(
-                f"{path}: the app state file has the checksum {crc:016x}, nodes.conf says {app.crc:016x}"
+                f"{path}: the app state file has the checksum {crc:016x}, nodes.conf says {app.crc:016x}; {_WAY_OUT}"
             )
     except OSError as error:
         raise error_at(path, error) from error
