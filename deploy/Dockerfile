@@ -9,7 +9,8 @@ RUN --mount=type=bind,from=build,source=/wheels,target=/wheels pip install --no-
 RUN useradd --uid 1000 app && install --directory --owner app /data
 COPY examples/web_service.py /app/
 WORKDIR /app
-USER app
+# With `runAsNonRoot` and no `runAsUser`, Kubernetes refuses an image whose user is a name.
+USER 1000
 ENV RAFTFAST_DIR=/data/node
 VOLUME /data
 # 7000 is the bus of a member, and 8000 the web server.

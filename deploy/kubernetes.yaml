@@ -1,5 +1,5 @@
 # Three fixed members in Kubernetes, and clients that scale with the load. All of them serve requests, which come in
-# through the Service `web`. First create the secret:
+# through the Service `web`. The pods meet the "restricted" Pod Security Standard. First create the secret:
 #
 #   raftfast secret cluster.secret
 #   kubectl create secret generic app-cluster --from-file=cluster.secret
@@ -44,7 +44,12 @@ spec:
     metadata: {labels: {app: app, serves: web}}
     spec:
       terminationGracePeriodSeconds: 60
-      securityContext: {runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000 # this group gets the files of the volumes
+        seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity: # one machine must not take the majority down; remove this to try it on a single machine
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -54,6 +59,7 @@ spec:
         - name: app
           image: app
           imagePullPolicy: IfNotPresent
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           env:
             - {name: RAFTFAST_DIR, value: /data/node}
             - {name: RAFTFAST_PEERS, value: "app-0.app:7000,app-1.app:7000,app-2.app:7000"}
@@ -90,11 +96,17 @@ spec:
   template:
     metadata: {labels: {app: app-client, serves: web}}
     spec:
-      securityContext: {runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000 # this group gets the files of the volumes
+        seccompProfile: {type: RuntimeDefault}
       containers:
         - name: app
           image: app
           imagePullPolicy: IfNotPresent
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           env:
             - {name: RAFTFAST_MODE, value: client}
             - {name: RAFTFAST_PEERS, value: "app-0.app:7000,app-1.app:7000,app-2.app:7000"}

@@ -113,6 +113,28 @@ def test_kubernetes_scales_only_clients_and_sends_requests_to_all_ready_pods() -
         assert web["ports"][0]["targetPort"] in [port["name"] for port in container["ports"]]
 
 
+@pytest.mark.parametrize("kind", ["StatefulSet", "Deployment"])
+def test_pods_meet_the_restricted_standard_with_the_user_of_the_image(kind: str) -> None:
+    documents = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+    (pod,) = (each["spec"]["template"]["spec"] for each in documents if each["kind"] == kind)
+    image = (DEPLOY / "Dockerfile").read_text()
+    (user,) = map(int, re.findall(r"^USER (\d+)$", image, re.MULTILINE))
+    assert user > 0
+    assert f"useradd --uid {user} " in image
+    # Each other key would have to be checked against the standard, as `hostNetwork` or `initContainers` would.
+    assert pod.keys() <= {"securityContext", "containers", "volumes", "affinity", "terminationGracePeriodSeconds"}
+    ids = dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"), user)
+    assert pod["securityContext"] == {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}, **ids}
+    for volume in pod["volumes"]:
+        assert volume.keys() == {"name", "secret"}
+        assert volume["secret"]["defaultMode"] & 0o044 == 0o040  # the file belongs to root and to `fsGroup`
+    for container in pod["containers"]:
+        assert container["securityContext"] == {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
+        for port in container["ports"]:
+            assert "hostPort" not in port
+            assert port["containerPort"] >= 1024  # a lower one may need a capability
+
+
 def test_compose_builds_no_image_name_twice_and_keeps_its_secret_out_of_the_build() -> None:
     compose = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
     names = [service.get("image", name) for name, service in compose["services"].items() if "build" in service]
