@@ -60,7 +60,9 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.mark.parametrize("page", PAGES)
 @pytest.mark.raft_seeds(seeds=[11])
-def test_the_python_of_a_page_runs(page: str, folder: Path, raft_sim: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_python_of_a_page_runs(
+    page: str, folder: Path, raft_sim: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     module = ModuleType(f"page_{page}")
     monkeypatch.setitem(sys.modules, module.__name__, module)  # type hints are looked up there
     names = vars(module)
@@ -84,6 +86,7 @@ def test_the_python_of_a_page_runs(page: str, folder: Path, raft_sim: Any, monke
     for name, function in names.items():
         if name.startswith("test_"):
             function(raft_sim)
+    assert "which a snapshot restores as" not in caplog.text
 
 
 @pytest.mark.parametrize("piece_bytes", [7, 64, 100_000])

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from threading import Lock
-from typing import Any
+from typing import Any, TypeAlias
 
 from raftfast.errors import InvariantViolation, ProgramMismatch, SnapshotError
 from raftfast.typed.values import codec
@@ -26,6 +27,7 @@ from raftfast.typed.values.freeing import free
 from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceReader, PieceWriter
 from raftfast.typed.values.retyped import Retyped, watched
 from raftfast.typed.values.shapes import Refused, TooLarge, shown
+from raftfast.typed.values.sharing import SharingSearch
 from raftfast.typed.values.trees import common_tree
 from raftfast.version import since
 
@@ -41,6 +43,9 @@ _SMALL_BYTES = 50_000
 """Size of a state that the pure codec writes in about two milliseconds."""
 
 _WRITER = PieceWriter(codec, PIECE_BYTES)
+
+_Report: TypeAlias = Callable[[object, str], object]
+"""Takes the key and the text of a warning. Warnings with equal keys are about the same mistake."""
 
 _log = logging.getLogger("raftfast.node")
 
@@ -67,10 +72,12 @@ class Plan:
         self.commands = self.specs()
         self.fields: dict[str, Form] = {}
         self.values: dict[str, Any] = {}
-        self._reported: set[tuple[str, Retyped]] = set()
+        self.warnings: dict[object, str] = {}
+        """What snapshots have warned of in this process, by key."""
         for field in hints:
             self.fields[field] = form_in(hints, field, f"{name}.{field}")
             self.values[field] = self.fields[field].copy(initial(field), f"{name}.{field}")
+        self._sharing = SharingSearch(self.fields)
 
     def specs(
         self, agreed: Program | None = None, unwritten: Unwritten = Unwritten.UNKNOWN
@@ -82,14 +89,38 @@ class Plan:
             for verb, method in self.methods.items()
         }
 
-    def warn_of_retyped(self, field: str, kind: Retyped) -> None:
-        """Logs once that a field holds a kind of value that a restored member does not have."""
-        if (field, kind) not in self._reported:
-            self._reported.add((field, kind))
-            _log.warning(
-                "%s.%s holds a value of the class %s, which a snapshot restores as %s. A command that relies on the "
-                "difference can lose its effect after a restart, and make the members differ: %s",
-                *(self.name, field, shown(kind.written), kind.read, kind.cure),
+    def warn(self, key: object, text: str) -> None:
+        """Logs a warning of a snapshot, unless it has logged one with this key."""
+        if key not in self.warnings:
+            self.warnings[key] = text
+            _log.warning("%s", text)
+
+    def report_retyped(self, report: _Report, field: str, kind: Retyped) -> None:
+        """Reports that a field holds a kind of value that a restored member does not have."""
+        report(
+            (self, field, kind),
+            f"{self.name}.{field} holds a value of the class {shown(kind.written)}, which a snapshot restores as "
+            f"{kind.read}. A command that relies on the difference can lose its effect after a restart, and make the "
+            f"members differ: {kind.cure}",
+        )
+
+    def report_shared(self, report: _Report, fields: dict[str, Any]) -> None:
+        """Reports the mutable values that a sample of these fields has in two places. The search never raises."""
+        try:
+            found = list(self._sharing.find(fields))
+        except Exception as error:  # a snapshot is worth more than a warning
+            report((self, type(error)), f"the search for shared values in {self.name} has failed: {error!r}")
+            return
+        for first, second, kind in found:
+            # A tree has any number of places, so only the first and the last name of each count as a difference.
+            ends = [(names[0], names[-1]) for names in (re.findall(r"\w+", place) for place in (first, second))]
+            both = "holds" if first == second else f"and {self.name}.{second} hold"
+            report(
+                (self, kind, *ends),
+                f"{self.name}.{first} {both} the same {shown(kind.__name__)}{' twice' * (first == second)}, which a "
+                "snapshot restores as two objects. After a restart, a command that changes one no longer changes the "
+                "other, and the members can differ: keep it in one place, and store its key in the other. If the two "
+                "should be independent, store a deep copy",
             )
 
     def program(self, initial: dict[str, Any], level: int = since.LATEST_VALUES) -> Program:
@@ -312,7 +343,12 @@ class ClusterSchema:
 
     def parts(self, values: dict[str, Any]) -> Iterator[Part]:
         """Does the first stage of `write`, after which the fields may change. Raises what `write` raises."""
-        return _WRITER.gathered(self._parts(values))
+        return _WRITER.gathered(self._parts(values, self._plan.warn))
+
+    def check(self, values: dict[str, Any], report: _Report) -> None:
+        """Passes the warnings that `write` would give to `report`, and logs none. Raises what `write` raises."""
+        for _ in self._parts(values, report):
+            pass
 
     @staticmethod
     def finish(parts: Iterable[Part]) -> Iterator[bytes]:
@@ -324,7 +360,7 @@ class ClusterSchema:
         except (Refused, ValueError) as error:
             raise SnapshotError(f"a field can't be written: {error}") from None
 
-    def _parts(self, values: dict[str, Any]) -> Iterator[Part]:
+    def _parts(self, values: dict[str, Any], report: _Report) -> Iterator[Part]:
         names = sorted(name for name in self._fields if self.agreed is None or name in self.agreed.fields)
         yield b"{"
         comma = ""
@@ -338,10 +374,11 @@ class ClusterSchema:
                     continue
                 yield packed(f'{comma}"{name}":')
                 parts = form.at(self.level).parts(values[name], f"{self._plan.name}.{name}")
-                yield from watched(parts, partial(self._plan.warn_of_retyped, name))
+                yield from watched(parts, partial(self._plan.report_retyped, report, name))
             except (TypeError, ValueError) as error:
                 raise SnapshotError(f"a field can't be written: {error}") from None
             comma = ","
+        self._plan.report_shared(report, {name: values[name] for name in names})
         yield b"}"
 
     def read(self, pieces: Iterable[bytes]) -> dict[str, Any]:
