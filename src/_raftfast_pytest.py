@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
+    from raftfast import StateMachine
     from raftfast.testing import BlockingCluster, Simulation
 
 _MARKER = (
@@ -26,6 +27,7 @@ _BASE_SEED = "raftfast_base_seed"
 _base_seed = pytest.StashKey[int]()
 _simulations = pytest.StashKey["list[Simulation]"]()
 _clusters = pytest.StashKey["list[BlockingCluster]"]()
+_warnings = pytest.StashKey[list[str]]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -147,6 +149,7 @@ def raft_sim(raft_seed: int, request: pytest.FixtureRequest) -> Iterator[Callabl
 
     yield make
     del request.node.stash[_simulations]
+    _check_states(request.node, [node.last_state_machine for simulation in made for node in simulation.nodes])
 
 
 @pytest.fixture
@@ -176,6 +179,14 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[Callable[..., Block
         del request.node.stash[_clusters]
         for cluster in made:
             cluster.close()
+    _check_states(request.node, [machine for cluster in made for machine in cluster.machines])
+
+
+def _check_states(item: pytest.Item, machines: Sequence[StateMachine | None]) -> None:
+    """Notes for the summary what a restore would change. A Python warning would fail the test under `-W error`."""
+    from raftfast.testing.restores import warnings_of
+
+    item.stash.setdefault(_warnings, []).extend(warnings_of(machines))
 
 
 # ---------------------------------------------------------------------- reports
@@ -183,7 +194,7 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[Callable[..., Block
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
-    """Adds the state of the test's clusters to the report of a failure."""
+    """Adds the state of the test's clusters to the report of a failure, and their warnings to the last report."""
     simulations = item.stash.get(_simulations, [])
     clusters = item.stash.get(_clusters, [])
     if simulations and call.excinfo is not None:
@@ -195,6 +206,21 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if report.failed:
         report.sections += [("raftfast simulation", _described(simulation)) for simulation in simulations]
         report.sections += [("raftfast cluster", cluster.describe()) for cluster in clusters]
+    if call.when == "teardown" and item.stash.get(_warnings, []):
+        report.raftfast_warnings = item.stash[_warnings]  # pytest-xdist sends the attributes of a report along
+
+
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    """Lists each warning about the states of the tests once, with a test that has it."""
+    tests: dict[str, str] = {}
+    for reports in terminalreporter.stats.values():
+        for report in reports:
+            for text in getattr(report, "raftfast_warnings", ()):
+                tests.setdefault(text, report.nodeid)
+    if tests:
+        terminalreporter.section("raftfast: what a restore would change", yellow=True)
+    for text, test in sorted(tests.items()):
+        terminalreporter.line(f"{test}\n  {text}")
 
 
 def _described(simulation: Simulation) -> str:

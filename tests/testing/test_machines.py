@@ -192,7 +192,7 @@ ON_RESTORE = "Check that snapshot() returns the whole state and that restore() r
         (OfItsOwn, [ON_APPLY]),
         (Raises, ["apply(", "raised ZeroDivisionError('the sixth')"]),
         (AnswersText, ["returned '1', which is neither bytes nor None"]),
-        (RestoresLess, [ON_RESTORE, "after restore() of the snapshot at index "]),
+        (RestoresLess, [ON_RESTORE, "after restoring the snapshot at index "]),
         (KeepsLess, [ON_RESTORE]),
         (TakesOnePiece, ["restore() of a snapshot of index "]),
         (RestoresTwice, ["restore() of a snapshot of index "]),

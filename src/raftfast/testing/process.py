@@ -136,6 +136,9 @@ class SimulatedNode:
     restored_member: Member | None = None
     """The latest member that had to end, because its process had the copy of a history that a restore has undone."""
 
+    last_state_machine: StateMachine | None = None
+    """The state machine of the latest start, also while the node is down."""
+
     offload_after = 1
     is_client = False
 
@@ -287,6 +290,7 @@ class SimulatedNode:
         machine: WatchedMachine | None = None
         if simulation.new_machine is not None:
             machine = WatchedMachine(simulation.new_machine, MachineWatch(self._checks, self), simulation.state_of)
+            self.last_state_machine = machine.inner
         sessions = None
         if conf is None:
             origin = Origin.fresh(Identity(simulation.new_id(), simulation.new_id(), self.address))

@@ -590,7 +590,8 @@ class _FailureReport:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         # show the machine's own error as the cause, not the place where it was noticed
         if isinstance(error, MachineFault):
-            self._simulation.fail(f"{type(error).__name__}: {error}", error.__cause__)
+            text = error.explained([node.last_state_machine for node in self._simulation.nodes])
+            self._simulation.fail(f"{type(error).__name__}: {text}", error.__cause__)
         if isinstance(error, (Exception, BrokenInvariant)) and not isinstance(error, SimulationFailure):
             self._simulation.fail(f"{type(error).__name__}: {error}", error)
 

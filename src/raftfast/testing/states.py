@@ -9,6 +9,10 @@ from collections import OrderedDict
 from hashlib import blake2b
 from typing import NamedTuple
 
+from raftfast.statemachine import StateMachine
+
+from .restores import states_in, warnings_of
+
 __all__ = [
     "SECOND_PROCESS",
     "KnownStates",
@@ -31,6 +35,7 @@ _ON_APPLY = (
     "nothing about the node."
 )
 _ON_RESTORE = "Check that snapshot() returns the whole state and that restore() restores all of it."
+_ON_RESTORED_FIELDS = "A restored State has only its fields. docs/guarantees.md lists what a restore loses."
 
 
 class MachineFault(BaseException):
@@ -38,6 +43,19 @@ class MachineFault(BaseException):
 
     This is no Exception: an Exception that a command raises is its answer, but this must end the run.
     """
+
+    def __init__(self, text: str, hints: tuple[str, ...] = ()) -> None:
+        super().__init__(text)
+        self._hints = hints
+
+    def explained(self, machines: list[StateMachine | None]) -> str:
+        """Returns the text with its hints. For a `State`, it names the values that a restore changes."""
+        hints = list(self._hints)
+        if _ON_RESTORE in hints and states_in(machines):  # its author has written neither of these methods
+            hints[:1] = [f"Probable cause: {text}." for text in warnings_of(machines)] or [_ON_RESTORED_FIELDS]
+        elif not hints:  # an `assert` in a command may have noticed it first
+            hints = [f"Possible cause: {text}." for text in warnings_of(machines)]
+        return "\n".join((str(self), *hints))
 
 
 class MachineLife(NamedTuple):
@@ -112,11 +130,11 @@ def different_states(
     """
     first = 0 if other is None else _first_difference(state, other)
     restored = where.restored_at == index
-    after = "restore() of the snapshot" if restored else f"the command {excerpt(command)}" if command else "the command"
+    after = "restoring the snapshot" if restored else f"the command {excerpt(command)}" if command else "the command"
     return MachineFault(
         f"after {after} at index {index}, {where} and {there} have different states\n"
-        f"first:  {excerpt(state, first)}\nsecond: {'?' if other is None else excerpt(other, first)}\n"
-        f"{_ON_RESTORE if restored else _hints(where, there)}"
+        f"first:  {excerpt(state, first)}\nsecond: {'?' if other is None else excerpt(other, first)}",
+        (_ON_RESTORE,) if restored else _hints(where, there),
     )
 
 
@@ -126,14 +144,15 @@ def different_answers(
     """Returns the error for two nodes that answered the same command differently."""
     return MachineFault(
         f"{where} answered the command {excerpt(command)} at index {index} with {excerpt(here)}, but {there} answered "
-        f"{excerpt(answer)}\n{_hints(where, there)}"
+        f"{excerpt(answer)}",
+        _hints(where, there),
     )
 
 
-def _hints(where: MachineLife, there: MachineLife) -> str:
+def _hints(where: MachineLife, there: MachineLife) -> tuple[str, ...]:
     """Returns hints on what to check. If a machine was restored, its snapshot may be incomplete."""
     restored = where.restored_at is not None or there.restored_at is not None
-    return f"{_ON_RESTORE}\n{_ON_APPLY}" if restored else _ON_APPLY
+    return (_ON_RESTORE, _ON_APPLY) if restored else (_ON_APPLY,)
 
 
 def _first_difference(one: bytes, other: bytes) -> int:
