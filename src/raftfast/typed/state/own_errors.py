@@ -132,10 +132,13 @@ class Raised:
 
     def answer(self, level: int) -> bytes:
         """Returns the command's answer. Raises the exception if it can't be one, as if it was not declared."""
-        answer = self._errors.answer_for(self._error) if level >= since.OWN_ERRORS else None
-        if answer is None:
-            raise self._error
-        return answer
+        try:
+            answer = self._errors.answer_for(self._error) if level >= since.OWN_ERRORS else None
+            if answer is None:
+                raise self._error
+            return answer
+        finally:
+            del self._error  # its traceback keeps frames that have this object
 
 
 def _family(kind: type[Exception]) -> Iterator[type[Exception]]:

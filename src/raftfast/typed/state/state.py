@@ -262,7 +262,10 @@ class StateInternals(dispatch.Executor):
             if answer[:1] != MARK:
                 return spec.result.codec.decode(answer, MAX_STORED_DEPTH)
             error = self._error_for(spec, answer)
-        raise error
+        try:
+            raise error
+        finally:
+            del error  # as above
 
     def _error_for(self, spec: CommandSpec, answer: bytes | CommandFailed) -> Exception:
         """Returns what the caller of a command that has raised gets."""
@@ -315,7 +318,10 @@ class StateInternals(dispatch.Executor):
                     results.append(self._error_for(spec, answer))
                     failure = results[-1] if failure is None else failure
         if failure is not None and not return_exceptions:
-            raise failure
+            try:
+                raise failure
+            finally:
+                del failure, results, answers, answer  # the error's traceback keeps this frame
         return results
 
     async def _encoded_parts(self, calls: Iterable[Call[Any]]) -> deque[tuple[list[CommandSpec], list[bytes]]]:
