@@ -52,7 +52,7 @@ class Elections(RaftState):
         """
         self.role = Role.PRE_CANDIDATE
         self.leader_id = None
-        self._election_deadline = self.now + self._election_timeout()
+        self._restart_election_timer(self.now)
         self._granted = {self.node_id}
         if is_majority(self.voters, self._granted):
             self._become_candidate(transfer=False)
@@ -90,7 +90,7 @@ class Elections(RaftState):
         self.leadership = None
         self.lag.clear()
         self._leader_contact_at = self.now
-        self._election_deadline = self.now + self._election_timeout()
+        self._restart_election_timer(self.now)
 
     # ------------------------------------------------------------------ terms
 
@@ -183,13 +183,17 @@ class Elections(RaftState):
         """Returns a random timeout in [T, 2T), drawn again for each wait (dissertation 3.4)."""
         return self.config.node_timeout * (1.0 + self._rng.random())
 
+    def _restart_election_timer(self, since: float) -> None:
+        """Lets this node wait for a leader for one election timeout, counted from `since`."""
+        self._election_deadline = since + self._election_timeout()
+
     def _vote_timeout(self) -> float:
         """Returns how long an election may take. After two have failed, the disks of others may need more time."""
         return self._election_timeout() * min(max(self._leaderless_terms, 1), 4)
 
     def _wait_for_leader(self, now: float) -> None:
         self._leader_contact_at = now
-        self._election_deadline = now + self._election_timeout()
+        self._restart_election_timer(now)
         if self.role is Role.FOLLOWER and self.leader_id is None and self.voters == {self.node_id}:
             self._election_deadline = now  # the only voter does not have to wait for a leader
 
@@ -197,7 +201,7 @@ class Elections(RaftState):
         """Notes a message of the leader of this term, which starts the election timer again."""
         self._old_leader = (leader, self.now)
         self._leader_contact_at = self.now
-        self._election_deadline = self.now + self._election_timeout()
+        self._restart_election_timer(self.now)
         if confirmation_round is not None and confirmation_round >= (self._leader_round or 0):
             self._leader_round = confirmation_round
 
@@ -211,7 +215,7 @@ class Elections(RaftState):
             return
         if frame_began_at - self._old_leader[1] < self.config.node_timeout:
             self._leader_contact_at = self.now
-            self._election_deadline = self.now + self._election_timeout()
+            self._restart_election_timer(self.now)
 
     def _fit_timer_to_disk(self) -> None:
         """Lets an election wait while this node stores its term or vote, unless that election is lost."""
@@ -260,13 +264,13 @@ class Elections(RaftState):
                 self._trusts_closes_at = self.now + _DISTRUST_TIMEOUTS * self.config.node_timeout
         if self._suspects_leader and (is_back or not self.reaches_majority):
             self._suspect = None
-            self._election_deadline = self._leader_contact_at + self._election_timeout()
+            self._restart_election_timer(self._leader_contact_at)
 
     def _on_election_timeout(self) -> None:
         if self.role is Role.PRE_CANDIDATE:
             # No majority answered in time: become a follower and wait for another timeout. **(PROTOCOL 4)**
             self._become_follower()
-            self._election_deadline = self.now + self._election_timeout()
+            self._restart_election_timer(self.now)
             return
         self._become_pre_candidate()
 
@@ -336,7 +340,7 @@ class Elections(RaftState):
         grant it, then no other node might ever win. **(stricter, dissertation 4.2.2)**
         """
         if not self.may_campaign:
-            self._election_deadline = self.now + self._election_timeout()
+            self._restart_election_timer(self.now)
         self._may_campaign_until = self.now + 3 * self.config.node_timeout
 
     def _on_vote_request(self, sender: str, message: VoteRequest, link: int | None) -> None:
