@@ -177,8 +177,8 @@ def test_fixed_rate_has_a_row_for_each_rate() -> None:
     _, (rate, _, median, _, refused, unknown, _) = fixed_rate.overload(0.1, [300])
     assert (rate, refused, unknown) == ("300", "0", "0")
     assert median != "nan"
-    _, *rows = fixed_rate.compaction(100, seconds=0.1, rate=300)
-    assert [(row[0], row[-1]) for row in rows] == [(name, "0") for name in fixed_rate.STATES]
+    _, *rows = fixed_rate.compaction(fixed_rate.KINDS.values(), 100, seconds=0.1, rate=300)
+    assert [(row[0], row[-2]) for row in rows] == [(kind.title, "0") for kind in fixed_rate.KINDS.values()]
 
 
 @pytest.mark.parametrize("name", ["two", "threads"])

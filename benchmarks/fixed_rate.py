@@ -6,14 +6,16 @@ Three members have a secret and default settings, and each gets a third of the r
 moment at which it was due, so a pause counts for every request that it delays.
 
     overload    `propose` of commands that take 0.5 ms, below and above the highest rate of 2,000 a second
-    compaction  a minute of 15,000 writes a second, while a dict or a `State` grows to a million records
+    compaction  30 s of 6,000 writes a second, while an aged state of each kind grows to its size in docs/limits.md
+
+A state is *aged* if its records have been overwritten at random. They then lie all over the memory, as after months of
+writes, and each visit to all of them takes several times as long as after a bulk load.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import gc
 import itertools
 import math
 import random
@@ -21,12 +23,15 @@ import signal
 import sys
 import time
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import pydantic
 
 import raftfast
 from cluster import Machine
-from large_state_process import DictMember, Member, Setup, StateMember
+from large_state_process import BATCH, RECORD_BYTES, DictMember, Member, Setup, StateMember, batches
 from service_process import User
 from services import Group, markdown
 
@@ -34,8 +39,8 @@ MEMBERS = range(3)
 COMMAND_SECONDS = 0.0005
 OVERLOAD_RATES = (1000, 1500, 4000, 20_000, 1000)
 """The last rate shows whether the cluster has recovered."""
-COMPACTION_TIMES = (0.7, 0.8, 0.9)
-"""When each member compacts, as a share of the run. The state has nearly its full size by then."""
+COMPACTION_TIMES = (0.2, 0.5, 0.8)
+"""When each member compacts, as a share of the run."""
 PARTS = ("overload", "compaction")
 
 
@@ -61,6 +66,12 @@ def mixed_keys(new_keys: range) -> Iterator[int]:
 
 class LoadedMember(Member):
     """A member that calls its own `put` at a fixed rate."""
+
+    async def age(self, records: int) -> None:
+        """Overwrites as many random records as there are."""
+        numbers = random.Random(records)
+        for batch in batches(range(records), BATCH):
+            await self.put_many([numbers.randrange(records) for _ in batch])
 
     async def begin_load(self, rate: float, seconds: float, new_keys: range) -> None:
         keys = itertools.islice(mixed_keys(new_keys), math.ceil(rate * seconds))
@@ -123,6 +134,41 @@ class SlowMember(LoadedMember):
         await self.node.propose(bytes(100))
 
 
+class Records(raftfast.StateMachine):
+    """A dict of byte strings, whose snapshot is a copy. A command is a record, and begins with its key."""
+
+    def __init__(self) -> None:
+        self.records: dict[bytes, bytes] = {}
+
+    def apply(self, index: int, command: bytes) -> None:
+        self.records[command[:8]] = command
+
+    def snapshot(self) -> Iterable[bytes]:
+        records = list(self.records.values())
+        return (b"".join(records[at : at + 1000]) for at in range(0, len(records), 1000))
+
+    def restore(self, pieces: Iterable[bytes]) -> None:
+        data = b"".join(pieces)
+        self.records = {data[at : at + 8]: data[at : at + RECORD_BYTES] for at in range(0, len(data), RECORD_BYTES)}
+
+
+class LoadedRawMember(LoadedMember):
+    """Writes the records of a raw `StateMachine`."""
+
+    async def open(self) -> None:
+        self.machine = Records()
+        await self._start_node(state_machine=self.machine)
+
+    async def put(self, number: int) -> None:
+        await self.node.propose(number.to_bytes(8).ljust(RECORD_BYTES), wait=True)
+
+    async def put_many(self, numbers: Sequence[int]) -> None:
+        await self.node.propose_many([number.to_bytes(8).ljust(RECORD_BYTES) for number in numbers])
+
+    def size(self) -> int:
+        return len(self.machine.records)
+
+
 class LoadedDictMember(LoadedMember, DictMember):
     """Writes the records of a shared dict."""
 
@@ -136,19 +182,34 @@ class SlotsUser:
     __annotations__ = User.__annotations__
 
 
-class TunedStateMember(LoadedStateMember):
-    """Follows the recipe in docs/embedding.md."""
-
-    async def open(self) -> None:
-        gc.set_threshold(50_000)
-        self.setup = Setup(record=SlotsUser)
-        await super().open()
+@dataclass
+class TaggedUser(User):
+    tags: list[str] = field(default_factory=lambda: ["new"])
 
 
-STATES = {
-    "a shared dict": LoadedDictMember,
-    "a plain `State`": LoadedStateMember,
-    "a `State` with the recipe": TunedStateMember,
+class ModelUser(pydantic.BaseModel):
+    __annotations__ = User.__annotations__
+
+    def __init__(self, *values: object, **fields: object) -> None:
+        """Takes the fields by position too, as the dataclasses do."""
+        super().__init__(**dict(zip(User.__annotations__, values, strict=False)), **fields)
+
+
+class Kind(NamedTuple):
+    title: str
+    member: type[LoadedMember]
+    record: type
+    limit: int
+    """The number of records for which docs/limits.md says to plan."""
+
+
+KINDS = {
+    "raw": Kind("a raw `StateMachine`", LoadedRawMember, bytes, 1_000_000),
+    "dict": Kind("a shared dict", LoadedDictMember, User, 5_000_000),
+    "slots": Kind("a `State`, dataclasses with slots", LoadedStateMember, SlotsUser, 1_000_000),
+    "plain": Kind("a `State`, plain dataclasses", LoadedStateMember, User, 250_000),
+    "list": Kind("a `State`, dataclasses with a list", LoadedStateMember, TaggedUser, 250_000),
+    "pydantic": Kind("a `State`, pydantic models", LoadedStateMember, ModelUser, 50_000),
 }
 
 
@@ -194,47 +255,56 @@ def overload(seconds: float, rates: Sequence[int] = OVERLOAD_RATES) -> Iterator[
             yield [f"{figure:,.0f}" for figure in figures]
 
 
-def compaction(records: int, seconds: float = 60.0, rate: int = 15_000) -> Iterator[list[str]]:
-    """The data grows to `records`. Each member is told to compact once, and may also compact by itself."""
-    yield ["records in", "median, ms", "99th percentile, ms", "longest call, ms", "compactions", "failed calls"]
-    present = max(records - int(rate * seconds / 2), records // 2)
-    for name, kind in STATES.items():
-        with Group("replica", None, kind) as group:
+def compaction(kinds: Iterable[Kind], records: int | None, seconds: float, rate: int) -> Iterator[list[str]]:
+    """Each state grows to `records`, or to its limit. Each member is told to compact once, and may do so by itself."""
+    times = ["median, ms", "99th percentile, ms", "longest call, ms"]
+    yield ["records in", "records", *times, "compactions", "failed calls", "elections"]
+    for kind in kinds:
+        size = records or kind.limit
+        present = max(size - int(rate * seconds / 2), size // 2)
+        with Group("replica", None, kind.member, Setup(record=kind.record)) as group:
             group.ask(group.leader(), "fill", 0, present)
+            group.ask(group.leader(), "age", present)
             group.ask_all(MEMBERS, "catch_up", present)
             group.ask_all(MEMBERS, "compact")
-            before = sum(group.ask_all(MEMBERS, "compactions"))
+            compactions = sum(group.ask_all(MEMBERS, "compactions"))
+            term = max(group.ask_all(MEMBERS, "term"))
             began = time.monotonic()
-            begin_load(group, rate, seconds, range(present, records))
+            begin_load(group, rate, seconds, range(present, size))
             for number, share in zip(MEMBERS, COMPACTION_TIMES, strict=True):
                 sleep_until(began + share * seconds)
                 group.ask(number, "compact")
             sleep_until(began + seconds)
             outcomes = end_load(group)
             figures = (
+                size,
                 *(quantile_ms(outcomes, share) for share in (0.5, 0.99, 1)),
-                sum(group.ask_all(MEMBERS, "compactions")) - before,
+                sum(group.ask_all(MEMBERS, "compactions")) - compactions,
                 sum(each.refused + each.unknown for each in outcomes),
+                max(group.ask_all(MEMBERS, "term")) - term,
             )
-        yield [name, *(f"{figure:,.0f}" for figure in figures)]
+        yield [kind.title, *(f"{figure:,.0f}" for figure in figures)]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", type=lambda text: text.split(","), default=PARTS, help="parts, with commas")
     parser.add_argument("--seconds", type=float, default=8.0, help="the time of each rate in `overload` (8)")
-    parser.add_argument("--records", type=int, default=1_000_000, help="the final size of the state in `compaction`")
-    parser.add_argument("--rate", type=int, default=15_000, help="writes a second in `compaction` (15,000)")
+    parser.add_argument("--kinds", type=lambda text: text.split(","), default=list(KINDS), help=",".join(KINDS))
+    parser.add_argument("--records", type=int, help="the final size of each state in `compaction` (its limit)")
+    parser.add_argument("--rate", type=int, default=6000, help="writes a second in `compaction` (6,000)")
     options = parser.parse_args()
     if not set(options.only) <= set(PARTS):
         parser.error(f"the parts are {','.join(PARTS)}")
-    if min(options.seconds, options.rate) <= 0 or options.records < 2 * len(MEMBERS):
+    if not set(options.kinds) <= set(KINDS):
+        parser.error(f"the kinds are {','.join(KINDS)}")
+    if min(options.seconds, options.rate) <= 0 or (options.records is not None and options.records < 2 * len(MEMBERS)):
         parser.error(f"--seconds and --rate must be positive, and --records at least {2 * len(MEMBERS)}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # so that the clusters are ended
     if "overload" in options.only:
         print(markdown(overload(options.seconds)), flush=True)
     if "compaction" in options.only:
-        print(markdown(compaction(options.records, rate=options.rate)))
+        print(markdown(compaction([KINDS[name] for name in options.kinds], options.records, 30, options.rate)))
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -61,7 +61,7 @@ def as_json(record: User) -> str:
     return _to_json(vars(record))
 
 
-def batches(numbers: range, size: int) -> Iterator[range]:
+def batches(numbers: Sequence[int], size: int) -> Iterator[Sequence[int]]:
     return (numbers[at : at + size] for at in range(0, len(numbers), size))
 
 
@@ -194,7 +194,7 @@ class DictMember(Member):
     async def put(self, number: int) -> None:
         await self.users.set(*user(number, self.setup.record))
 
-    async def put_many(self, numbers: range) -> None:
+    async def put_many(self, numbers: Sequence[int]) -> None:
         await self.users.set_many(self.records(numbers))
 
     def size(self) -> int:
@@ -221,7 +221,7 @@ class StateMember(Member):
     async def put(self, number: int) -> None:
         await self.node.state.put(*user(number, self.setup.record))
 
-    async def put_many(self, numbers: range) -> None:
+    async def put_many(self, numbers: Sequence[int]) -> None:
         await asyncio.gather(*[self.node.state.put_many(dict(self.records(part))) for part in batches(numbers, 1000)])
 
     def size(self) -> int:
@@ -267,7 +267,7 @@ class RawMember(Member):
     async def put(self, number: int) -> None:
         await self.node.propose(self._command(number), wait=True)
 
-    async def put_many(self, numbers: range) -> None:
+    async def put_many(self, numbers: Sequence[int]) -> None:
         await self.node.propose_many(map(self._command, numbers))
 
     def size(self) -> int:
@@ -319,7 +319,7 @@ class ValkeyServer(Replica):
         key, record = user(number)
         await (self.client.set(key, as_json(record)) if await self.is_leader() else self.client.get(key))
 
-    async def put_many(self, numbers: range) -> None:
+    async def put_many(self, numbers: Sequence[int]) -> None:
         await self.client.mset({key: as_json(record) for key, record in self.records(numbers)})
 
     async def write_singly(self, count: int) -> None:
