@@ -21,7 +21,7 @@ from raftfast.version import VERSION
 from .containers.reserve import may_use_reserve
 from .containers.tables.job_tables import JobTables
 from .containers.tables.tables import Item, Lines, freed_on_error
-from .sizes import MAX_PLAIN_ITEMS, MAX_STATE_BYTES, MAX_TABLES_BYTES, SizeWatch
+from .sizes import MAX_PLAIN_ITEMS, MAX_STATE_BYTES, MAX_TABLES_BYTES, RecordWatch, SizeWatch
 from .state import dispatch, stale
 from .state.plan import ClusterSchema, Conversion
 from .state.program import Program, is_same
@@ -58,6 +58,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         if own is not None:
             own._inner.forms.join(vars(own))
             self.tables.listen(PROGRAM, self._agree)
+            self._own_records = RecordWatch(own._inner.plan)
         self._conversion: Conversion | None = None
         """The conversion of the state that the last agreement has left unfinished."""
         self._own_size = SizeWatch("the State", MAX_STATE_BYTES)
@@ -213,6 +214,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
     def _live(self, own: State) -> Iterator[Part]:
         self._convert()
         yield from own._inner.forms.parts(vars(own))
+        self._own_records.check_fields(vars(own))
 
     def _finished(self, parts: Iterable[Part]) -> Iterator[bytes]:
         return self._own_size.measured(ClusterSchema.finish(parts))
@@ -253,6 +255,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
                 forms.use(_agreed_in(rows.tables.get(PROGRAM, {})))
                 if type(own).restore is State.restore:
                     new_own = NewFields(own, self._own_size.measured(of_own), forms)
+                    self._own_records.check_fields(new_own.values)
                 else:
                     new_own = NewAttributes(own, of_own, forms)
             elif not self.skips_own and any(of_own):

@@ -31,20 +31,21 @@ class NewFields(Replacement):
             stored = forms.read(pieces)
         if stored:
             forms.drop_arguments(initial)
-        self._values = initial | stored
+        self.values = initial | stored
+        """The new fields until `swap`, and then the old ones."""
 
     def swap(self) -> None:
         inner = self._state._inner
         fields = vars(self._state)
-        old = {name: fields[name] for name in self._values if name in fields}
-        fields.update(self._values)
-        self._values = old
+        old = {name: fields[name] for name in self.values if name in fields}
+        fields.update(self.values)
+        self.values = old
         vars(inner.forms).update(vars(self._forms))
         inner.index = 0
 
     def free(self) -> None:
         for name, form in self._state._inner.plan.fields.items():
-            free(form.shape, [self._values.pop(name)] if name in self._values else [])
+            free(form.shape, [self.values.pop(name)] if name in self.values else [])
 
 
 class NewAttributes(Replacement):

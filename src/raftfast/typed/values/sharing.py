@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from .encoding import Form
 from .shapes import ChoiceShape, OptionalShape, ScalarShape, Shape, TextShape
 
-__all__ = ["Shared", "SharingSearch"]
+__all__ = ["Shared", "SharingSearch", "is_single", "items_of"]
 
 _MAX_PLACE_VALUES = 1000
 _MAX_FIELD_VALUES = 2000
@@ -40,7 +40,7 @@ class SharingSearch:
     """Searches the fields of the states of one class."""
 
     def __init__(self, forms: dict[str, Form]) -> None:
-        self._fields = {name for name, form in forms.items() if not _is_single(form.shape)}
+        self._fields = {name for name, form in forms.items() if not is_single(form.shape)}
         self._is_mutable: dict[type, bool] = dict.fromkeys((*_DICTS, list, deque, set), True)
         """Has each class that the search looks at."""
         self._is_mutable |= {tuple: False, frozenset: False}
@@ -49,7 +49,7 @@ class SharingSearch:
         for record in chain.from_iterable(form.builder.records for form in forms.values()):
             kind = record.kind
             if kind is not dict:
-                names = [name for name in record.adapter.names if not _is_single(record.fields[name].shape)]
+                names = [name for name in record.adapter.names if not is_single(record.fields[name].shape)]
                 self._attributes.setdefault(kind, {}).update({name: None for name in names if _is_stored(kind, name)})
                 self._is_mutable[kind] = bool(record.adapter.names) and not _is_frozen(kind)
 
@@ -68,7 +68,7 @@ class SharingSearch:
         while waiting:
             count = min(_MAX_PLACE_VALUES, values_left // (len(waiting) + 1))  # leaves a share for deeper places
             place, outer, attribute = waiting.popleft()
-            sample = _attributes_of(outer, attribute, count) if attribute else _items_of(outer, count)
+            sample = _attributes_of(outer, attribute, count) if attribute else items_of(outer, count)
             values_left -= len(sample)
             kinds = dict.fromkeys(map(type, sample))
             for kind in filter(self._is_mutable.__contains__, kinds):
@@ -93,11 +93,11 @@ def _other_places(values: list[Any], place: str, seen: dict[int, str]) -> list[s
 
 def _attributes_of(records: list[Any], name: str, count: int) -> list[Any]:
     with suppress(AttributeError):  # during an update, a record may lack a field that no snapshot has yet
-        return list(map(object.__getattribute__, _items_of([records], count), repeat(name)))
+        return list(map(object.__getattribute__, items_of([records], count), repeat(name)))
     return []
 
 
-def _items_of(containers: list[Any], count: int) -> list[Any]:
+def items_of(containers: list[Any], count: int) -> list[Any]:
     """Returns at most `count` items of containers of one class: the first ones and the last ones."""
     kind = type(containers[0])
     groups = list(map(dict.values, containers)) if kind in _DICTS else containers
@@ -107,7 +107,7 @@ def _items_of(containers: list[Any], count: int) -> list[Any]:
     return [*islice(chain.from_iterable(groups), count // 2), *reversed(last)]
 
 
-def _is_single(shape: Shape) -> bool:
+def is_single(shape: Shape) -> bool:
     """Returns whether the values of a shape are immutable and contain no others."""
     inner = shape.inner if isinstance(shape, OptionalShape) else shape
     return isinstance(inner, ScalarShape | TextShape | ChoiceShape)

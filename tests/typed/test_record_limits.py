@@ -1,0 +1,300 @@
+"""The warning about many records in a `State`, and its two cures on stored data."""
+
+import asyncio
+import importlib
+import re
+import sys
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from itertools import count
+from pathlib import Path
+from typing import Any, NamedTuple, TypedDict
+
+import attrs
+import pydantic
+import pytest
+
+from node_cluster import CONFIG, error_of
+from raftfast import Rejected, State, command
+from raftfast.testing import Cluster
+from raftfast.typed import sizes
+from raftfast.typed.router import Router
+from raftfast.typed.values.counting import count_records
+from raftfast.typed.values.encoding import form_of
+
+pytestmark = pytest.mark.medium
+
+DOCS = Path(__file__).parents[2] / "docs"
+SLOTS = "slots=True, or move the field into a shared dict"
+MOVE = "elections: move the field into a shared dict"
+
+
+@dataclass(slots=True)
+class Flat:
+    name: str
+
+
+@dataclass
+class Plain:
+    name: str
+
+
+@dataclass(frozen=True)
+class Frozen:
+    name: str
+
+
+@dataclass(slots=True)
+class OnPlainBase(Plain):
+    pass
+
+
+@dataclass
+class Tagged:
+    name: str
+    tags: list[str] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class Either:
+    name: int | str
+
+
+@attrs.define
+class Defined:
+    name: str
+
+
+class Model(pydantic.BaseModel):
+    name: str
+
+
+class Row(TypedDict):
+    name: str
+
+
+class OtherRow(TypedDict):
+    name: str
+    age: int
+
+
+class Named(NamedTuple):
+    name: str
+
+
+@dataclass
+class Team:
+    members: list[Plain]
+
+
+@dataclass
+class Branch:
+    left: "Branch | None"
+    right: "Branch | None"
+
+
+def tree(depth: int) -> Branch | None:
+    return Branch(tree(depth - 1), tree(depth - 1)) if depth else None
+
+
+def many(kind: Any, number: int) -> list[Any]:
+    return [kind(name=f"the record {at:030}") for at in range(number)]
+
+
+def router_of(**fields: tuple[Any, Any]) -> Router:
+    """Each field has a hint and a value."""
+    hints = {name: hint for name, (hint, _) in fields.items()}
+    state = type("Bank", (State,), {"__annotations__": hints})()
+    router = Router(state)
+    vars(state).update({name: value for name, (_, value) in fields.items()})
+    return router
+
+
+@pytest.fixture
+def warnings(monkeypatch, caplog) -> Callable[[Router], list[str]]:
+    """Divides the limits by 20, and gives a function that returns the warnings of a snapshot."""
+    for name in ("MAX_FLAT_RECORDS", "MAX_RECORDS", "MAX_SLOW_RECORDS"):
+        monkeypatch.setattr(sizes, name, getattr(sizes, name) // 20)
+
+    def of(router: Router) -> list[str]:
+        caplog.clear()
+        list(router.snapshot())
+        return caplog.messages
+
+    return of
+
+
+@pytest.mark.parametrize(
+    ("hint", "kind", "limit", "cure"),
+    [
+        (Flat, Flat, "MAX_FLAT_RECORDS", MOVE),
+        (Defined, Defined, "MAX_FLAT_RECORDS", MOVE),
+        (Plain, Plain, "MAX_RECORDS", SLOTS),
+        (Frozen, Frozen, "MAX_RECORDS", SLOTS),
+        (OnPlainBase, OnPlainBase, "MAX_RECORDS", SLOTS),
+        (Tagged, Tagged, "MAX_RECORDS", MOVE),
+        (Named, Named, "MAX_RECORDS", MOVE),
+        (Model, Model, "MAX_SLOW_RECORDS", MOVE),
+        (Row, Row, "MAX_SLOW_RECORDS", MOVE),
+        (Either, Either, "MAX_SLOW_RECORDS", MOVE),
+        (Flat | Plain, Flat, "MAX_SLOW_RECORDS", MOVE),
+    ],
+)
+def test_warning_names_the_cure_of_a_class_at_three_quarters_of_its_limit(warnings, hint, kind, limit, cure) -> None:
+    most = getattr(sizes, limit)
+    assert warnings(router_of(accounts=(list[hint], many(kind, most * 74 // 100)))) == []
+    router = router_of(accounts=(list[hint], many(kind, most * 76 // 100)))
+    (line,) = warnings(router)
+    assert re.match(rf"Bank\.accounts holds about [\d,]+ records of the class {kind.__name__}, .* at 76 % ", line)
+    assert cure in line
+    assert warnings(router) == []
+
+
+def test_fields_share_the_limit_and_the_heaviest_is_named(warnings) -> None:
+    flat = (list[Flat], many(Flat, sizes.MAX_FLAT_RECORDS * 3 // 10))
+    plain = (list[Plain], many(Plain, sizes.MAX_RECORDS // 2))
+    (line,) = warnings(router_of(flat=flat, plain=plain))
+    assert line.startswith("Bank.plain holds about 6,200 records of the class Plain, and the State is at 80 % ")
+
+
+def test_restore_warns_too(warnings, caplog) -> None:
+    pieces = list(router_of(accounts=(list[Plain], many(Plain, sizes.MAX_RECORDS))).snapshot())
+    caplog.clear()
+    router_of(accounts=(list[Plain], [])).restore(pieces)
+    assert [SLOTS in line for line in caplog.messages] == [True]
+
+
+@pytest.mark.parametrize(
+    ("hint", "make", "expected"),
+    [
+        (
+            dict[int, dict[int, Plain]],
+            lambda: {n: dict(enumerate(many(Plain, n**3))) for n in range(9)},
+            {"Plain": 1296},
+        ),
+        (dict[int, Team], lambda: {n: Team(many(Plain, n % 7)) for n in range(7000)}, {"Team": 7000, "Plain": 21000}),
+        (deque[Plain] | None, lambda: deque(many(Plain, 3000)), {"Plain": 3000}),
+        (list[Plain | None], lambda: [None, Plain("")] * 3000, {"Plain": 3000}),
+        (list[tuple[Plain, int, Flat]], lambda: [(Plain(""), 1, Flat(""))] * 3000, {"Plain": 3000, "Flat": 3000}),
+        (dict[Frozen, int], lambda: dict.fromkeys(many(Frozen, 3000), 0), {"Frozen": 3000}),
+        (set[Frozen], lambda: set(many(Frozen, 3000)), {"Frozen": 3000}),
+        (list[Row | OtherRow], lambda: [{"name": ""}, {"name": "", "age": 1}] * 1500, {"Row": 1500, "OtherRow": 1500}),
+        (Branch, lambda: tree(14), {"Branch": 2**14 - 1}),
+        (dict[int, Team], dict, {}),
+    ],
+)
+def test_estimate_finds_records_in_nested_containers(hint, make, expected) -> None:
+    found = count_records(form_of(hint).shape, make())
+    assert {record.name: number for record, number in found.items()} == pytest.approx(expected, rel=0.02)
+
+
+def test_estimate_reads_no_more_of_a_larger_value(monkeypatch) -> None:
+    reads = []
+    monkeypatch.setattr(Team, "__getattribute__", lambda *pair: reads.append(1) or object.__getattribute__(*pair))
+    shape = form_of(list[Team]).shape
+    reads.clear()
+    count_records(shape, [Team([])] * 100_000)
+    assert 0 < len(reads) <= 1000
+
+
+def test_manual_has_the_limits_of_the_warning() -> None:
+    section = (DOCS / "limits.md").read_text(encoding="utf-8").partition("### The size of a state")[2]
+    rows = re.findall(r"^\| a `State`.* \| ([\d,]+) \|", section, re.MULTILINE)
+    assert rows == [f"{limit:,}" for limit in (sizes.MAX_FLAT_RECORDS, sizes.MAX_RECORDS, sizes.MAX_SLOW_RECORDS)]
+
+
+def bank(*, slots: bool) -> Any:
+    @dataclass(slots=slots)
+    class Account:
+        name: str
+        balance: int = 0
+
+    class Bank(State):
+        accounts: dict[int, Account]
+
+        @command
+        def open(self, first: int, end: int) -> None:
+            self.accounts |= {number: Account(f"name {number}") for number in range(first, end)}
+
+        @command
+        def pay(self, number: int) -> Account:
+            self.accounts[number].balance += 1
+            return self.accounts[number]
+
+    return Bank()
+
+
+def test_adding_slots_is_a_rolling_update_that_can_go_back(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        has_slots = False
+        async with Cluster(3, state=lambda: bank(slots=has_slots), directory=tmp_path, config=CONFIG) as cluster:
+            await cluster.nodes[0].state.open(0, 3000)
+            balances = count(1)
+            for member, has_slots in (0, True), (0, False), (0, True), (1, True), (2, True), (2, False):
+                await cluster.nodes[member].compact()
+                await cluster.nodes[member].state.open(3000, 3010)  # these are read from the log
+                node = await cluster.restart(cluster.nodes[member])
+                await cluster.wait_until(lambda: all(each.ready for each in cluster.nodes))
+                for each in cluster.nodes:
+                    assert (await each.state.pay(7)).balance == next(balances)
+                await cluster.wait_until(cluster.converged)
+                assert [hasattr(each, "__dict__") for each in node.state.accounts.values()] == [not has_slots] * 3010
+
+    run(main())
+
+
+@pytest.fixture
+def releases(tmp_path: Path, monkeypatch) -> Iterator[list[Any]]:
+    """The modules of docs/updating.md before and after the move."""
+    names = ("flags_1", "flags_moved")
+    page = (DOCS / "updating.md").read_text(encoding="utf-8")
+    for name in names:
+        (block,) = re.findall(rf"^# {name}\.py\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+        (tmp_path / f"{name}.py").write_text(block, encoding="utf-8")
+        monkeypatch.delitem(sys.modules, name, raising=False)
+    monkeypatch.syspath_prepend(tmp_path)
+    yield [importlib.import_module(name) for name in names]
+    for name in names:
+        del sys.modules[name]
+
+
+def test_manual_moves_a_field_into_a_dict_beside_writes(run, tmp_path: Path, releases: list[Any]) -> None:
+    old, new = releases
+    expected = {str(number): old.Flag(0) for number in range(2500)}
+
+    async def write(node: Any, name: str) -> None:
+        expected[name] = old.Flag(expected[name].share + 1)
+        await new.put(node, name, expected[name])
+
+    async def main() -> None:
+        release = old
+        async with Cluster(3, state=lambda: release.Flags(), directory=tmp_path, config=CONFIG) as cluster:
+            nodes = cluster.nodes
+            await nodes[0].call_many(old.Flags.put.call(*pair) for pair in expected.items())
+            release = new
+            for member in range(3):
+                await cluster.restart(nodes[member])
+                await cluster.wait_until(lambda: all(each.ready for each in nodes))
+                await write(nodes[member], "1")
+                if member < 2:
+                    assert isinstance(await error_of(new.move(nodes[member])), Rejected)
+                    await nodes[2].barrier()
+                    assert nodes[2].state.flags == expected
+
+            interrupted = asyncio.create_task(new.move(nodes[0]))
+            await cluster.wait_until(lambda: nodes[1].state.is_moving)
+            interrupted.cancel()
+            await write(nodes[1], "2499")
+            moving = asyncio.create_task(new.move(nodes[0]))
+            for name in ("0", "1200", "2400") * 5:
+                await write(nodes[1], name)
+                assert await new.get(nodes[2], name) == expected[name]
+                assert await new.get(nodes[2], "2300") == old.Flag(0)
+            await moving
+
+            await nodes[2].barrier()
+            assert nodes[2].state.flags == {}
+            assert dict(nodes[2].dict("flags", old.Flag).items()) == expected
+
+    run(main())
