@@ -67,7 +67,10 @@ class Failures:
     async def pause_after(self, error: RaftError) -> None:
         """Waits until the work may be tried again. Raises `error` if it does not pass."""
         if isinstance(error, NodeClosed) or not isinstance(error, (*_OUTAGES, *_REFUSALS)):
-            raise error
+            try:
+                raise error
+            finally:
+                del error  # its traceback keeps this frame, and a cycle would wait for the collector
         self.note(error)
         await asyncio.sleep(RETRY_PAUSE)
 
