@@ -11,6 +11,7 @@ import pytest
 from raftfast import Config
 from raftfast.core.calls.catch_up import CatchUp
 from raftfast.core.calls.cost import Cost
+from raftfast.core.calls.flow_control import FlowControl
 from raftfast.core.calls.pace import Pace
 from raftfast.core.calls.proposals import Proposals
 from raftfast.core.calls.unsent_calls import UnsentCalls
@@ -19,7 +20,7 @@ from raftfast.core.consensus.following import FollowerRules
 from raftfast.core.consensus.leading import Leadership
 from raftfast.core.member import Member
 from raftfast.runtime.facts import NodeFacts
-from raftfast.testing import CALM, Faults, Simulation, SimulationFailure
+from raftfast.testing import CALM, Faults, SimulatedNode, Simulation, SimulationFailure
 from raftfast.testing.process import CHEAP_MARK
 from raftfast.testing.scenarios.overload import Overload, _command
 
@@ -77,6 +78,73 @@ def test_fault_slows_commands_and_the_cluster_recovers() -> None:
 @pytest.mark.raft_seeds(1)
 def test_cluster_passes_all_checks(raft_seed: int) -> None:
     Overload(raft_seed).run()
+
+
+def with_clients() -> Overload:
+    run = Overload(0)
+    run.simulation._client_count = 2
+    return run
+
+
+def feed_client(run: Overload, member: SimulatedNode) -> SimulatedNode:
+    """Starts a client again, so that this member sends it a snapshot and then feeds it."""
+    client = run.simulation.clients[0]
+    client.crash()
+    client.home = member
+    refused = run.simulation.network.refused
+    refused.update((client.number, other.number) for other in run.simulation.nodes if other is not member)
+    client.start()
+    run.simulation.run_for(1.0)
+    refused.clear()
+    assert client.member.upstreams.serving.info.node_id == member.node_id
+    return client
+
+
+def _ignores_clients(
+    self: FlowControl, now: float, *, is_from_client: bool, real: Any = FlowControl.on_lag_notice
+) -> None:
+    if not is_from_client:
+        real(self, now, is_from_client=False)
+
+
+@pytest.mark.parametrize(
+    ("stall", "is_ignored", "failure"),
+    [
+        (0.32, False, ""),  # too short to ask for time, so the lag stays
+        (0.7, False, ""),
+        (0.7, True, "stays behind, and gets only"),
+        (1.5, True, "stays behind after a stall"),
+    ],
+)
+def test_late_client_passes_only_if_the_others_slow_down_when_it_asks(
+    monkeypatch: pytest.MonkeyPatch, stall: float, is_ignored: bool, failure: str
+) -> None:
+    if is_ignored:
+        monkeypatch.setattr(FlowControl, "on_lag_notice", _ignores_clients)
+    run = with_clients()
+
+    def stall_client_of_follower() -> None:
+        run.check_late_process(feed_client(run, run._leader_first()[1]), stall)
+
+    with pytest.raises(SimulationFailure, match=failure) if failure else nullcontext():
+        run.run(stall_client_of_follower)
+
+
+def test_disk_stays_full_although_its_voter_deletes_a_snapshot() -> None:
+    run = with_clients()
+
+    def fill_disk_with_snapshot() -> None:
+        full = run._leader_first()[1]
+        run.simulation.padding = 30_000
+        for _ in range(10):  # the log in memory loses the entries after the stored state, so a client needs a new file
+            run.simulation.propose(full, _command(20_000))
+            run.simulation.run_for(0.1)
+        feed_client(run, full)
+        assert full.disk.snapshot_bytes > 30_000
+        run.check_full_voter(full)
+        assert full.disk.snapshot_bytes == 0
+
+    run.run(fill_disk_with_snapshot)
 
 
 def _counts_all_that_answer(self: Leadership, number: int, _: int, real: Any = Leadership.able_to_commit) -> set[str]:

@@ -39,6 +39,14 @@ _COMMAND_SECONDS = 0.02
 
 _MAX_LOG_BYTES = 100_000
 
+_FULL_DISK_ROOM = 2500
+"""Bytes that a full disk has free at most."""
+
+# Times of PROTOCOL 6.8, in node timeouts. They are not imported, so that a change in the product does not move a check.
+_MEMBER_LAG = 1 / 6  # by which a member can stay behind without asking for time
+_CLIENT_LAG = 1 / 4  # the same for a client
+_WINDOWS_TIME = 1 / 10  # of the commands that all proposers have on their way
+
 
 def _command(size: int = 0, key: str = "") -> bytes:
     return TABLES + Tables.write.encode("other", {}, {key: "x" * size}, 0.0)
@@ -48,13 +56,28 @@ def _member(node: SimulatedNode) -> Member:
     return cast(Member, node.member)
 
 
+class _Cluster(ClientSimulation):
+    """A cluster in which one disk can stay full."""
+
+    full: SimulatedNode | None = None
+    """Another program at once takes all space that this member frees, as by deleting a snapshot that it has sent."""
+
+    def run_until(self, holds: Callable[[], bool], limit: float) -> bool:
+        def after_each_step() -> bool:
+            if self.full is not None and self.full.disk.free_bytes() > _FULL_DISK_ROOM:
+                self.full.disk.space_left = _FULL_DISK_ROOM
+            return holds()
+
+        return super().run_until(after_each_step, limit)
+
+
 class Overload:
     """A run with one seed. Each check needs a healthy cluster, leaves one, and raises SimulationFailure."""
 
     def __init__(self, seed: int, nodes: int = 3, *, keep: int = 400) -> None:
         """Takes the seed and the number of nodes. `keep` is the number of trace lines to keep."""
         rng = Random(seed)
-        self.simulation = ClientSimulation(
+        self.simulation = _Cluster(
             seed,
             nodes,
             clients=rng.choice((0, 2)),
@@ -199,11 +222,14 @@ class Overload:
             self._require_health(term)
         self._require(all(call.state in ("done", "never") for call in calls), "load has left a call without an outcome")
 
-    def check_late_process(self) -> None:
-        """A member or client that stalls once at full load keeps its lock, catches up, and then gets its share."""
+    def check_late_process(self, late: SimulatedNode | None = None, stall: float | None = None) -> None:
+        """A member or client that stalls once at full load keeps its lock, catches up, and then gets its share.
+
+        The process and the seconds of its stall are random unless they are given.
+        """
         simulation = self.simulation
         leader = self._leader_first()[0]
-        late = self._rng.choice([node for node in self._processes() if node is not leader])
+        late = late or self._rng.choice([node for node in self._processes() if node is not leader])
         calls: dict[SimulatedNode, list[Operation]] = {leader: [], late: []}
 
         def load(seconds: float, *nodes: SimulatedNode) -> None:
@@ -217,14 +243,15 @@ class Overload:
         with self._tasks(partial(self._hold_lock, ttl=4.0)) as holders:
             self._slow_down()
             load(0.5, leader)
-            stall = self._rng.choice((0.3, 1.5))
+            stall = stall or self._rng.choice((0.3, 0.7, 1.5))
             late.pause(stall)
             load(1 + 5 * stall, leader)
             self._require(is_ready(_member(late), late.clock()), f"node {late.number} stays behind after a stall")
             load(2, leader, late)
             answered = sum(call.state == "done" for call in calls[late])
-            # Half of what a client on the longest links gets without a stall.
-            self._require(answered >= 7, f"node {late.number} stays behind, and gets only {answered} answers")
+            # Its window has at least one command, which waits for the windows of the others, and then for its own lag.
+            due = int(2 / (_WINDOWS_TIME + (_CLIENT_LAG if late.is_client else _MEMBER_LAG)))
+            self._require(answered >= due, f"node {late.number} stays behind, and gets only {answered} answers")
             self._require(not any(holder.done() for holder in holders), "a stall has cost a service its lock")
         simulation.padding = 0
 
@@ -268,12 +295,18 @@ class Overload:
         self._require(not is_ready(_member(slow), slow.clock()), "the slow voter has kept up")
         self._compete_for_lock(slow)
 
-    def check_full_voter(self) -> None:
-        """A voter without space sends no command, holds up no lock, and does not count for a change of the voters."""
+    def check_full_voter(self, full: SimulatedNode | None = None) -> None:
+        """A voter without space sends no command, holds up no lock, and does not count for a change of the voters.
+
+        That voter is a random follower unless it is given.
+        """
         simulation = self.simulation
-        leader, *others, full = self._leader_first()
+        leader, *others = self._leader_first()
+        full = full or others[-1]
+        others.remove(full)
         simulation.padding = 5000  # no compaction fits
-        disk_sizes.leave(full, 2500)
+        disk_sizes.leave(full, _FULL_DISK_ROOM)
+        simulation.full = full
         simulation.run_for(0.5)
         # A check that was in progress has seen the former space. The next one is due a second later.
         has_noticed = simulation.run_until(lambda: bool(_member(full).shortage.low_disk_reason), 0.6)
@@ -292,6 +325,7 @@ class Overload:
         simulation.run_for(4.0)
         self._finish(simulation.propose(leader, _command()), 3, "a command after a change beside a full voter")
         self._require(not is_ready(_member(full), full.clock()), "the voter without space has kept up")
+        simulation.full = None
         simulation.padding = 0
 
     def _compete_for_lock(self, lagging: SimulatedNode) -> None:
