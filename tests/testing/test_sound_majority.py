@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 from unittest.mock import patch
 
 import pytest
 
 from raftfast.core.consensus.raft import Raft
+from raftfast.core.member.upstreams import Upstream, Upstreams
+from raftfast.core.membership.shortage import Shortage
+from raftfast.errors import StorageError
+from raftfast.runtime import ready
 from raftfast.runtime.ready import is_ready
+from raftfast.runtime.snapshots import backoff
 from raftfast.testing import SimulatedNode, SimulationFailure
 from raftfast.testing.scenarios.lasting_faults import LastingFaults
 from raftfast.testing.scenarios.sound_majority import SoundMajority
@@ -69,3 +76,124 @@ def test_leader_that_needs_a_hung_disk_serves_reads_and_alerts_until_it_is_stopp
     assert not any(is_ready(node.member) for node in others[2:])
     run.check()
     assert not leader.is_up
+
+
+# ---------------------------------------------------------------------- no exception covers a broken rule
+
+Fault = Callable[[SoundMajority, SimulatedNode, list[SimulatedNode]], None]
+"""Gets the run, its leader, and the two other members."""
+
+
+def close_port_to_all(run: SoundMajority, leader: SimulatedNode, others: list[SimulatedNode]) -> None:
+    run.simulation.network.close_port(leader, [*others, *run.clients])
+
+
+def close_port_to_members(run: SoundMajority, leader: SimulatedNode, others: list[SimulatedNode]) -> None:
+    """The leader goes on serving the clients, so only the members can fail the law."""
+    run.simulation.network.close_port(leader, others)
+
+
+def close_port_to_home_of_client(run: SoundMajority, leader: SimulatedNode, others: list[SimulatedNode]) -> None:
+    client = run.clients[0]
+    client.crash()
+    client.home = others[0]
+    client.start()
+    run.simulation.run_for(1.0)
+    run.simulation.network.close_port(leader, others[:1])
+
+
+def cut_slow_links(run: SoundMajority, leader: SimulatedNode, others: list[SimulatedNode]) -> None:
+    run.simulation.throttle(leader, 100_000)
+    run.simulation.partition([leader], others)
+
+
+def freeze_starved_leader(run: SoundMajority, leader: SimulatedNode, others: list[SimulatedNode]) -> None:
+    LastingFaults(leader, others).give_starvation()
+    LastingFaults(leader, others).give_freeze()
+
+
+def hang_slow_disk(run: SoundMajority, leader: SimulatedNode, others: list[SimulatedNode]) -> None:
+    LastingFaults(leader, others).give_slow_disk()
+    LastingFaults(leader, others).give_hung_disk()
+
+
+def fill_disk(run: SoundMajority, leader: SimulatedNode, others: list[SimulatedNode]) -> None:
+    leader.fill_disk(run.simulation.config.disk_reserve_bytes // 2, restart_after=2.0)
+
+
+def hang_disk_that_is_needed(run: SoundMajority, leader: SimulatedNode, others: list[SimulatedNode]) -> None:
+    run.simulation.partition([leader], others[:1])
+    LastingFaults(leader, others).give_hung_disk()
+
+
+def _stays(self: Upstreams, source: Upstream, offer: Any, *, may_change: bool, real: Any = Upstreams.on_offer) -> bool:
+    return real(self, source, offer, may_change=may_change and self.current is None)
+
+
+NO_HAND_OVER = (Raft, "_give_way", lambda *_: None)
+NO_ELECTION = (Raft, "_on_election_timeout", lambda raft: raft._wait_for_leader(raft.now))
+NO_RESIGNATION = (Raft, "has_lost_quorum", lambda *_: False)
+
+BROKEN: dict[str, tuple[Fault, list[tuple[object, str, object]]]] = {
+    "port closed to all": (close_port_to_all, [NO_HAND_OVER]),
+    "port closed to the members": (close_port_to_members, [NO_HAND_OVER]),
+    "member hides that it is cut off": (close_port_to_home_of_client, [(ready, "reaches_leader", lambda _: True)]),
+    "client stays with such a member": (close_port_to_home_of_client, [(Upstreams, "on_offer", _stays)]),
+    "leader has no majority": (cut_slow_links, [NO_ELECTION, NO_RESIGNATION]),
+    "starved leader is frozen": (freeze_starved_leader, [NO_ELECTION]),
+    "slow disk hangs": (hang_slow_disk, [NO_HAND_OVER]),
+    "disk is full": (fill_disk, [(Shortage, "_hand_over", lambda *_: False)]),
+    "hung disk raises no alert": (hang_disk_that_is_needed, [(Raft, "_watch_disk", lambda _: None)]),
+}
+
+
+def with_fault(fault: Fault) -> tuple[SoundMajority, SimulatedNode]:
+    run, leader, others = formed(3)
+    run.heal_all_but([leader])
+    fault(run, leader, others)
+    return run, leader
+
+
+@pytest.mark.parametrize("fault", dict.fromkeys(fault for fault, _ in BROKEN.values()))
+def test_law_holds_with_all_rules(fault: Fault) -> None:
+    run, _ = with_fault(fault)
+    run.check()
+
+
+@pytest.mark.parametrize("case", BROKEN)
+def test_law_fails_without_a_rule(monkeypatch: pytest.MonkeyPatch, case: str) -> None:
+    fault, rules = BROKEN[case]
+    run, leader = with_fault(fault)
+    for owner, name, broken in rules:
+        monkeypatch.setattr(owner, name, broken)
+    with pytest.raises(SimulationFailure, match="is sound, but answers"):
+        run.check()
+    assert leader.is_up, "the leader was stopped, as if an exception applied"
+
+
+def test_law_fails_if_a_deaf_member_begins_one_term_after_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    run, leader, (deaf, other) = formed(3)
+    run.heal_all_but([deaf])
+    run.simulation.one_way(leader, deaf)
+    run.simulation.one_way(other, deaf)
+    monkeypatch.setattr(Raft, "_become_pre_candidate", lambda raft: raft._become_candidate(transfer=False))
+    monkeypatch.setattr(Raft, "_vote_timeout", Raft._election_timeout)
+    with pytest.raises(SimulationFailure, match=r"have cost \d+ elections"):
+        run.check()
+
+
+@pytest.mark.parametrize("is_broken", [False, True])
+def test_law_waits_only_so_long_for_a_state_that_could_not_be_written(is_broken: bool) -> None:
+    run, leader, (behind, dead) = formed(3)
+    simulation = run.simulation
+    simulation.workload.begin(10.0)
+    run.leave_behind(behind)
+    simulation.workload.end()
+    run.heal_all_but([dead])
+    LastingFaults(dead, []).give_death()
+    with patch.object(backoff, "delay_after", lambda _: 1000.0 if is_broken else 20.0):
+        leader.driver.compaction.backoff.on_failure(StorageError("the disk was full"), leader.clock())
+    simulation.run_for(1.0)
+    assert behind.member.raft.awaits_snapshot
+    with pytest.raises(SimulationFailure, match="is sound, but answers") if is_broken else nullcontext():
+        run.check()

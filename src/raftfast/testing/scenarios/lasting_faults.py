@@ -6,9 +6,14 @@ from collections.abc import Callable
 
 from raftfast.testing.process import SimulatedNode
 
-__all__ = ["LastingFaults"]
+__all__ = ["LastingFaults", "is_frozen"]
 
 _FOR_EVER = 1e6
+
+
+def is_frozen(node: SimulatedNode) -> bool:
+    """Returns whether the process is paused, and not merely busy or waiting for the processor."""
+    return node.paused_until > max(node.simulation.timeline.now, node.applying_until, node._preempted_until)
 
 
 class LastingFaults:
@@ -27,7 +32,7 @@ class LastingFaults:
         now = self._simulation.timeline.now
         if not node.is_up:
             self.give_death()
-        if node.paused_until > max(now, node.applying_until, node._preempted_until):
+        if is_frozen(node):
             self.give_freeze()
         if node.disk_stalled_until > now:
             self.give_hung_disk()

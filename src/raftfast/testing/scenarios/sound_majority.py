@@ -28,7 +28,7 @@ from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES, Router
 
 from .client_runs import ClientSimulation
-from .lasting_faults import LastingFaults
+from .lasting_faults import LastingFaults, is_frozen
 from .service import Service
 
 __all__ = ["SoundMajority"]
@@ -46,6 +46,9 @@ _MIN_ANSWERS = 16
 """A faulty leader may lose its office at any time, so a few calls may fail."""
 
 _MAX_ELECTIONS = 6
+
+_RETRY_FACTOR = 10
+"""A member that has failed to write its state waits this many times as long as the attempt took."""
 
 _SLOW_WRITE_SECONDS = 0.5
 """The threshold of the alert RaftfastDiskIsSlow."""
@@ -107,6 +110,8 @@ class SoundMajority:
         self._numbers = count(1 << 40)  # those of the workload begin at 1
         self._were_cut_off: set[SimulatedNode] = set()
         """The members that have lacked a link to the leader during the count, and have said that they are not ready."""
+        self._had_majority: set[SimulatedNode] = set()
+        """The leaders that have reached a majority during the count. Any other one must be replaced."""
         self._first_bytes: dict[tuple[int, int], int] = {}
         """What each life of a member held at the first look. A start loads the whole log of the file."""
 
@@ -178,8 +183,10 @@ class SoundMajority:
         """Raises SimulationFailure unless the sound members and the clients serve."""
         simulation = self.simulation
         term = self._highest_term()
+        latest_retry = (1 + _RETRY_FACTOR) * simulation.timeline.now  # no attempt took longer than the run so far
         self._run_rounds(self._rng.choice(_SETTLE_ROUNDS))
         retry_at = max(node.time_of(node.driver.compaction.backoff._retry_at) for node in self.sound)
+        retry_at = min(retry_at, latest_retry)
         if retry_at > simulation.timeline.now - 2:  # until then, a disk that was full gets no snapshot to write
             self._run_rounds(math.ceil(retry_at - simulation.timeline.now) + 2)
         services = [Service(process, self._numbers.__next__) for process in (*self.sound, *self.clients)]
@@ -218,8 +225,7 @@ class SoundMajority:
         simulation.run_for(1.0)
         for node in simulation.members():
             self._check_memory(node)
-            if self._is_cut_off(node) and not is_ready(_member(node)):
-                self._were_cut_off.add(node)
+        self._note_links()
         return calls
 
     def _check_memory(self, node: SimulatedNode) -> None:
@@ -233,6 +239,7 @@ class SoundMajority:
     def _try_to_serve(self, services: list[Service]) -> dict[SimulatedNode, str]:
         """Lets each sound process write, read and hold a lock. Returns what went wrong, by process."""
         self._were_cut_off.clear()
+        self._had_majority.clear()
         holders = {each.node: each.loop.create_task(self._hold_a_lock(each)) for each in services}
         rounds = self._run_rounds(_ROUNDS)
         self.simulation.run_until(lambda: all(holder.done() for holder in holders.values()), 4.0)
@@ -256,24 +263,55 @@ class SoundMajority:
 
     # ------------------------------------------------------------------ its exceptions
 
-    def _is_cut_off(self, node: SimulatedNode) -> bool:
-        """Returns whether the network between this member and the leader is broken or slow."""
-        leader = self.simulation.leader()
-        network = self.simulation.network
+    def _note_links(self) -> None:
+        """Records whom the leader can't serve, unless it must give up its office.
+
+        The links are judged by the simulated network, because a wrong product might misjudge them in its own favour.
+        """
+        simulation = self.simulation
+        leader = simulation.leader()
         if leader is None:
-            return False
-        pairs = {(node.number, leader.number), (leader.number, node.number)}
-        return bool(pairs & (network.blocked | network.refused)) or network.bandwidth(leader, node) < math.inf
+            return
+        reached = [node for node in simulation.members() if self._reaches(leader, node)]
+        if 2 * len(reached) <= simulation.size:
+            return
+        self._had_majority.add(leader)
+        if 2 * sum(self._is_shut_out(leader, node) for node in reached) > simulation.size:
+            return
+        for node in self.sound:
+            if node.is_up and self._is_cut_off(leader, node) and not is_ready(_member(node)):
+                self._were_cut_off.add(node)
+
+    def _reaches(self, leader: SimulatedNode, node: SimulatedNode) -> bool:
+        """Returns whether a member can answer what the leader sends, however slowly."""
+        network = self.simulation.network
+        there = (leader.number, node.number)
+        is_broken = there in network.refused or there in network.blocked or there[::-1] in network.blocked
+        return not (is_broken or is_frozen(leader) or is_frozen(node))
+
+    def _is_slow(self, leader: SimulatedNode, node: SimulatedNode) -> bool:
+        return self.simulation.network.bandwidth(leader, node) < math.inf
+
+    def _is_refused(self, leader: SimulatedNode, node: SimulatedNode) -> bool:
+        return (node.number, leader.number) in self.simulation.network.refused
+
+    def _is_shut_out(self, leader: SimulatedNode, node: SimulatedNode) -> bool:
+        """Returns whether a member can't connect to the leader, and is sure to tell it so in time."""
+        return node in self.sound and self._is_refused(leader, node) and not self._is_slow(leader, node)
+
+    def _is_cut_off(self, leader: SimulatedNode, node: SimulatedNode) -> bool:
+        """Returns whether the network between a member and the leader is broken or slow."""
+        return not self._reaches(leader, node) or self._is_refused(leader, node) or self._is_slow(leader, node)
 
     def _stuck_leader(self) -> SimulatedNode | None:
         """Returns the leader if it holds up the cluster in a way that the manual lists."""
         leader = self.simulation.leader()
-        if leader is None or leader in self.sound:
+        if leader is None or leader in self.sound or leader not in self._had_majority:
             return None
         if self._were_cut_off.issuperset(self.sound):
             return leader
         lacks_processor = leader.command_seconds or leader.starved_until > self.simulation.timeline.now
-        lacks_bandwidth = all(self.simulation.network.bandwidth(leader, node) < math.inf for node in self.sound)
+        lacks_bandwidth = all(self._is_slow(leader, node) for node in self.sound)
         if lacks_processor or lacks_bandwidth or self._has_slow_disk(leader):
             return leader
         raft = _member(leader).raft
