@@ -9,13 +9,15 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 import raftfast
-from node_cluster import CONFIG, Journal, error_of
+from node_cluster import CONFIG, Journal, error_of, until
 from raftfast import ConfigError, Conflict, Node, NodeClosed, SharedDict, State, TransactionDict
 from raftfast.testing import Cluster
+from raftfast.typed.containers.tables.expiry import Lifetimes
 
 
 @dataclass
@@ -400,13 +402,15 @@ def test_value_with_ttl_is_removed_when_it_expires(run, tmp_path: Path) -> None:
 
 def test_value_with_ttl_also_expires_after_a_restart(run, tmp_path: Path) -> None:
     async def main() -> None:
+        with patch.object(Lifetimes, "over", lambda *_: []):  # the value must not expire before the restart
+            async with Node(tmp_path / "n", bus_port=0, state=Counter()) as node:
+                await node.dict("sessions", str).set("stays", "x")
+                await node.dict("sessions", str).set("42", "y", ttl=0.05)
         async with Node(tmp_path / "n", bus_port=0, state=Counter()) as node:
-            await node.dict("sessions", str).set("42", "y", ttl=0.5)
-        async with Node(tmp_path / "n", bus_port=0, state=Counter()) as node:
-            changes = node.dict("sessions", str).watch()
-            while (await anext(changes)).value is not None:
-                pass
-            await changes.aclose()
+            sessions = node.dict("sessions", str)
+            await node.barrier()
+            # A watch would wait in vain if the value has expired already.
+            await until(lambda: sessions.keys() == ["stays"], "the value has expired", lambda: [node])
 
     run(main())
 
