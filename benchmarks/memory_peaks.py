@@ -1,9 +1,13 @@
 """Measures the peak memory of members and clients in each step of their life. Prints a Markdown table, in MB.
 
     MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py [--only dict,state,raw] [--values short,long] [--scales 1,10]
+    MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py --outage [--only dict,state,raw]
 
 Three members have a secret and default settings. One caller replaces their records at up to 20 MB a second. The log
 grows until it is almost due for a compaction by its size. "Large states" in README.md describes the columns.
+
+With `--outage`, two members are killed, and the last one takes 200 uploads of 100 kB a second, which all fail. The
+program fails if the peak after 100 seconds is more than 16 MB above that after 10 seconds.
 """
 
 from __future__ import annotations
@@ -11,6 +15,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import itertools
 import math
 import signal
 import sys
@@ -31,6 +36,15 @@ COLUMNS = ("stored", "log", "empty", "at rest", "running", "compaction", "crash"
 BYTES_PER_SECOND = 20e6
 CALL_BYTES = 500_000
 REQUEST_BYTES = 4_000_000
+
+UPLOAD_BYTES = 100_000
+UPLOADS_PER_SECOND = 200
+UPLOAD_TIMEOUT = 2.0
+"""Long enough that the waiting uploads reach `max_pending_bytes`."""
+OTHER_OBJECTS = 500_000
+"""A service has many objects. They make full garbage collections rare."""
+OUTAGE_SECONDS = (10.0, 100.0)
+MAX_GROWTH_MB = 16
 
 
 class Measured(Member):
@@ -54,6 +68,28 @@ class Measured(Member):
                     break
             await asyncio.sleep(due - time.monotonic())
 
+    async def upload(self) -> None:
+        await self.put(0)
+
+    async def keep_uploading(self) -> None:
+        """Starts uploads at a fixed rate, each in a task of its own, and counts those that fail."""
+
+        async def request() -> None:
+            try:
+                await self.upload()
+            except raftfast.RaftError:
+                self.failed_calls += 1
+
+        async def requests() -> None:
+            began = time.monotonic()
+            async with asyncio.TaskGroup() as group:
+                for number in itertools.count():
+                    await asyncio.sleep(began + number / UPLOADS_PER_SECOND - time.monotonic())
+                    group.create_task(request())
+
+        self.other_objects = [[number] for number in range(OTHER_OBJECTS)]
+        self.tasks.append(asyncio.create_task(requests()))
+
     async def take_peak(self) -> float:
         """Returns the peak of the memory in MB since the last request, or since the start."""
         peak = memory_mb(self.pid, "VmHWM")
@@ -73,7 +109,8 @@ class MeasuredState(Measured, StateMember):
 
 
 class MeasuredRaw(Measured, RawMember):
-    pass
+    async def upload(self) -> None:
+        await self.node.propose(self._command(0), timeout=UPLOAD_TIMEOUT, wait=True)
 
 
 SYSTEMS = {"dict": MeasuredDict, "state": MeasuredState, "raw": MeasuredRaw}
@@ -171,6 +208,34 @@ def measure(system: str, records: int, padding: int, min_log_bytes: int) -> dict
         return Trial(group, records, padding).run(min_log_bytes)
 
 
+def measure_outage(system: str, seconds: Sequence[float] = OUTAGE_SECONDS) -> tuple[int, list[float]]:
+    """Returns how many uploads have failed, and the peak of the last member after each of the times."""
+    with Group("replica", None, SYSTEMS[system], Setup(padding=UPLOAD_BYTES)) as group:
+        last = group.leader()
+        group.ask(last, "write", range(1))
+        for number in set(MEMBERS) - {last}:
+            group.kill(number)
+        group.ask(last, "keep_uploading")
+        began = time.monotonic()
+        peaks = []
+        for each in seconds:
+            time.sleep(max(0.0, began + each - time.monotonic()))
+            failed, peak = group.ask(last, "totals")
+            peaks.append(peak)
+        return failed, peaks
+
+
+def print_outages(systems: Iterable[str]) -> bool:
+    """Returns whether the memory of all systems has stayed flat."""
+    print(markdown([["MB", "failed uploads", *[f"after {each:g} s" for each in OUTAGE_SECONDS]]]), end="")
+    is_flat = True
+    for system in systems:
+        failed, (early, late) = measure_outage(system)
+        print(f"| {TITLES[system]} | {failed:,} | {early:,.0f} | {late:,.0f} |", flush=True)
+        is_flat = is_flat and late - early <= MAX_GROWTH_MB
+    return is_flat
+
+
 def rows(options: argparse.Namespace) -> Iterator[list[str]]:
     for system in options.only:
         for values in options.values:
@@ -186,6 +251,7 @@ def parsed(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--only", type=lambda text: text.split(","), default=list(SYSTEMS))
     parser.add_argument("--values", type=lambda text: text.split(","), default=list(VALUES))
     parser.add_argument("--scales", type=lambda text: [int(each) for each in text.split(",")], default=[1, 10])
+    parser.add_argument("--outage", action="store_true", help="measure an outage under load instead")
     options = parser.parse_args(arguments)
     if not (set(options.only) <= set(SYSTEMS) and set(options.values) <= set(VALUES)) or min(options.scales) < 1:
         parser.error(f"the rows are {','.join(SYSTEMS)}, the values {','.join(VALUES)}, and scales must be positive")
@@ -195,6 +261,10 @@ def parsed(arguments: Sequence[str] | None = None) -> argparse.Namespace:
 def main() -> None:
     options = parsed()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # so that the clusters are ended
+    if options.outage:
+        if not print_outages(options.only):
+            sys.exit(f"a peak has grown by more than {MAX_GROWTH_MB} MB during the outage")
+        return
     print(markdown([["MB", *COLUMNS]]), end="")
     for row in rows(options):  # each takes long
         print(f"| {' | '.join(row)} |", flush=True)
