@@ -179,10 +179,14 @@ def _enters(
     def enter(wrapper: _Wrapper[_X], /, *args: _P.args, **kwargs: _P.kwargs) -> Iterator[_R]:
         run = wrapper._thread.run
         manager = function(wrapper._inner, *args, **kwargs)
-        with contextlib.ExitStack() as stack:
-            found = run(manager.__aenter__(), ProposalTimeout)
-            stack.push(lambda *error: run(manager.__aexit__(*error), ProposalTimeout))
+        found = run(manager.__aenter__(), ProposalTimeout)
+        try:  # an ExitStack would keep an error of the exit in a cycle
             yield found
+        except BaseException as error:
+            if not run(manager.__aexit__(type(error), error, error.__traceback__), ProposalTimeout):
+                raise
+        else:
+            run(manager.__aexit__(None, None, None), ProposalTimeout)
 
     return enter
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -93,8 +92,7 @@ def test_calls_share_a_timer_and_leave_nothing_behind(run) -> None:
         other: Any = SimpleNamespace(call_at=call_at, get_debug=bool, _timer_handle_cancelled=id)
         timeouts = Timeouts(other)
         futures = [loop.create_future() for _ in range(3)]
-        late: list[int] = []
-        waits = [asyncio.create_task(timeouts.wait(futures[n], 5 + n, partial(late.append, n))) for n in range(3)]
+        waits = [asyncio.create_task(timeouts.wait(futures[n], 5 + n, TimeoutError)) for n in range(3)]
         await asyncio.sleep(0)
         assert [timer.when() for timer in timers] == [5]
         futures[0].set_result("in time")
@@ -104,9 +102,9 @@ def test_calls_share_a_timer_and_leave_nothing_behind(run) -> None:
         futures[2].set_result("just in time")
         for timer in timers:
             timer._run()
-        assert late == [1]
-        futures[1].cancel()
-        await asyncio.wait(waits)
+        assert await waits[2] == "just in time"
+        with pytest.raises(TimeoutError):
+            await waits[1]
         assert all(timer.cancelled() for timer in timers)
 
     run(main())

@@ -348,7 +348,10 @@ def run(apply: Callable[[int, bytes], Any], number: int, commands: Sequence[byte
             result = CommandFailed.of(error)
         results.append(result)
         number += 1
-    return results
+    try:
+        return results
+    finally:
+        results = result = None  # type: ignore[assignment]  # a failed command's traceback keeps this frame
 
 
 def pack_results(results: Sequence[Any]) -> bytes | None:

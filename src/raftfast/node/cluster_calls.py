@@ -364,7 +364,10 @@ class _Call:
         future = self.loop.create_future()
         self.member.propose_entry(entry, future, self.loop.time(), send_by, basis)
         self.schedule()
-        await future
+        try:
+            await future
+        finally:
+            del future  # an error's traceback keeps this frame, and a cycle would wait for the collector
         self._has_changed = True
 
     async def wait_until_stored(self) -> None:
@@ -393,6 +396,8 @@ class _Call:
             await future
         except NotLinearizable:
             raise Dropped("no leader was found in time; the change was never sent") from None
+        finally:
+            del future  # as in `propose`
         self.raise_if_node_is_gone()
 
     async def _wait_for_entry_after(self, index: int) -> None:

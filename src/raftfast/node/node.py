@@ -376,8 +376,10 @@ class Node(MembershipCalls, Shared[S]):
         """
         try:
             return self._run.submit(command)
-        except StorageError as error:
-            return self._proposer.submit_despite_low_disk(command, error)
+        except StorageError:
+            if (future := self._proposer.submit_despite_low_disk(command)) is None:
+                raise
+            return future
 
     async def propose(self, command: bytes, *, timeout: Duration | None = None, wait: bool = False) -> bytes | None:
         """Proposes a command and returns the state machine's answer, once the command is committed and applied here.
@@ -681,7 +683,11 @@ class Node(MembershipCalls, Shared[S]):
     def digest_steps(self) -> Iterator[str]:
         """Computes `state_digest` of the current state in steps, so that the event loop can do other work in between.
 
-        Yields empty texts, and the digest last.
+        Yields empty texts, and the digest last. Call it on the event loop. Another thread may take the steps. If the
+        caller pauses, the node may take them on the event loop, so that no compaction has to wait.
+
+        If your class has its own `snapshot`, the first steps may wait for an unfinished digest, or for a reader of a
+        copy on `self`. The digest then describes the state after that wait, and not the state at the call.
         """
         return digest_steps(self._member())
 

@@ -12,30 +12,34 @@ __all__ = ["Timeouts"]
 
 _T = TypeVar("_T")
 
+_LATE = object()
+"""The result of a future whose time is over. The node may keep the future, and an error would keep its caller."""
+
 
 class Timeouts:
     """The timeouts of the calls on one event loop. All calls get their own timers when the first timeout ends."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
-        self._without_timer: dict[asyncio.Future[Any], tuple[float, Callable[[], None]]] = {}
+        self._without_timer: dict[asyncio.Future[Any], float] = {}
         self._timers: dict[asyncio.Future[Any], asyncio.TimerHandle] = {}
         self._shared_timer: asyncio.TimerHandle | None = None
         self._due = math.inf
 
-    async def wait(self, future: asyncio.Future[_T], deadline: float, give_up: Callable[[], None]) -> _T:
-        """Returns the result of `future`. Calls `give_up` if it is not done at `deadline`, by the loop's clock.
-
-        `give_up` must set an error on the future.
-        """
-        self._without_timer[future] = deadline, give_up
+    async def wait(self, future: asyncio.Future[_T], deadline: float, give_up: Callable[[], Exception]) -> _T:
+        """Returns the result of `future`. Raises `give_up()` if it is not done at `deadline`, by the loop's clock."""
+        self._without_timer[future] = deadline
         if deadline < self._due:
             self._advance(deadline)
         try:
-            return await future
+            result = await future
+            if result is _LATE:
+                raise give_up()
+            return result
         finally:
             if self._without_timer.pop(future, None) is None:
                 self._timers.pop(future).cancel()
+            del future, give_up  # an error's traceback keeps this frame, and a cycle would wait for the collector
 
     def _advance(self, due: float) -> None:
         if self._shared_timer is not None:
@@ -46,11 +50,11 @@ class Timeouts:
 
     def _set_timers(self) -> None:
         self._due = math.inf
-        for future, (deadline, give_up) in self._without_timer.items():
-            self._timers[future] = self.loop.call_at(deadline, _unless_done, future, give_up)
+        for future, deadline in self._without_timer.items():
+            self._timers[future] = self.loop.call_at(deadline, _end_wait, future)
         self._without_timer.clear()
 
 
-def _unless_done(future: asyncio.Future[Any], give_up: Callable[[], None]) -> None:
+def _end_wait(future: asyncio.Future[Any]) -> None:
     if not future.done():
-        give_up()
+        future.set_result(_LATE)

@@ -470,6 +470,8 @@ class UnsentCalls:
         if answered_at <= began_by:
             self._fail_older(partial(dropped, why_unsent), began_by)
         is_answered = now < answered_at + config.node_timeout
+        if not is_answered:  # in an outage nothing is sent, so nothing else frees the calls that were given up
+            self.queue.first(now)
         is_overloaded = is_answered and self._has_long_wait
         self.overloaded_since = min(self.overloaded_since, now) if is_overloaded else math.inf
         if now >= self.overloaded_since + config.node_timeout:

@@ -31,7 +31,17 @@ _MAX_RESUME_WAIT = 0.001
 class ThreadCall:
     """A coroutine of another thread. It runs as a task, in a copy of that thread's context."""
 
-    __slots__ = ("context", "is_answered", "is_awaited", "is_cancelled", "on_end", "task", "undo", "work")
+    __slots__ = (
+        "__weakref__",
+        "context",
+        "is_answered",
+        "is_awaited",
+        "is_cancelled",
+        "on_end",
+        "task",
+        "undo",
+        "work",
+    )
 
     def __init__(
         self,
@@ -62,7 +72,12 @@ class ThreadCall:
         """Returns the result of a call that has ended. Raises its error, or CancelledError if it was not answered."""
         if self.task is None or not self.is_answered:
             raise asyncio.CancelledError
-        return self.task.result()
+        try:
+            return self.task.result()
+        except BaseException:
+            if self.task.exception() is not None:  # else a signal has come, and `undo` needs the result
+                self.task = None  # the error's traceback keeps this call, and a cycle would wait for the collector
+            raise
 
 
 class Inbox:

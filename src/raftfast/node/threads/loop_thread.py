@@ -7,6 +7,7 @@ import contextlib
 import math
 import threading
 import time
+import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future, InvalidStateError
 from contextvars import ContextVar
@@ -191,22 +192,22 @@ class LoopThread:
         future: Future[_R] = Future()
 
         def on_end() -> None:
+            call = weak_call()
             with contextlib.suppress(InvalidStateError):  # it was cancelled
-                try:
-                    result = call.result()
-                except asyncio.CancelledError:
+                if call is None or call.task is None or not call.is_answered:
                     future.cancel()
-                except BaseException as error:
+                elif (error := call.task.exception()) is not None:
                     future.set_exception(error)
                 else:
-                    future.set_result(result)
+                    future.set_result(call.task.result())
             if future.cancelled():
                 future.set_running_or_notify_cancel()  # wakes `concurrent.futures.wait`
 
         call = ThreadCall(work, on_end, is_awaited=False)
+        weak_call = weakref.ref(call)  # the inbox keeps an open call, and a cycle would keep one that has ended
 
         def on_done(_: object) -> None:
-            if self._inbox is not None:
+            if self._inbox is not None and (call := weak_call()) is not None:
                 self._inbox.cancel(call)
 
         # This comes first, because a signal in it may leave the future locked, and the loop would then wait for ever.
@@ -269,9 +270,7 @@ class LoopThread:
             inbox.on_resumed(call)
             result: _R = call.result()
         except asyncio.CancelledError:
-            error = NodeClosed("the node is closed")
-            error.may_take_effect = True  # unknown here, so assume that it may
-            raise error from None
+            raise NodeClosed("the node is closed").once_sent(True) from None  # unknown here, so assume that it was
         except BaseException:
             if self._inbox is not None:
                 (self._inbox.cancel if undo is None else self._inbox.abandon)(call)

@@ -40,34 +40,39 @@ async def call_in_task(title: str, function: Callable[[_H], Awaitable[object]], 
 
     If the lease is lost, raises CancelledError or LeaseLost, however the function ends. `title` names it in logs.
     """
+    error: BaseException | None = None
 
-    async def call() -> BaseException | None:
+    async def call() -> None:
+        nonlocal error
         try:
             held.check()  # other tasks have run since the caller got the lease, and may have blocked the loop
             with scope:
                 await function(held)
         except asyncio.CancelledError:
             raise
-        except BaseException as error:  # asyncio would end the loop at SystemExit, behind the caller's back
-            return error
-        return None
+        except BaseException as raised:  # asyncio would end the loop at SystemExit, behind the caller's back
+            error = raised
 
     scope = TaskScope()
     task = start_for_program(call, asyncio.get_running_loop())
     caller = asyncio.current_task() or task
     cancellations = caller.cancelling()
     try:
-        error = await join_task(task, scope, _CLEAN_UP_TIMEOUTS * held._facts.config.node_timeout)
-    except asyncio.CancelledError as cancelled:
-        error = None if task.cancelled() else stop_in(task.result())
-        if error is None and caller.cancelling() > cancellations:
-            raise
-        error = error or as_exception(cancelled)
-    if held._is_body_cancelled and stop_in(error) is None:
-        log_error_after_cancel(title, error)
-        raise asyncio.CancelledError  # the end of the body makes LeaseLost of it, unless the caller was cancelled too
-    if error is not None:
-        raise error
+        try:
+            await join_task(task, scope, _CLEAN_UP_TIMEOUTS * held._facts.config.node_timeout)
+        except asyncio.CancelledError as cancelled:
+            error = stop_in(error)
+            if error is None and caller.cancelling() > cancellations:
+                raise
+            error = error or as_exception(cancelled)
+        if held._is_body_cancelled and stop_in(error) is None:
+            log_error_after_cancel(title, error)
+            raise asyncio.CancelledError  # the end of the body makes LeaseLost of it, unless the caller was cancelled
+        if error is not None:
+            raise error
+    finally:
+        error = None  # its traceback keeps this frame, and a cycle would wait for the collector
+        del caller
 
 
 def log_error_after_cancel(title: str, error: BaseException | None) -> None:

@@ -91,14 +91,16 @@ class Lease(Held):
             # Any other undecided command may be a write of this holder, which the next one must see.
             if has_next and not facts.has_more_undecided(hand_over.open_commands(), self._disruptions):
                 await self._pass_on(hand_over)
-            removal = self._submit({self._key: None}, 0.0)
             if self._ttl < facts.config.proposal_timeout:
                 async with asyncio.timeout(self._ttl):
-                    await removal
+                    await self._submit({self._key: None}, 0.0)
             else:
-                await removal  # it fails earlier by itself
+                await self._submit({self._key: None}, 0.0)  # it fails earlier by itself
             self._stop_renewing()
-        except (RaftError, TimeoutError):
+        except RaftError:
+            hand_over.forget_answered()
+            abandon(self)
+        except TimeoutError:
             abandon(self)
         except (Exception, asyncio.CancelledError):
             abandon(self)
@@ -160,6 +162,7 @@ class Lease(Held):
                 try:
                     self.token = int((await self._join_queue())[6:-1])  # the answer is `[null,<revision>]`
                 except (RaftError, asyncio.CancelledError) as error:
+                    tables.hand_over.forget_answered()
                     if getattr(error, "may_take_effect", True):
                         self._expect_late_join()
                     raise
@@ -302,7 +305,7 @@ class Lock:
     ) -> None:
         blocks = self._blocks
         if len(blocks) == 1:
-            lease, _ = blocks.popitem()
+            lease = blocks.popitem()[0]
         else:
             lease = ending_block(blocks, sys._getframe().f_back, asyncio.current_task())
             del blocks[lease]

@@ -34,11 +34,14 @@ async def transaction(access: TableAccess, only: Typed[Any] | None = None) -> As
     """
     await access.barrier()  # the body must not decide by outdated values
     t = Transaction(access)
-    yield t if only is None else t._of(only)
-    for at, (origin, read_key) in enumerate(list(t._origins.values()), 1):
-        origin._store_changes(read_key)
-        if at % KEYS_PER_STEP == 0:
-            await asyncio.sleep(0)
+    try:
+        yield t if only is None else t._of(only)
+        for at, (origin, read_key) in enumerate(list(t._origins.values()), 1):
+            origin._store_changes(read_key)
+            if at % KEYS_PER_STEP == 0:
+                await asyncio.sleep(0)
+    finally:
+        t._origins.clear()  # they form a cycle with their dicts, which would keep all values until a collection
     tables = access.tables
     counts = {}
     sums = {}
@@ -190,7 +193,7 @@ class TransactionDict(MutableMapping[str, T]):
 
     def _untrack(self, key: str) -> None:
         if key in self._part.objects:
-            del self._origins[id(self._part.objects.pop(key))]
+            self._origins.pop(id(self._part.objects.pop(key)), None)
 
     def _is_changed(self, key: str) -> bool:
         """Returns whether the body has changed the object of a key since it was read or stored."""

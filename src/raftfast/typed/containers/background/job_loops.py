@@ -78,3 +78,5 @@ async def _do_job(
             raise job._lost()
     except LeaseLost as lost:
         _log.warning("%s has lost job %d: %s", title, job.id, lost)
+    finally:
+        error = None  # from Python 3.12 on its traceback leads to this frame, and a cycle would wait for the collector

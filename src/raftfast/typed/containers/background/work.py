@@ -218,6 +218,16 @@ class Runner:
             await work.function(*args)
         except BaseException as raised:
             error = raised
+        if error is None and not held._is_body_cancelled:
+            return None
+        try:
+            return await self._judge(held, error)
+        finally:
+            del error  # its traceback keeps this frame, and a cycle would keep the function's variables
+
+    async def _judge(self, held: Holding, error: BaseException | None) -> Exception | None:
+        """Returns or raises what `call` does, if the function has raised an error or has lost its lease."""
+        work = self.work
         if error is not None:
             stop = stop_in(error)
             ending = sys.exception()  # `asyncio.run` handles the error that has stopped the loop while it cleans up
@@ -230,11 +240,9 @@ class Runner:
                 self._facts.loop.call_soon(_raise, stop)
                 self._step.cancel()
                 await asyncio.sleep(0)
-        if held._is_body_cancelled:
+        if error is None or held._is_body_cancelled:
             log_error_after_cancel(work.title, error)
             raise held._lost()
-        if error is None:
-            return None
         if self.task.cancelling():
             log_error_after_cancel(work.title, error)
             raise asyncio.CancelledError

@@ -57,9 +57,7 @@ class Confirmations:
         try:
             lost = await tables.confirm_jobs(self._queue, [job for job, _ in batch], joining)
         except Exception as error:
-            for _, future in batch:
-                if not future.done():
-                    future.set_exception(error)
+            _fail(batch, error)
             return
         for job, future in batch:
             if not future.done():
@@ -71,6 +69,14 @@ class Confirmations:
             self._batch = None if self._batch is batch else self._batch
             for _, future in batch:
                 future.cancel()
+
+
+def _fail(batch: _Batch, error: Exception) -> None:
+    """Also empties the batch, because the error's traceback keeps it."""
+    for _, future in batch:
+        if not future.done():
+            future.set_exception(error)
+    batch.clear()
 
 
 class Interruption(NamedTuple):

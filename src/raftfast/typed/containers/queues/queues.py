@@ -234,6 +234,8 @@ class SharedQueue(Typed[T]):
             except asyncio.CancelledError:
                 self._workers.give_up(waiter)
                 raise
+            finally:
+                del waiter  # an error's traceback keeps this frame, and a cycle would wait for the collector
             try:
                 return offer, self._read(offer.text)
             except (SystemExit, KeyboardInterrupt):

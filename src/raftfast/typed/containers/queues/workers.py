@@ -225,21 +225,23 @@ class Workers(Watcher):
         """Gives each waiter a job, or puts it back at the front of the line. Other commands ask for `ahead` jobs."""
         received = self._take_received() if fetch.policy is None and self._delivering else []
         began = self._loop.time()
+        count = len(waiters)
         try:
             if (released := self.released) is not None:
-                jobs = self._readable(ahead + len(waiters))[ahead:]
+                jobs = self._readable(ahead + count)[ahead:]
                 offers = [Offer(fetch, *job) for job in await released.claim(jobs, fetch.policy and fetch.policy.ttl)]
             else:
-                offers = await fetch.run(len(waiters), received)
+                offers = await fetch.run(count, received)
             if offers and fetch.policy is not None and self._loop.time() - began > fetch.policy.ttl / 3:
                 await self._renew_fetched(fetch, offers)
         except Exception as error:
-            self._on_fetch_failed(fetch, len(waiters), received, error)
+            self._on_fetch_failed(fetch, count, received, error)
             _fail(waiters, error)
+            waiters.clear()  # the error's traceback keeps this frame
             self._schedule()
             return
         finally:
-            self._asked -= len(waiters)
+            self._asked -= count
             del self._fetching[fetch]
         self._line.on_fetched(self._loop.time() - began)
         if offers and fetch.ticket and fetch.policy is None:

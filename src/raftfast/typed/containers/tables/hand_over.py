@@ -41,10 +41,14 @@ class HandOver:
 
     def open_commands(self) -> int:
         """Returns how many of these commands are outstanding. It may be too high after one of the `disruptions`."""
+        self.forget_answered()
+        return len(self._commands)
+
+    def forget_answered(self) -> None:
+        """Call it after a command has failed: its future keeps the error, and so the variables of the caller."""
         commands = self._commands
         while commands and commands[0].done():
             commands.popleft()
-        return len(commands)
 
     def holder(self, name: str, table: Mapping[str, object]) -> str | None:
         """Returns the first entry of a lock's table that is not passed."""
