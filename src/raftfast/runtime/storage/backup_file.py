@@ -103,7 +103,8 @@ class BackupWriter:
             self._fd = self._disk.open(self._part, os.O_RDWR | os.O_CREAT | os.O_EXCL)
             write_all(self._disk, self._fd, text, 0)
         except BaseException as error:  # a signal may interrupt this too
-            self.abandon()
+            if not isinstance(error, FileExistsError):  # that file belongs to another backup
+                self.abandon()
             if isinstance(error, OSError):
                 raise error_at(path, error) from error
             raise
