@@ -137,7 +137,7 @@ def test_state_file_with_another_length_or_checksum_is_damage(tmp_path, capsys, 
     out, err = capsys.readouterr()
     assert out == ""
     assert err.startswith(f"{tmp_path}/app-42-00112233445566ff: ")
-    assert err.endswith(f"{reason}\n")
+    assert f"{reason}; if you can't bring the file back" in err
 
 
 def test_missing_state_file_is_damage(tmp_path, capsys):
@@ -146,7 +146,7 @@ def test_missing_state_file_is_damage(tmp_path, capsys):
     assert run(["inspect", "--json", str(file)]) == 1
     out, err = capsys.readouterr()
     assert err.startswith(f"{tmp_path}/app-42-00112233445566ff: ")
-    assert err.endswith("No such file or directory\n")
+    assert "No such file or directory; if you can't bring the file back" in err
     assert json.loads(out)["sound"] is False
 
 
