@@ -221,6 +221,6 @@ def test_search_runs_no_code_of_the_user() -> None:
 
 
 def test_error_of_the_search_is_logged_and_the_snapshot_is_whole(caplog, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sharing, "_items_of", lambda *_: 1 / 0)
+    monkeypatch.setattr(sharing, "items_of", lambda *_: 1 / 0)
     assert b"".join(state_with(a=(list[User], [User()])).snapshot()) == b'{"a":[{"points":0}]}'
     assert "the search for shared values in S has failed: ZeroDivisionError" in caplog.text
