@@ -636,7 +636,7 @@ class Node(MembershipCalls, Shared[S]):
     async def compact(self) -> None:
         """Stores this member's state now, and drops the applied log from its disk. Returns once that is durable.
 
-        Members compact by themselves. Call it to choose the moment, for example after a large import. It waits for a
+        Members compact by themselves. Call it to choose the moment, for example after a bulk load. It waits for a
         compaction or an install that is in progress, and goes on if the caller is cancelled.
 
         Raises StorageError if the state can't be written, SnapshotError if `snapshot` fails, and Rejected on a client
