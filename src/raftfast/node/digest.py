@@ -71,15 +71,23 @@ def _steps_after_others(member: Member, is_read_at_once: bool, loop: asyncio.Abs
         yield ""
     if loop is not None and loop.is_running() and loop is not _running_loop():
         # In this thread, `snapshot` would run beside `apply`. A loop that does not answer is waiting for this thread.
-        begun = asyncio.run_coroutine_threadsafe(_begin(member), loop)
+        begun: futures.Future[Iterator[str]] = futures.Future()
+        loop.call_soon_threadsafe(_begin, member, begun)
         if futures.wait([begun], member.config.node_timeout).done or not begun.cancel():
             yield from begun.result()
             return
     yield from _Digest(member, calls, is_read_at_once).steps()
 
 
-async def _begin(member: Member) -> Iterator[str]:
-    return digest_steps(member)
+def _begin(member: Member, begun: futures.Future[Iterator[str]]) -> None:
+    # The future of `run_coroutine_threadsafe` could still be cancelled while a slow `snapshot` runs.
+    if begun.set_running_or_notify_cancel():
+        try:
+            begun.set_result(digest_steps(member))
+        except BaseException as error:
+            begun.set_exception(error)
+            if not isinstance(error, Exception):
+                raise
 
 
 class _Digest:

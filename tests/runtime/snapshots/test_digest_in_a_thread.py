@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -120,6 +121,45 @@ def test_digests_in_several_threads_call_snapshot_on_the_loop(run, tmp_path: Pat
             found = await asyncio.gather(*(asyncio.to_thread(list, node.digest_steps()) for _ in range(4)))
             assert [steps[-1] for steps in found] == [expected] * 4
             assert machine.callers == {threading.get_ident()}
+
+    run(main())
+
+
+@pytest.mark.medium
+def test_thread_waits_for_a_slow_snapshot_that_the_loop_has_begun(run, tmp_path: Path) -> None:
+    class Slow(Copying):
+        seconds = 0.0
+
+        def snapshot(self) -> Iterator[bytes]:
+            time.sleep(self.seconds)
+            return super().snapshot()
+
+    async def main() -> None:
+        machine = Slow()
+        async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=0.5)) as node:
+            await node.propose(b"1")
+            first = node.digest_steps()
+            second = node.digest_steps()
+            machine.seconds = 1.5 * node.config.node_timeout
+            found = await asyncio.to_thread(list, second)
+            machine.seconds = 0.0
+            assert found[-1] == list(first)[-1]
+            assert machine.callers == {threading.get_ident()}
+
+    run(main())
+
+
+def test_error_of_a_snapshot_on_the_loop_reaches_the_thread(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        machine = Copying()
+        async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=30)) as node:
+            first = node.digest_steps()
+            second = node.digest_steps()
+            vars(machine)["snapshot"] = lambda: {}["gone"]
+            with pytest.raises(KeyError):
+                await asyncio.to_thread(list, second)
+            del vars(machine)["snapshot"]
+            assert list(first)[-1] == node.state_digest()
 
     run(main())
 
