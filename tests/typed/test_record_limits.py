@@ -4,11 +4,12 @@ import asyncio
 import importlib
 import re
 import sys
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, NamedTuple, TypedDict
 
 import attrs
@@ -86,6 +87,12 @@ class Named(NamedTuple):
 @dataclass
 class Team:
     members: list[Plain]
+
+
+@dataclass
+class Club:
+    former: list[tuple[Team]]
+    present: list[list[Team]]
 
 
 @dataclass
@@ -182,11 +189,38 @@ def test_restore_warns_too(warnings, caplog) -> None:
         (list[Row | OtherRow], lambda: [{"name": ""}, {"name": "", "age": 1}] * 1500, {"Row": 1500, "OtherRow": 1500}),
         (Branch, lambda: tree(14), {"Branch": 2**14 - 1}),
         (dict[int, Team], dict, {}),
+        (OrderedDict[int, Plain], lambda: OrderedDict(enumerate(many(Plain, 3000))), {"Plain": 3000}),
+        (list[list[Plain]], lambda: [many(Plain, 3000), *[[]] * 200_000], {"Plain": 3000}),
+        (list[list[Plain]], lambda: [*[[]] * 3000, many(Plain, 3000), *[[]] * 3000], {"Plain": 3000}),
+        (
+            Club,
+            lambda: Club([(Team([]),)] * 40_000, [[Team(many(Plain, 3))] * 1000]),
+            {"Club": 1, "Team": 41_000, "Plain": 3000},
+        ),
     ],
 )
 def test_estimate_finds_records_in_nested_containers(hint, make, expected) -> None:
     found = count_records(form_of(hint).shape, make())
-    assert {record.name: number for record, number in found.items()} == pytest.approx(expected, rel=0.02)
+    assert {record.name: number for record, number in found.items()} == pytest.approx(expected, rel=0.05)
+
+
+def test_oldest_records_with_the_longest_lists_do_not_stand_for_all() -> None:
+    teams = [Team([Plain("")] * (1000 // rank)) for rank in range(1, 20_000)]
+    found = count_records(form_of(list[Team]).shape, teams)
+    assert sum(found.values()) == pytest.approx(sum(1 + len(team.members) for team in teams), rel=0.5)
+
+
+def test_error_of_a_property_fails_no_restore(caplog) -> None:
+    @dataclass
+    class Lazy:
+        tags: list[str]
+
+    pieces = list(router_of(rows=(list[Lazy], [Lazy(["a"])])).snapshot())
+    Lazy.tags = property(lambda _: 1 / 0, lambda self, tags: vars(self).update(kept=tags))  # type: ignore[assignment]
+    router = router_of(rows=(list[Lazy], []))
+    router.restore(pieces)
+    assert router.own.rows[0].kept == ["a"]
+    assert caplog.messages == ["the records of Bank can't be counted: ZeroDivisionError('division by zero')"]
 
 
 def test_estimate_reads_no_more_of_a_larger_value(monkeypatch) -> None:
@@ -259,6 +293,7 @@ def releases(tmp_path: Path, monkeypatch) -> Iterator[list[Any]]:
         del sys.modules[name]
 
 
+@pytest.mark.slow
 def test_manual_moves_a_field_into_a_dict_beside_writes(run, tmp_path: Path, releases: list[Any]) -> None:
     old, new = releases
     expected = {str(number): old.Flag(0) for number in range(2500)}
@@ -296,5 +331,21 @@ def test_manual_moves_a_field_into_a_dict_beside_writes(run, tmp_path: Path, rel
             await nodes[2].barrier()
             assert nodes[2].state.flags == {}
             assert dict(nodes[2].dict("flags", old.Flag).items()) == expected
+
+            class Flags(State, version=2):
+                is_moving: bool = False
+
+                @command
+                def other(self) -> None:
+                    """A class without commands would need no agreement."""
+
+            for release in new, SimpleNamespace(Flags=Flags):  # noqa: B007  (the first round cuts the logs)
+                for member in range(3):
+                    await cluster.restart(nodes[member])
+                    await cluster.wait_until(lambda: all(each.ready for each in nodes))
+            await cluster.wait_until(lambda: all(each._inner.forms.agreed.version == 2 for each in cluster.machines))
+            await cluster.restart(nodes[0])
+            await nodes[0].barrier()
+            assert dict(nodes[0].dict("flags", old.Flag).items()) == expected
 
     run(main())

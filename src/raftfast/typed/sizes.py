@@ -29,6 +29,9 @@ MAX_RECORDS = 250_000
 MAX_SLOW_RECORDS = 50_000
 """The records in a `State`: flat ones with slots, most others, and those whose text is written while calls wait."""
 
+_FEW_RECORDS = 100
+"""Fewer records of a class than this don't count, because finding their limit costs more than reading them."""
+
 _FIRST_WARNING = 0.75
 """The share of the limit at which the first warning comes."""
 
@@ -94,12 +97,17 @@ class RecordWatch(SizeWatch):
         self._fields = {name: form.shape for name, form in plan.fields.items() if form.builder.records}
 
     def check_fields(self, values: dict[str, Any]) -> None:
-        """Warns as `check` does, and names the largest part and its cure. The fields were just written or read."""
-        parts = [
-            _Records(name, record.adapter.kind.__name__, number, *_limit_and_cure(record, shape))
-            for name, shape in self._fields.items()
-            for record, number in count_records(shape, values[name]).items()
-        ]
+        """Warns as `check` does, and names the largest part and its cure. The estimate never raises."""
+        try:
+            parts = [
+                _Records(name, record.adapter.kind.__name__, number, *_limit_and_cure(record, shape))
+                for name, shape in self._fields.items()
+                for record, number in count_records(shape, values[name]).items()
+                if number >= _FEW_RECORDS
+            ]
+        except Exception as error:  # such as that of a property; a snapshot or restore is worth more than a warning
+            _log.warning("the records of %s can't be counted: %r", self._name, error)
+            return
         share = sum(part.number / part.limit for part in parts)
         if self._is_due(share):
             largest = max(parts, key=lambda part: part.number / part.limit)
