@@ -198,6 +198,18 @@ def test_sample_is_bounded_however_large_deep_or_wide_a_field_is(caplog, monkeyp
     assert not caplog.messages
 
 
+def test_search_reads_no_item_of_a_field_of_numbers_or_strings(caplog, monkeypatch: pytest.MonkeyPatch) -> None:
+    read = []
+    items_of = sharing.items_of
+    monkeypatch.setattr(sharing, "items_of", lambda *args: read.extend(items_of(*args)) or items_of(*args))
+    numbers, names = [1, 2], {"a": "b"}
+    state = type("S", (State,), {"__annotations__": {"a": list[int], "b": list[int], "c": dict[str, str], "d": Any}})()
+    vars(state).update(a=numbers, b=numbers, c=names, d=[names])
+    state.snapshot()
+    assert read == [numbers, numbers, names, [names], names]
+    assert [text.partition(" hold")[0] for text in caplog.messages] == ["S.a and S.b", "S.c and S.d[...]"]
+
+
 def test_search_runs_no_code_of_the_user() -> None:
     calls = []
 

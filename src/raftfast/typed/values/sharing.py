@@ -16,6 +16,7 @@ from itertools import chain, islice, repeat
 from typing import Any, NamedTuple
 
 from .encoding import Form
+from .losses import shapes_inside
 from .shapes import ChoiceShape, OptionalShape, ScalarShape, Shape, TextShape
 
 __all__ = ["Shared", "SharingSearch", "is_single", "items_of"]
@@ -41,6 +42,7 @@ class SharingSearch:
 
     def __init__(self, forms: dict[str, Form]) -> None:
         self._fields = {name for name, form in forms.items() if not is_single(form.shape)}
+        self._flat_fields = {name for name, form in forms.items() if _holds_only_singles(form.shape)}
         self._is_mutable: dict[type, bool] = dict.fromkeys((*_DICTS, list, deque, set), True)
         """Has each class that the search looks at."""
         self._is_mutable |= {tuple: False, frozenset: False}
@@ -64,7 +66,7 @@ class SharingSearch:
         waiting: deque[tuple[str, list[Any], str]] = deque([(name, [[value]], "")])
         """Each place, with the values that contain it and their attribute for it, if they are records."""
         values_left = _MAX_FIELD_VALUES + 1  # the field itself is the first
-        places_left = _MAX_FIELD_PLACES - 1
+        places_left = 0 if name in self._flat_fields else _MAX_FIELD_PLACES - 1
         while waiting:
             count = min(_MAX_PLACE_VALUES, values_left // (len(waiting) + 1))  # leaves a share for deeper places
             place, outer, attribute = waiting.popleft()
@@ -111,6 +113,11 @@ def is_single(shape: Shape) -> bool:
     """Returns whether the values of a shape are immutable and contain no others."""
     inner = shape.inner if isinstance(shape, OptionalShape) else shape
     return isinstance(inner, ScalarShape | TextShape | ChoiceShape)
+
+
+def _holds_only_singles(shape: Shape) -> bool:
+    inside = shapes_inside(shape)  # empty for `Any`, which may hold anything
+    return bool(inside) and all(map(is_single, inside))
 
 
 def _is_stored(kind: type, name: str) -> bool:
