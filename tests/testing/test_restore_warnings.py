@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import importlib.util
-from collections import defaultdict
+from collections import OrderedDict, defaultdict
 from dataclasses import dataclass
 
 import pytest
 from user_pytest import UserPytest
 
-from raftfast import State, command
+from raftfast import State, command, store_as
 from raftfast.testing import CALM, Simulation, SimulationFailure
 from raftfast.testing.restores import warnings_of
 
@@ -104,6 +104,24 @@ def test_check_logs_nothing_raises_nothing_and_leaves_the_warning_to_the_next_sn
     assert not caplog.messages
     state.restore(state.snapshot())
     assert caplog.messages == warnings_of([state]) == found[:1]
+
+
+def test_check_calls_no_function_of_store_as_and_still_searches_its_field() -> None:
+    calls = []
+
+    class Model:
+        pass
+
+    store_as(Model, int, lambda _: calls.append("encode") or 0, lambda _: Model())
+    hints = {"models": dict[int, list[Model]], "days": OrderedDict[int, dict[int, int]]}
+    state = type("Costly", (State,), {"__annotations__": hints})()
+    state.models[1] = state.models[2] = [Model()]
+    state.days[1] = defaultdict(int)
+    assert [text.partition(", which")[0] for text in warnings_of([state])] == [
+        "Costly.days holds a value of the class defaultdict",
+        "Costly.models[...] holds the same list twice",
+    ]
+    assert not calls
 
 
 TESTS = """

@@ -27,6 +27,6 @@ def warnings_of(machines: Iterable[StateMachine | None]) -> list[str]:
         found |= state._inner.plan.warnings
         try:
             state._inner.forms.check(vars(state), found.setdefault)
-        except Exception as error:  # a value of a wrong type, or an error in the user's `store_as`
+        except Exception as error:  # such as a value of a wrong type
             found[type(state)] = f"{type(state).__name__} can't be stored: {error!r}"
     return list(found.values())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from threading import Lock
@@ -13,6 +13,7 @@ from typing import Any, TypeAlias
 
 from raftfast.errors import InvariantViolation, ProgramMismatch, SnapshotError
 from raftfast.typed.values import codec
+from raftfast.typed.values.builtin_types import HOOKS
 from raftfast.typed.values.encoding import (
     MAX_STORED_DEPTH,
     Dialect,
@@ -346,8 +347,16 @@ class ClusterSchema:
         return _WRITER.gathered(self._parts(values, self._plan.warn))
 
     def check(self, values: dict[str, Any], report: _Report) -> None:
-        """Passes the warnings that `write` would give to `report`, and logs none. Raises what `write` raises."""
-        for _ in self._parts(values, report):
+        """Passes the warnings that `write` would give to `report`, and logs none. Raises what `write` raises.
+
+        It writes no field with a type of `store_as`, whose functions may be slow, or need what a test has torn down.
+        """
+        skipped = [
+            name
+            for name, form in self._fields.items()
+            if any(each.kind in HOOKS for each in form.builder.hooks.values())
+        ]
+        for _ in self._parts(values, report, skipped):
             pass
 
     @staticmethod
@@ -360,7 +369,7 @@ class ClusterSchema:
         except (Refused, ValueError) as error:
             raise SnapshotError(f"a field can't be written: {error}") from None
 
-    def _parts(self, values: dict[str, Any], report: _Report) -> Iterator[Part]:
+    def _parts(self, values: dict[str, Any], report: _Report, skipped: Container[str] = ()) -> Iterator[Part]:
         names = sorted(name for name in self._fields if self.agreed is None or name in self.agreed.fields)
         yield b"{"
         comma = ""
@@ -370,7 +379,7 @@ class ClusterSchema:
         for name in names:
             form = self._fields[name]
             try:
-                if name in self._left_out and _is_same(form, values[name], self._left_out[name]):
+                if name in skipped or (name in self._left_out and _is_same(form, values[name], self._left_out[name])):
                     continue
                 yield packed(f'{comma}"{name}":')
                 parts = form.at(self.level).parts(values[name], f"{self._plan.name}.{name}")
