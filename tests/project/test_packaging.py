@@ -280,6 +280,31 @@ def test_installed_package_has_its_pytest_plugin(site, tmp_path):
     assert "raftfast: base seed " in done.stdout
 
 
+TYPED = """
+import raftfast.wire
+from raftfast.nodesconf import parse
+from raftfast.wire import Vote, encode
+
+frame: bytes = encode(Vote(1, True))
+count: int = len(parse(b"").nodes)
+text: str = raftfast.wire.encode(Vote(1, True))
+parse("text")
+"""
+"""A program whose last two lines are wrong."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("checker", ["mypy", "pyright"])
+def test_type_checker_finds_wire_and_nodesconf_in_the_installed_package(checker, pure_wheel, tmp_path):
+    pytest.importorskip(checker, reason="it comes with the extra `test` or `libraries`")
+    run("-m", "venv", "--without-pip", ".venv", cwd=tmp_path).check_returncode()
+    unpack(pure_wheel, next(tmp_path.glob(".venv/lib/*/site-packages")))
+    (tmp_path / "program.py").write_text(TYPED)
+    option = {"mypy": "--python-executable", "pyright": "--pythonpath"}[checker]
+    told = run("-m", checker, option, str(tmp_path / ".venv/bin/python"), "program.py", cwd=tmp_path).stdout
+    assert re.findall(r"program\.py:(\d+):.* (?:error|warning): ", told) == ["8", "9"], told
+
+
 FAULTS = ["no library", "empty", "its header's beginning", "its half", "its second half", "another module's"]
 """What the broken binary of each module has in it."""
 

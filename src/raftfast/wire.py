@@ -1,0 +1,6 @@
+"""`raftfast.wire` for type checkers. It never runs, because the package gives this name to the twin in use.
+
+A stub would not do: pyright warns of a stub that has no source.
+"""
+
+from raftfast.hot.wire_py import *  # noqa: F403
