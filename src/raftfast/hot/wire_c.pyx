@@ -24,7 +24,7 @@ from cpython.object cimport PyObject
 from cpython.ref cimport Py_INCREF
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_New, PyTuple_SET_ITEM
 from cpython.unicode cimport PyUnicode_DecodeUTF8
-from libc.stdint cimport INT64_MAX, INT64_MIN, UINT8_MAX, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, UINT8_MAX, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memchr, memcmp, memcpy, memset
 
 from raftfast.config import BUS_PORT_OFFSET as _BUS_PORT_OFFSET
@@ -178,6 +178,9 @@ cdef int export(object data, Py_buffer *view, str verb) except -1:
 def decode(payload):
     """Returns the message in the payload of a frame, or `Unknown` if its verb is not known.
 
+    The payload is what follows the frame's header of 8 bytes: `decode(encode(message)[8:]) == message`. A whole frame
+    gives `Unknown`. `FrameDecoder.feed` takes whole frames.
+
     Entry lines are returned as they were received, with two exceptions. Entry types are converted to upper case, and a
     blank after a type without data is dropped. For invalid bytes, this function raises ProtocolError and no other
     error. It raises TypeError if the payload is not a buffer. Cost: linear. Source: PROTOCOL 1 and 2.
@@ -196,7 +199,10 @@ def decode(payload):
 
 
 def encode(message):
-    """Returns a complete frame for the message.
+    """Returns a complete frame for the message: a header of 8 bytes, and the payload.
+
+    `FrameDecoder().feed(encode(message)) == [message]`. `decode` takes only the payload:
+    `decode(encode(message)[8:]) == message`.
 
     Raises ProtocolError if a field has a wrong type or is out of range, if `decode` would refuse the frame or return a
     different message, and for `Unknown`, which can't be sent. Raises TypeError if the argument is not a message. A

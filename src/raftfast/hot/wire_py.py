@@ -754,6 +754,9 @@ def _buffer_bytes(data: object, verb: str) -> bytes:
 def decode(payload: bytes | bytearray | memoryview) -> Message:
     """Returns the message in the payload of a frame, or `Unknown` if its verb is not known.
 
+    The payload is what follows the frame's header of 8 bytes: `decode(encode(message)[8:]) == message`. A whole frame
+    gives `Unknown`. `FrameDecoder.feed` takes whole frames.
+
     Entry lines are returned as they were received, with two exceptions. Entry types are converted to upper case, and a
     blank after a type without data is dropped. For invalid bytes, this function raises ProtocolError and no other
     error. It raises TypeError if the payload is not a buffer. Cost: linear. Source: PROTOCOL 1 and 2.
@@ -769,7 +772,10 @@ def decode(payload: bytes | bytearray | memoryview) -> Message:
 
 
 def encode(message: Message) -> bytes:
-    """Returns a complete frame for the message.
+    """Returns a complete frame for the message: a header of 8 bytes, and the payload.
+
+    `FrameDecoder().feed(encode(message)) == [message]`. `decode` takes only the payload:
+    `decode(encode(message)[8:]) == message`.
 
     Raises ProtocolError if a field has a wrong type or is out of range, if `decode` would refuse the frame or return a
     different message, and for `Unknown`, which can't be sent. Raises TypeError if the argument is not a message. A
