@@ -14,6 +14,7 @@ from types import ModuleType
 from typing import Any
 
 from raftfast import messages
+from real_inputs import MESSAGES, gossip_file
 from report import CALLS, NODES_CONF, RING_BUFFER, WIRE_CODEC
 
 __all__ = ["DECODE", "ENCODE", "PARSE_PLAIN", "TASKS", "THOUSAND_NODES", "append_entries", "plain_nodes"]
@@ -27,7 +28,7 @@ HELD = 10_000  # entries in a log
 BATCH = 64  # entries that arrive together
 
 _VECTORS = Path(__file__).resolve().parents[1] / "tests" / "vectors" / "nodesconf"
-THOUSAND_NODES = (_VECTORS / "09_thousand_nodes.conf").read_bytes()
+THOUSAND_NODES = gossip_file(1000)  # mixes all forms that real clusters write
 _HEAD = (_VECTORS / "05_raft_full.conf").read_bytes().partition(b"crc ")[0]
 
 
@@ -72,6 +73,13 @@ def _feed(wire: ModuleType) -> Call:
             decoder.feed(piece)
 
     return feed
+
+
+def _snapshot(wire: ModuleType) -> Call:
+    """Encodes and decodes a small snapshot in one message, and a larger one in four pieces with their answers."""
+    sent = [MESSAGES["snapshot"], *[MESSAGES["piece of a snapshot"], MESSAGES["piece acknowledged"]] * 4]
+    feed = wire.FrameDecoder().feed
+    return lambda: [feed(wire.encode(message)) for message in sent]
 
 
 # --- log ----------------------------------------------------------------------------------------------------------
@@ -183,6 +191,7 @@ TASKS: list[tuple[str, str, str, Callable[[ModuleType], Call]]] = [
     (WIRE_CODEC, DECODE, "wire", _decode),
     (WIRE_CODEC, ENCODE, "wire", _encode),
     (WIRE_CODEC, "decode a stream of 1,000 mixed messages", "wire", _feed),
+    (WIRE_CODEC, "encode and decode InstallSnapshot, 4 × 64 KiB", "wire", _snapshot),
     (NODES_CONF, "parse 1,000 nodes", "nodesconf", lambda module: partial(module.parse, THOUSAND_NODES)),
     (NODES_CONF, PARSE_PLAIN, "nodesconf", lambda module: partial(module.parse, plain_nodes())),
     (NODES_CONF, "write 1,000 nodes", "nodesconf", lambda module: partial(module.dump, module.parse(THOUSAND_NODES))),

@@ -19,11 +19,12 @@ ROOT = Path(__file__).resolve().parents[1]
 VECTORS = ROOT / "tests" / "vectors"
 sys.path[:0] = [str(ROOT / "tests" / folder) for folder in ("hot", "support")]
 
-from nodesconf_cases import crashed_file, resealed  # noqa: E402
+from nodesconf_cases import ID, REAL_FILES, crashed_file, resealed  # noqa: E402
 
 from codec_cases import CASES, ODD_TEXTS  # noqa: E402
 from raftfast.hot import batch_c, batch_py, log_c, log_py, nodesconf_c, nodesconf_py, wire_c, wire_py  # noqa: E402
 from raftfast.hot.nodesconf_parts import FileParts  # noqa: E402
+from raftfast.records import NodeRecord, NodesConf  # noqa: E402
 from raftfast.typed.containers.tables.expiry import Lifetimes  # noqa: E402
 from raftfast.typed.containers.tables.fifo import Fifo  # noqa: E402
 from raftfast.typed.containers.tables.job_tables import JobTables  # noqa: E402
@@ -245,8 +246,18 @@ def nodesconf(data: bytes) -> None:
     elif how == b"l":
         both(CONF, "crc64", data, len(data))
         both(CONF, "log_lines", TOP - 2, data.split(b"\xff"))
+    elif how == b"w":
+        _written(*[*data.split(b"\xff"), b"", b"", b""][:4])
     else:
         _file(resealed(data, nodesconf_c.crc64) if how == b"s" else data)
+
+
+def _written(name: bytes, value: bytes, opened: bytes, line: bytes) -> None:
+    """Writes values that no parser has accepted before: an aux field, open slots and an entry."""
+    aux = {"invited": "1", name.decode("utf-8", "surrogateescape"): value.decode("utf-8", "surrogateescape")}
+    pairs = tuple((slot * 65, opened[4:].decode("latin-1")) for slot in opened[:4])
+    node = NodeRecord(ID, aux=aux, flags=("myself",), migrating=pairs[::2], importing=pairs[1::2])
+    both(CONF, "dump", NodesConf((node,), {"currentTerm": 8}, ((1, 7, b"7 NOOP"), (2, 7, line), (3, 8, b"8 NOOP"))))
 
 
 def _node_line(line: bytes) -> None:
@@ -497,8 +508,9 @@ def seeds(module: str) -> Iterator[bytes]:
             yield bytes([first, *(0, 0, 0, 0), *(10, 3, 0, 0), *(11, 3, 1, 7), *(7, 2, 1, 1), *(4, 3, 1, 4)])
     else:
         yield from (b"p" + data for seed in range(100) if len(data := crashed_file(Random(seed))) < 5000)
-        for path in sorted((VECTORS / "nodesconf").glob("*.conf")):
-            data = path.read_bytes()
+        for field in (b"client-ipv4\xff1.2.3.4", b"client-ipv6\xff::1", b"tcp-port\xff7", b"zone\xff\xc3\xa9"):
+            yield b"w%b\xff\1\2\3\4%b\xff7 NODE_FAIL a" % (field, ID.encode())
+        for data in [*map(Path.read_bytes, sorted((VECTORS / "nodesconf").glob("*.conf"))), *REAL_FILES]:
             if len(data) < 5000:
                 yield from (b"p" + data, b"s" + data)
                 yield from (b"n" + line for line in data.splitlines() if line[40:41] == b" ")

@@ -23,11 +23,12 @@ from pathlib import Path
 from typing import Any
 
 from cffi import FFI
-from nodesconf_cases import resealed
+from nodesconf_cases import ID, REAL_FILES, REAL_LINES, resealed
 from wire_cases import INVALID, VALID, message_of
 
 from raftfast import messages
 from raftfast.hot import batch_c, log_c, nodesconf_c, wire_c
+from raftfast.records import NodeRecord, NodesConf
 
 PAGE = mmap.PAGESIZE
 HEADER = struct.Struct("nPnn")  # references, type, size, hash
@@ -251,7 +252,7 @@ def nodesconf(run: Run) -> None:
     folder = Path(__file__).parents[1] / "vectors" / "nodesconf"
     files = [path.read_bytes() for path in sorted(folder.glob("*.conf"))]
     lines = {line for data in files for line in data.splitlines()[:15]}
-    for data in files:
+    for data in files + REAL_FILES:
         for cut in cuts(run, data, 200 if len(data) < 10_000 else 5):
             run.each("parse", nodesconf_c.parse, cut, buffers=False)
             run.each("parse", nodesconf_c.parse, resealed(cut, nodesconf_c.crc64), buffers=False)
@@ -262,8 +263,18 @@ def nodesconf(run: Run) -> None:
             run.each("parse_address", nodesconf_c.parse_address, cut[41:].partition(b" ")[0], buffers=False)
             run.each("crc64", nodesconf_c.crc64, cut, buffers=True)
             run.each("log_lines", lambda given: nodesconf_c.log_lines(9, [b"x", given, given]), cut, buffers=False)
+    for line in REAL_LINES:
+        for cut in cuts(run, line):
+            run.each("parse_node_line", nodesconf_c.parse_node_line, cut, buffers=False)
+    for line in (b"7 NOOP", b"7 APP - x", b"7 NODE_FAIL a b"):
+        for cut in cuts(run, line):
+            run.each("dump", _dumped, cut, buffers=False)
     for size in range(600):
         run.each("crc64", lambda given: nodesconf_c.crc64(given, 7), run.source.randbytes(size), buffers=True)
+
+
+def _dumped(line: bytes) -> bytes:
+    return nodesconf_c.dump(NodesConf((NodeRecord(ID, flags=("myself",)),), {"currentTerm": 7}, ((1, 7, line),)))
 
 
 # Proves that a read past the end is detected.

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from nodesconf_cases import BAD_RECORDS, WRONG_TYPES
+from nodesconf_cases import BAD_RECORDS, REAL_FILES, WRONG_TYPES
 from wire_cases import INVALID, VALID, message_of
 
 from codec_cases import CASES, ODD_TEXTS
@@ -234,6 +234,10 @@ def nodesconf() -> Iterable[tuple[str, list[Call], int]]:
     odd = [_changed(good, change) for change in (*BAD_RECORDS, *WRONG_TYPES)]
     confs = [conf for conf in map(_parsed, FILES) if conf is not None]
     KEPT.extend([*records, *confs])
+    real = [nodesconf_c.parse(data) for data in REAL_FILES]
+    KEPT.extend([*REAL_FILES, *real])
+    yield "parse, real forms", calling(nodesconf_c.parse, REAL_FILES), SLOW_CALLS
+    yield "dump, real forms", calling(nodesconf_c.dump, real), SLOW_CALLS
     yield "parse_node_line", calling(nodesconf_c.parse_node_line, NODE_LINES), CALLS
     refused = [line[:-1] + b"!" for line in NODE_LINES] + [b"x", None, LINES[2]]
     yield "parse_node_line, refused", calling(nodesconf_c.parse_node_line, refused), SLOW_CALLS

@@ -13,8 +13,18 @@ from raftfast.hot import nodesconf, nodesconf_py
 from raftfast.hot.nodesconf_filled import SECTOR_BYTES
 from raftfast.records import NodeRecord, NodesConf
 from raftfast.testing.power_cut import FilledFile, after_power_cut
+from real_inputs import FORMS, gossip_file, own_file
 
 ID, OTHER, SHARD = "a1" * 20, "b2" * 20, "c3" * 20
+
+REAL_FILES = [
+    *(gossip_file(3, [form]) for form in FORMS if form != "many ranges"),
+    gossip_file(3, ["plain"]).replace(b"\n", b"\r\n"),
+    own_file(3, 3),
+]
+"""A small file for each form that real clusters write."""
+
+REAL_LINES = [line for data in REAL_FILES for line in data.split(b"\n")[:3]]
 
 BAD_RECORDS = [
     {"id": "short"},
@@ -37,6 +47,12 @@ BAD_RECORDS = [
     {"aux": {"a=b": "x"}},
     {"aux": {"tls-port": "x"}},
     {"aux": {"shard-id": "x"}},
+    {"aux": {"tls-port=1": ""}},
+    {"aux": {"nodename": "\ud800"}},
+    {"aux": {"client-tcp-port": "65536"}},
+    {"aux": {"client-ipv4": "::1"}},
+    {"aux": {"client-ipv6": "1.2.3.4"}},
+    {"aux": {"client-ipv6": "1:" * 23}},
     {"flags": ("frobnicate",)},
     {"flags": ("meet",)},
     {"flags": ("MASTER",)},
@@ -82,7 +98,15 @@ aux_text = st.text("abcXYZ019-./:_`é漢", max_size=8)
 words = st.text("abc019.:-_=é\udcff/@[]", max_size=12)
 aux = st.dictionaries(
     st.sampled_from(["availability-zone", "nodename", "color", "x", "é"]), aux_text, max_size=4
-) | st.fixed_dictionaries({"tls-port": ports.map(str), "shard-id": ids}, optional={"nodename": aux_text})
+) | st.fixed_dictionaries(
+    {"shard-id": ids},
+    optional={
+        **dict.fromkeys(["tls-port", "tcp-port", "client-tls-port", "client-tcp-port"], ports.map(str)),
+        **dict.fromkeys(["nodename", "availability-zone", "invited", "tls-ports"], aux_text),
+        "client-ipv4": st.ip_addresses(v=4).map(str) | st.just(""),
+        "client-ipv6": st.ip_addresses(v=6).map(str) | st.just(""),
+    },
+)
 flags = st.sets(st.sampled_from(ORDER), max_size=4).map(lambda names: tuple(sorted(names)))
 open_slots = st.lists(st.tuples(slot, ids), max_size=3).map(tuple)
 records = st.builds(

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from nodesconf_cases import BAD_RECORDS, WRONG_TYPES, records, resealed
+from nodesconf_cases import BAD_RECORDS, REAL_FILES, WRONG_TYPES, records, resealed
 
 from raftfast.errors import ParseError
 from raftfast.records import Address, NodeRecord, NodesConf
@@ -26,7 +26,7 @@ py = load_twin("py", "nodesconf")
 c = load_twin("c", "nodesconf") if "c" in IMPLEMENTATIONS else py
 
 VECTORS = {p.stem: p.read_bytes() for p in sorted((Path(__file__).parents[1] / "vectors" / "nodesconf").glob("*.conf"))}
-SMALL = [data for data in VECTORS.values() if 0 < len(data) < 5000]
+SMALL = [data for data in VECTORS.values() if 0 < len(data) < 5000] + REAL_FILES
 NODE_LINES = sorted({line for data in SMALL for line in data.splitlines() if re.match(rb"[0-9a-z]{40} ", line)})
 A = "a" * 40
 INTERNAL = ["parse_parts"]
@@ -134,6 +134,7 @@ BITS = [
     *(b"", b" ", b"\n", b"\0", b"\0\n", b"\r", b"\t", b"\x0b", b'"', b"'", b",", b"=", b":", b"@", b"-", b"0", b"1"),
     *(b"99999", b"16384", b"18446744073709551615", b"18446744073709551616", b"\xc3\xa9", b"\xff", b"\x7f", b"A", b"z"),
     *(b"[5->-%b]" % A.encode(), b",tls-port=7", b",client-ipv4=1.2.3.4", b",color=red", b"MYSELF", b"replica"),
+    *(b" [0-<-%b]" % A.encode(), b",client-ipv6=::1", b",tcp-port=", b",a=b" * 31, b"\r\n"),
     *(b"noaddr", b"fail", b"noflags", b"APP", b"app", b"NOOP", b"log ", b"log 0000000000000000 43 8 NOOP\n"),
     *(b"log 0123456789abcdef 44 8 APP - \0x\n", b"crc 0000000000000000\n", b"crc 0123456789abcdef\n"),
     *(
@@ -215,7 +216,10 @@ ODD_RECORDS = [
     *({"aux": value} for value in ({"nodename": ""}, {"zone": "x"}, {"shard-id": A, "tls-port": "1"}, None, [])),
     *({"aux": {"tls-port": value}} for value in ("", "65535", "65536", "00", "1 ", None)),
     *({"hostname": value} for value in ("é", "a=b", "x" * 255, "x" * 256, "\udcff")),
-    *({"migrating": value} for value in (None, 5, [], ((2, A), (1, A)), ((1,),))),
+    *({"migrating": value} for value in (None, 5, [], ((2, A), (1, A)), ((1,),), ((1, A), (1, "b" * 40)), ([1, A],))),
+    {"migrating": ((1, A), (3, A)), "importing": ((1, A), (2, A))},
+    *({"aux": {f"name-{n}": "x" for n in range(count)}} for count in (32, 33)),
+    *({"aux": value} for value in ({"é": "x", "z": "x"}, {"z": "\udcff", "a": ""}, {1: "x"}, {"client-ipv4": ""})),
     *({"epoch": value} for value in ((1 << 63) - 1, 1 << 63, (1 << 64) - 1, -(1 << 63), -(1 << 70), 10**40)),
 ]
 
@@ -226,6 +230,15 @@ ODD_RECORDS = [
 def test_twins_agree_on_random_records(record, change):
     same("format_node_line", dataclasses.replace(record, **change))
     same("format_address", dataclasses.replace(record, **change))
+
+
+@pytest.mark.medium
+@settings(max_examples=150)
+@given(record=records, end=st.sampled_from([b"", b"\n", b"\r\n"]))
+def test_twins_agree_on_records_whose_aux_fields_and_open_slots_the_compiled_code_handles(record, end):
+    usual = dataclasses.replace(record, ip="::1", hostname="", slots=(), ping_sent=0, pong_recv=0, epoch=0)
+    same("format_node_line", usual)
+    same("parse_node_line", py.format_node_line(usual) + end)
 
 
 @pytest.mark.parametrize("change", ODD_RECORDS, ids=repr)

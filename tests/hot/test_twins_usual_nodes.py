@@ -1,15 +1,14 @@
-"""The compiled `dump` writes usual nodes without the shared rules. It must agree with them, also in what it refuses."""
+"""The compiled `dump` writes usual nodes and entries itself. It must agree with the shared rules, also in refusals."""
 
 from __future__ import annotations
 
 import random
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from raftfast.errors import ParseError
-from raftfast.hot import nodesconf_file, nodesconf_py
+from raftfast.hot import nodesconf_py
 from raftfast.records import NodeRecord, NodesConf
 
 nodesconf_c = pytest.importorskip("raftfast.hot.nodesconf_c")
@@ -33,7 +32,8 @@ CHANGES = {
     "epoch": [0, 5, 1 << 63, -1],
     "connected": [0, 1],
     "slots": [(), ((5, 6),), ((6, 8),), ((16383, 16383),), ((7, 7), (6, 6)), ((7, 6),), ((0, 16384),)],
-    "migrating": [((1, IDS[2]),)],
+    "migrating": [((1, IDS[2]),), ((1, IDS[4]),), ((2, IDS[2]), (1, IDS[2]))],
+    "importing": [((1, IDS[2]),), ((2, IDS[4]),)],
 }
 
 
@@ -55,9 +55,28 @@ def test_changed_nodes_are_written_or_refused_alike() -> None:
         assert outcome(nodesconf_c, conf) == outcome(nodesconf_py, conf), conf
 
 
-def test_usual_nodes_do_not_need_the_shared_rules(monkeypatch) -> None:
-    thousand = nodesconf_c.parse((Path(__file__).parents[1] / "vectors/nodesconf/09_thousand_nodes.conf").read_bytes())
-    confs = [NodesConf(NODES), thousand]
-    expected = [nodesconf_py.dump(conf) for conf in confs]
-    monkeypatch.delattr(nodesconf_file, "_node_lines")
-    assert [nodesconf_c.dump(conf) for conf in confs] == expected
+@pytest.mark.parametrize("pairs", [{}, {"currentTerm": 3}, {"currentTerm": 3, "snapshotTerm": 2}])
+@pytest.mark.parametrize("at", range(3))
+def test_changed_entries_are_written_or_refused_alike(pairs: dict[str, int], at: int) -> None:
+    usual = [(1, 1, b"1 NOOP"), (2, 2, b"2 APP - x"), (3, 2, b"2 NODE_FAIL a b")]
+    index, term, line = usual[at]
+    tails = (b"noop", b"NOOP ", b"NOPE", b"APP a\nb", b"APP  '\0", b"NODE_FAIL a  b", b"NODE_FAIL '", b"")
+    for changed in (
+        usual[at],
+        *((other, term, line) for other in (index - 1, index + 1)),
+        *((index, other, line) for other in (term + 1, True)),
+        *((index, other, b"%d NOOP" % other) for other in (0, 3, 4)),
+        *((index, term, b"%d %b" % (term, tail)) for tail in tails),
+        (True, term, line),
+        (index, term, bytearray(line)),
+        [index, term, line],
+    ):
+        conf = NodesConf(NODES, pairs, (*usual[:at], changed, *usual[at + 1 :]))
+        assert outcome(nodesconf_c, conf) == outcome(nodesconf_py, conf), changed
+
+
+@pytest.mark.parametrize("pairs", [{}, {"currentTerm": 1}])
+@pytest.mark.parametrize("other", [IDS[2], IDS[4]], ids=["with a line", "without a line"])
+def test_node_of_an_open_slot_is_looked_for_alike(pairs: dict[str, int], other: str) -> None:
+    data = nodesconf_py.dump(NodesConf((replace(NODES[0], importing=((10, other),)), *NODES[1:]), pairs))
+    assert nodesconf_c.parse(data) == nodesconf_py.parse(data)

@@ -15,6 +15,7 @@ from cpython.mem cimport PyMem_Calloc, PyMem_Free
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_DECREF
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_New, PyTuple_SET_ITEM
+from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport UINT64_MAX, uint64_t
 from libc.string cimport memchr, memcmp, memcpy, memset
 
@@ -25,6 +26,7 @@ from raftfast.errors import ParseError
 from raftfast.messages import ENTRY_TYPES as _ENTRY_TYPES, RAW_TYPES as _RAW_TYPES
 from raftfast.records import Address, NodeRecord, NodesConf
 from .nodesconf_file import ConfReader, file_bytes
+from .nodesconf_lines import AUX_FIELDS as _AUX_FIELDS, AUX_ORDER as _AUX_ORDER
 from .nodesconf_lines import check_u64, format_address, parse_address, vars_line
 from .nodesconf_lines import flags_column as _flags_column
 from .nodesconf_lines import flags_of as _flags_of
@@ -95,6 +97,7 @@ def crc64(data: bytes | bytearray | memoryview, crc: int = 0) -> int:
     return crc_of(<const unsigned char *>PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), start)
 
 
+include "include/nodesconf_aux.pxi"
 include "include/nodesconf_nodes.pxi"
 include "include/nodesconf_write.pxi"
 include "include/nodesconf_ids.pxi"
@@ -107,10 +110,10 @@ cdef inline object primary_of(NodeLine *node):
 def parse_node_line(line: bytes) -> NodeRecord:
     """Returns the record of a node line. The line may have a line end.
 
-    Flags are returned in the order of the reference, slots ascending and merged into the longest ranges, and at most
-    one open slot entry for each slot. The epoch of a replica that has a primary is 0, whatever the column shows. This
-    function is stricter than the reference: numbers must be decimal and in range, the primary must be an id or `-`,
-    open slots must have exactly their form, and quotes are refused.
+    Flags are returned in Valkey's order, slots ascending and merged into the longest ranges, and at most one open slot
+    entry for each slot. The epoch of a replica that has a primary is 0, whatever the column shows. This function is
+    stricter than Valkey: numbers must be decimal and in range, the primary must be an id or `-`, open slots must have
+    exactly their form, and quotes are refused.
 
     Raises: ParseError (`lineno` 1) with the reason; TypeError if the line is not bytes.
     Cost: linear in the line.
@@ -118,25 +121,22 @@ def parse_node_line(line: bytes) -> NodeRecord:
     """
     cdef Cursor c
     cdef NodeLine node
-    cdef Column *column
     if isinstance(line, bytes):
         c.at = <const unsigned char *>PyBytes_AS_STRING(line)
         c.end = c.at + PyBytes_GET_SIZE(line)
         node.ports.at = node.ports.end = c.at
         if c.end > c.at and (c.end - 1)[0] == c"\n":
             c.end -= 1
-        if take_node(c, &node):
-            column = column_of(&node)
-            if column != NULL:
-                return record_of(&node, column, text_of(node.id), primary_of(&node))
+        if read_node(c, &node):
+            return record_of(&node, text_of(node.id), primary_of(&node))
     return _parse_any_node_line(line)
 
 
 def format_node_line(node: NodeRecord) -> bytes:
     """Returns the node line of `node` without a line end. Epoch and open slots are written as they are in the record.
 
-    Flags are written in the order of the reference, and aux fields as by `format_address`. Slots are ascending and
-    merged into the longest ranges, and open slots follow in ascending order.
+    Flags are written in Valkey's order, and aux fields as by `format_address`. Slots are ascending and merged into the
+    longest ranges, and open slots follow in ascending order.
 
     Raises: ParseError (`lineno` 0) if `parse_node_line` would refuse the line or read a different value; TypeError for
     a wrong type.
@@ -198,12 +198,20 @@ cdef bint take_data(Cursor *c) noexcept nogil:
             return False
 
 
+cdef inline bint take_entry_line(Cursor c, Entry *entry) noexcept nogil:
+    """Takes `<term> <TYPE>[ <data>]` if it is valid and in canonical form. The cursor must not have a line end."""
+    cdef bint is_raw = False
+    entry.line = c
+    if not take_number(&c, UINT64_MAX, &entry.term) or not take_byte(&c, c" ") or not take_type(&c, &is_raw):
+        return False
+    return c.at == c.end or (take_byte(&c, c" ") and c.at != c.end and (is_raw or take_data(&c)))
+
+
 cdef bint take_entry(Cursor c, Entry *entry) noexcept nogil:
     """Takes the entry of a log line that is valid by itself and has the usual form. Returns False for any other line.
     """
     cdef uint64_t checksum
     cdef const unsigned char *payload
-    cdef bint is_raw = False
     if c.end - c.at < 4 or memcmp(c.at, b"log ", 4) != 0:
         return False
     c.at += 4
@@ -212,15 +220,7 @@ cdef bint take_entry(Cursor c, Entry *entry) noexcept nogil:
     payload = c.at
     if not take_number(&c, UINT64_MAX, &entry.index) or not take_byte(&c, c" "):
         return False
-    entry.line = c
-    if not take_number(&c, UINT64_MAX, &entry.term) or not take_byte(&c, c" ") or not take_type(&c, &is_raw):
-        return False
-    if c.at != c.end:
-        if not take_byte(&c, c" ") or c.at == c.end:
-            return False
-        if not is_raw and not take_data(&c):
-            return False
-    return crc_of(payload, c.end - payload, 0) == checksum
+    return take_entry_line(c, entry) and crc_of(payload, c.end - payload, 0) == checksum
 
 
 cdef bint is_seal(Cursor c, uint64_t salt) noexcept nogil:
@@ -314,6 +314,7 @@ cdef class _ParseState:
     cdef list entry_lines
     cdef object term  # `last_term` as an int, which the entries of that term share
     cdef list nodes
+    cdef list open_slots  # those of all lines in `ids`
     cdef bytearray owned
     cdef Ids ids
     cdef bint has_ids  # the node lines so far are not in the reader yet
@@ -335,6 +336,7 @@ cdef class _ParseState:
         # The list can become long, and the collector does not see the records in it. Untracking the list saves the
         # collector from visiting it.
         PyObject_GC_UnTrack(<void *>self.nodes)
+        self.open_slots = []
         self.owned = reader.owned
         self.has_ids = ids_begin(&self.ids, file_bytes)
         self.load_from_reader()
@@ -378,14 +380,10 @@ cdef class _ParseState:
         return True
 
     cdef bint add_node(self, NodeLine *node, Py_ssize_t lineno) except -1:
-        """Adds a node. Returns False if its line is unusual, or invalid by the rules of `ConfReader.add_node`."""
-        cdef Column *column = column_of(node)
+        """Adds a node. Returns False if its line is invalid by the rules of `ConfReader.add_node`."""
         cdef Id *own = NULL
         cdef Id *referred = NULL
-        cdef bint by_reader
-        if column == NULL:
-            return False
-        by_reader = not self.has_ids or not ids_reserve(&self.ids)
+        cdef bint by_reader = not self.has_ids or not ids_reserve(&self.ids)
         primary = None
         if not by_reader and node.primary.at != node.primary.end:
             referred = id_search(&self.ids, node.primary.at)
@@ -398,15 +396,18 @@ cdef class _ParseState:
             own = id_search(&self.ids, node.id.at)
         if own == NULL:
             self.hand_over()
-            self.reader.add_node(record_of(node, column, text_of(node.id), primary_of(node)), lineno)
+            self.reader.add_node(record_of(node, text_of(node.id), primary_of(node)), lineno)
             return True
         id_put(&self.ids, own, node.id.at)
-        if own.lineno or (column.myself and self.has_myself) or not self.take_ownership(node):
+        if own.lineno or (node.flags.myself and self.has_myself) or not self.take_ownership(node):
             return False
         own.lineno = lineno
         self.ids.absent -= 1
-        self.has_myself = self.has_myself or column.myself
-        self.nodes.append(record_of(node, column, <object>own.text, primary))
+        self.has_myself = self.has_myself or node.flags.myself
+        record = record_of(node, <object>own.text, primary)
+        self.nodes.append(record)
+        if node.open_slots.at != node.open_slots.end:
+            self.open_slots.extend(record.migrating + record.importing)
         return True
 
     cdef bint take_ownership(self, NodeLine *node) noexcept:
@@ -433,8 +434,19 @@ cdef class _ParseState:
         ids_free(&self.ids)
         return 0
 
+    cdef bint is_settled(self) except -1:
+        """Returns whether each primary, and each node of an open slot, is known to have a line."""
+        cdef Id *found
+        if not self.has_ids or self.ids.absent:
+            return False
+        for _, node_id in self.open_slots:
+            found = id_search(&self.ids, <const unsigned char *>PyUnicode_DATA(<PyObject *>node_id))
+            if found == NULL or found.text == NULL:
+                return False
+        return True
+
     cdef object finish(self):
-        cdef bint settled = self.has_ids and self.ids.absent == 0  # a usual line refers only to its primary
+        cdef bint settled = self.is_settled()
         self.save_to_reader()
         if settled:
             self.reader.has_myself = self.has_myself
@@ -477,7 +489,7 @@ cdef Py_ssize_t read_part(_ParseState progress, object part, object offset) exce
         if progress.salt:
             if progress.plain and is_seal(c, progress.salt):
                 continue
-        elif found != NULL and progress.plain and take_node(c, &node) and progress.add_node(&node, lineno):
+        elif found != NULL and progress.plain and read_node(c, &node) and progress.add_node(&node, lineno):
             continue
         if not is_no_node(c):
             progress.hand_over()
@@ -496,8 +508,8 @@ def parse(data: bytes) -> NodesConf:
     The nodes are in the order of the file. A gossip file (one without `currentTerm`) may refer to nodes that have no
     line; these come last. Appended vars lines are merged into `vars`. If a crash cut the end of the file short, the
     incomplete part is not read but returned in `torn_tail`. `warnings` mentions it, and everything else that was
-    accepted but looks wrong. This function is stricter than the reference: it refuses the file if any other part has a
-    wrong checksum, an index gap, a falling term or a misplaced byte.
+    accepted but looks wrong. This function is stricter than Valkey: it refuses the file if any other part has a wrong
+    checksum, an index gap, a falling term or a misplaced byte.
 
     Raises: ParseError with the reason and the line's number (0 if no single line is at fault); TypeError if `data` is
     not bytes.
@@ -526,6 +538,30 @@ def parse_parts(file: FileParts) -> NodesConf:
     return progress.finish()
 
 
+def _add_usual_entries(reader, entries):
+    """Adds the first entries to the reader, as long as they are valid and usual. Returns how many it has added."""
+    cdef Entry entry
+    cdef Cursor c
+    cdef uint64_t term
+    if type(entries) is not tuple or not entries:
+        return 0
+    cdef _ParseState progress = _ParseState(reader, 0)
+    for item in <tuple>entries:
+        if not progress.in_log or type(item) is not tuple or len(<tuple>item) != 3:
+            break
+        given_index, given_term, line = <tuple>item
+        if not read_number(given_index, UINT64_MAX, &entry.index) or not read_number(given_term, UINT64_MAX, &term):
+            break
+        if type(line) is not bytes or memchr(PyBytes_AS_STRING(line), c"\n", PyBytes_GET_SIZE(line)) != NULL:
+            break
+        c.at = <const unsigned char *>PyBytes_AS_STRING(line)
+        c.end = c.at + PyBytes_GET_SIZE(line)
+        if not take_entry_line(c, &entry) or entry.term != term or not progress.add(&entry):
+            break
+    progress.save_to_reader()
+    return len(progress.entry_lines)
+
+
 def dump(conf: NodesConf) -> bytes:
     """Returns the bytes of the file for `conf`.
 
@@ -542,4 +578,4 @@ def dump(conf: NodesConf) -> bytes:
     Source: NODESCONF A, 1.1 and 1.9.
     """
     checked = nodes_text(conf.nodes) if isinstance(conf, NodesConf) else None
-    return file_bytes(conf, crc64, format_node_line, log_lines, checked)
+    return file_bytes(conf, crc64, format_node_line, log_lines, checked, _add_usual_entries)

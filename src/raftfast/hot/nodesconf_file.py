@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from itertools import islice
 from typing import Any
 
 from raftfast.errors import ParseError
@@ -346,8 +347,8 @@ class ConfReader:
             raise ParseError(error.reason, lineno) from None
 
     def _settle_references(self) -> None:
-        """Handles nodes that other lines refer to but that have no line. In a gossip file they are created, as in the
-        reference. In a Raft file, a missing primary is refused and an open slot of a missing node gives a warning.
+        """Handles nodes that other lines refer to but that have no line. In a gossip file they are created, as in
+        Valkey. In a Raft file, a missing primary is refused and an open slot of a missing node gives a warning.
         """
         is_raft = self.current_term is not None
         for node in tuple(self.nodes):
@@ -382,9 +383,18 @@ def _opened_by_myself(nodes: tuple[NodeRecord, ...]) -> tuple[NodeRecord, ...]:
 
 
 def file_bytes(
-    conf: NodesConf, crc64: Crc64, node_line: NodeLine, log_lines: LogLines, checked: bytes | None = None
+    conf: NodesConf,
+    crc64: Crc64,
+    node_line: NodeLine,
+    log_lines: LogLines,
+    checked: bytes | None = None,
+    add_usual_entries: Callable[[ConfReader, object], int] = lambda check, entries: 0,
 ) -> bytes:
-    """Returns the file for `conf`. See `dump`. `checked` has its node lines if the caller has made and checked them."""
+    """Returns the file for `conf`. See `dump`.
+
+    `checked` has its node lines if the caller has made and checked them. `add_usual_entries` may check the first
+    entries and add them to the reader. It returns how many it has added.
+    """
     if not isinstance(conf, NodesConf):
         raise TypeError(f"dump needs a NodesConf, not {type(conf).__name__}")
     if (conf.nodes, conf.vars, conf.entries) == ((), {}, ()):
@@ -395,7 +405,7 @@ def file_bytes(
     if conf.vars:
         text += vars_line(conf.vars) + b"\n"
         check.add_vars(dict(conf.vars))
-    for index, term, line in conf.entries:
+    for index, term, line in islice(conf.entries, add_usual_entries(check, conf.entries), None):
         _check_entry(check, index, term, line)
     check.finish(settled=checked is not None)
     if check.current_term is None:
@@ -403,7 +413,7 @@ def file_bytes(
     text += b"crc %016x\n" % crc64(text, 0)
     if not conf.entries:
         return text
-    return text + log_lines(conf.entries[0][0], [line for _, _, line in conf.entries])
+    return text + log_lines(conf.entries[0][0], check.entry_lines)
 
 
 def _node_lines(nodes: tuple[NodeRecord, ...], node_line: NodeLine, check: ConfReader) -> bytes:

@@ -20,6 +20,8 @@ from raftfast.records import SLOTS, Address, NodeRecord
 from raftfast.version import LEVELS
 
 __all__ = [
+    "AUX_FIELDS",
+    "AUX_ORDER",
     "U64_MAX",
     "VARS_ORDER",
     "address_of",
@@ -66,25 +68,21 @@ _FLAGS = (
 )
 _FLAG_WORDS = {flag.encode(): flag for flag in _FLAGS} | {b"primary": "master", b"replica": "slave"}
 
-# The order in which the reference writes aux fields. Unknown names follow, sorted by their bytes.
-_AUX_PORTS = frozenset({"client-tls-port", "client-tcp-port", "tls-port", "tcp-port"})
-_AUX_FAMILIES = {"client-ipv6": socket.AF_INET6, "client-ipv4": socket.AF_INET}
-_AUX_ORDER = {
-    name: place
-    for place, name in enumerate(
-        (
-            "availability-zone",
-            "client-tls-port",
-            "client-tcp-port",
-            "client-ipv6",
-            "client-ipv4",
-            "tls-port",
-            "tcp-port",
-            "nodename",
-            "shard-id",
-        )
-    )
+# The known aux fields, in the order in which Valkey writes them, with the kind of their value. Unknown names follow,
+# sorted by their bytes, and have text.
+AUX_FIELDS = {
+    "availability-zone": "text",
+    "client-tls-port": "port",
+    "client-tcp-port": "port",
+    "client-ipv6": "ipv6",
+    "client-ipv4": "ipv4",
+    "tls-port": "port",
+    "tcp-port": "port",
+    "nodename": "text",
+    "shard-id": "id",
 }
+AUX_ORDER = {name: place for place, name in enumerate(AUX_FIELDS)}
+_FAMILIES = {"ipv6": socket.AF_INET6, "ipv4": socket.AF_INET}
 
 # Known names of a vars line, in the order in which they are written, with the kind of their value.
 _VARS = {
@@ -214,13 +212,14 @@ def _check_aux(name: bytes, value: bytes) -> None:
     if _AUX_TEXT.fullmatch(value) is None:
         raise ParseError(f"aux field {_shown(name)} has a value with characters that are not allowed: {_shown(value)}")
     known = _text(name)
-    if known in _AUX_PORTS:
+    kind = AUX_FIELDS.get(known)
+    if kind == "port":
         decimal(value, 65535, known)
-    elif known == "shard-id":
+    elif kind == "id":
         _check_id(value, known)
-    elif known in _AUX_FAMILIES and value:
+    elif kind in _FAMILIES and value:
         try:
-            socket.inet_pton(_AUX_FAMILIES[known], _text(value))
+            socket.inet_pton(_FAMILIES[kind], _text(value))
         except (OSError, ValueError):
             raise ParseError(f"{known} {_shown(value)} is not a valid address of this kind") from None
 
@@ -244,9 +243,8 @@ def parse_address(text: str | bytes) -> Address:
 def format_address(address: Address, *, always_comma: bool = True) -> str:
     """Returns the text of `address`.
 
-    Known aux fields come first, in the order of the reference. Unknown ones follow, sorted by their bytes. With
-    `always_comma`, as in the file, the comma before the hostname is written even if neither a hostname nor an aux field
-    follows.
+    Known aux fields come first, in Valkey's order. Unknown ones follow, sorted by their bytes. With `always_comma`, as
+    in the file, the comma before the hostname is written even if neither a hostname nor an aux field follows.
 
     Raises: ParseError if `parse_address` would refuse the text or read a different value; TypeError for a wrong type.
     Source: NODESCONF 1.2, column 2.
@@ -269,7 +267,7 @@ def _address_token(address: Address | NodeRecord, always_comma: bool) -> bytes:
     if not isinstance(address.aux, dict):
         raise TypeError(f"aux must be dict, not {type(address.aux).__name__}")
     fields = [(_bytes(name, "an aux field"), _bytes(value, "an aux field")) for name, value in address.aux.items()]
-    fields.sort(key=lambda field: (_AUX_ORDER.get(_text(field[0]), len(_AUX_ORDER)), field[0]))
+    fields.sort(key=lambda field: (AUX_ORDER.get(_text(field[0]), len(AUX_ORDER)), field[0]))
     for name, value in fields:
         _check_aux(name, value)
     items = [hostname, *(name + b"=" + value for name, value in fields)]
@@ -381,10 +379,10 @@ def node_of(line: bytes) -> NodeRecord:
 def parse_node_line(line: bytes) -> NodeRecord:
     """Returns the record of a node line. The line may have a line end.
 
-    Flags are returned in the order of the reference, slots ascending and merged into the longest ranges, and at most
-    one open slot entry for each slot. The epoch of a replica that has a primary is 0, whatever the column shows. This
-    function is stricter than the reference: numbers must be decimal and in range, the primary must be an id or `-`,
-    open slots must have exactly their form, and quotes are refused.
+    Flags are returned in Valkey's order, slots ascending and merged into the longest ranges, and at most one open slot
+    entry for each slot. The epoch of a replica that has a primary is 0, whatever the column shows. This function is
+    stricter than Valkey: numbers must be decimal and in range, the primary must be an id or `-`, open slots must have
+    exactly their form, and quotes are refused.
 
     Raises: ParseError (`lineno` 1) with the reason; TypeError if the line is not bytes.
     Cost: linear in the line.
@@ -427,8 +425,8 @@ def flags_column(flags: tuple[str, ...]) -> str:
 def format_node_line(node: NodeRecord) -> bytes:
     """Returns the node line of `node` without a line end. Epoch and open slots are written as they are in the record.
 
-    Flags are written in the order of the reference, and aux fields as by `format_address`. Slots are ascending and
-    merged into the longest ranges, and open slots follow in ascending order.
+    Flags are written in Valkey's order, and aux fields as by `format_address`. Slots are ascending and merged into the
+    longest ranges, and open slots follow in ascending order.
 
     Raises: ParseError (`lineno` 0) if `parse_node_line` would refuse the line or read a different value; TypeError for
     a wrong type.

@@ -128,8 +128,8 @@ def parse(data: bytes) -> NodesConf:
     The nodes are in the order of the file. A gossip file (one without `currentTerm`) may refer to nodes that have no
     line; these come last. Appended vars lines are merged into `vars`. If a crash cut the end of the file short, the
     incomplete part is not read but returned in `torn_tail`. `warnings` mentions it, and everything else that was
-    accepted but looks wrong. This function is stricter than the reference: it refuses the file if any other part has a
-    wrong checksum, an index gap, a falling term or a misplaced byte.
+    accepted but looks wrong. This function is stricter than Valkey: it refuses the file if any other part has a wrong
+    checksum, an index gap, a falling term or a misplaced byte.
 
     Raises: ParseError with the reason and the line's number (0 if no single line is at fault); TypeError if `data` is
     not bytes.

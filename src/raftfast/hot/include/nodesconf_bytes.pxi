@@ -23,15 +23,16 @@ cdef extern from *:
 cdef enum:
     WORD = 1  # a character of a token; ASCII only, so that text needs no decoding
     FIELD = 2  # a character of an address field: no comma, no equals sign
-    ID = 4
-    AUX = 8  # a character of an aux field's value
-    DATA = 16  # a byte of a token in an entry's data
+    AUX = 4  # a byte of an aux field's name or value
+    DATA = 8  # a byte of a token in an entry's data
 
+    MAX_ASCII = 0x7F
+    DELETE = 0x7F  # the only control character above the blank
     MAX_LINE_BYTES = 2 << 20
     MAX_IP_BYTES = 45
     MAX_HOSTNAME_BYTES = 255  # longer ones are read by the shared rules
     MAX_TYPES = 32
-    MAX_AUX = 8  # aux fields of a line; lines with more are read by the shared rules
+    MAX_AUX = 32  # aux fields of a line; lines with more are read by the shared rules
     MAX_RANGES = 8192  # there can't be more ranges if they are ascending and merged
     ID_BYTES = 40
     MAX_COLUMNS = 64
@@ -44,17 +45,17 @@ cdef void fill_kinds() noexcept:
     cdef int byte
     for byte in range(256):
         KINDS[byte] = 0
-        if byte <= 0x20 or byte == 0x22 or byte == 0x27:
+        if byte <= c" " or byte == c'"' or byte == c"'":
             continue
         KINDS[byte] |= DATA
-        if byte >= 0x7F:
+        if byte > MAX_ASCII:
+            KINDS[byte] |= AUX
+        if byte >= DELETE:
             continue
         KINDS[byte] |= WORD
-        if byte != 0x2C and byte != 0x3D:
+        if byte != c"," and byte != c"=":
             KINDS[byte] |= FIELD
-        if 0x30 <= byte <= 0x39 or 0x61 <= byte <= 0x7A:
-            KINDS[byte] |= ID | AUX
-        elif 0x41 <= byte <= 0x5A or 0x2D <= byte <= 0x2F or byte == 0x3A or byte == 0x5F or byte == 0x60:
+        if c"0" <= byte <= c"9" or c"a" <= byte <= c"z" or c"A" <= byte <= c"Z" or byte in b"-./:_`":
             KINDS[byte] |= AUX
 
 
@@ -77,6 +78,10 @@ cdef inline Py_ssize_t take_run(Cursor *c, unsigned char kind, Cursor *run) noex
     return run.end - run.at
 
 
+cdef inline unsigned char is_not_in_ids(unsigned char byte) noexcept nogil:
+    return (<unsigned char>(byte - c"a") > c"z" - c"a") & (<unsigned char>(byte - c"0") > 9)
+
+
 cdef inline bint take_id(Cursor *c, Cursor *run) noexcept nogil:
     """Takes the 40 bytes of an id. The caller must check what follows, which may be a 41st character."""
     cdef const unsigned char *at = c.at
@@ -87,9 +92,9 @@ cdef inline bint take_id(Cursor *c, Cursor *run) noexcept nogil:
     # The loops have no early exit, so the compiler can check 16 bytes per step. The second loop checks some bytes
     # again.
     for place in range(32):
-        wrong |= (<unsigned char>(at[place] - 0x61) > 25) & (<unsigned char>(at[place] - 0x30) > 9)
+        wrong |= is_not_in_ids(at[place])
     for place in range(ID_BYTES - 16, ID_BYTES):
-        wrong |= (<unsigned char>(at[place] - 0x61) > 25) & (<unsigned char>(at[place] - 0x30) > 9)
+        wrong |= is_not_in_ids(at[place])
     run.at = at
     c.at = run.end = at + ID_BYTES
     return wrong == 0
@@ -123,7 +128,7 @@ cdef inline bint take_number(Cursor *c, uint64_t most, uint64_t *number) noexcep
     cdef unsigned int digit
     if at == end:
         return False
-    value = at[0] - 0x30U
+    value = <unsigned char>(at[0] - c"0")
     if value > 9:
         return False
     at += 1
@@ -132,18 +137,18 @@ cdef inline bint take_number(Cursor *c, uint64_t most, uint64_t *number) noexcep
         value = value * 100000000 + eight
         at += 8
     while at < end:
-        digit = at[0] - 0x30U
+        digit = <unsigned char>(at[0] - c"0")
         if digit > 9:
             break
         value = value * 10 + digit
         at += 1
     c.at = at
     if at - first > 1:
-        if first[0] == 0x30:
+        if first[0] == c"0":
             return False
         # Up to 19 digits fit in 64 bits. With 20 digits, the first one must be a 1. The sum may then have wrapped
         # around once, and in that case it is below 10**19, which no number of 20 digits is.
-        if at - first > 19 and (at - first > 20 or first[0] != 0x31 or value < <uint64_t>10000000000000000000U):
+        if at - first > 19 and (at - first > 20 or first[0] != c"1" or value < <uint64_t>10000000000000000000U):
             return False
     if value > most:
         return False
@@ -159,12 +164,12 @@ cdef inline bint take_hex16(Cursor *c, uint64_t *number) noexcept nogil:
         return False
     for place in range(16):
         byte = c.at[place]
-        if 0x30 <= byte <= 0x39:
-            byte -= 0x30
-        elif 0x61 <= byte <= 0x66:
-            byte -= 0x61 - 10
-        elif 0x41 <= byte <= 0x46:
-            byte -= 0x41 - 10
+        if c"0" <= byte <= c"9":
+            byte -= c"0"
+        elif c"a" <= byte <= c"f":
+            byte -= c"a" - 10
+        elif c"A" <= byte <= c"F":
+            byte -= c"A" - 10
         else:
             return False
         value = value << 4 | byte
@@ -191,7 +196,7 @@ cdef inline PyObject *new_text(Cursor run) except NULL:
     if run.end - run.at <= 1:
         # CPython keeps these strings ready.
         return PyUnicode_FromStringAndSize(<const char *>run.at, run.end - run.at)
-    text = PyUnicode_New(run.end - run.at, 127)
+    text = PyUnicode_New(run.end - run.at, MAX_ASCII)
     memcpy(PyUnicode_DATA(text), run.at, run.end - run.at)
     return text
 

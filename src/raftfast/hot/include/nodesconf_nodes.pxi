@@ -5,32 +5,24 @@
 
 cdef uint64_t PORT_OFFSET = _BUS_PORT_OFFSET
 
-cdef enum:
-    SHARD_ID
-    TLS_PORT
-    AVAILABILITY_ZONE
-    NODENAME
+# The meaning of a flags column.
+cdef struct Flags:
+    PyObject *names  # a tuple in FLAG_TUPLES
+    bint replica
+    bint myself
 
-cdef tuple AUX_NAMES = ("shard-id", "tls-port", "availability-zone", "nodename")
+cdef dict FLAG_TUPLES = {}  # keeps each combination of flags alive; nothing is ever removed
 
-# The flags columns seen so far, in canonical form. A file has only a few. They are found by their bytes, without
-# creating an object.
+# The flags columns seen lately. A file has only a few. They are found by their bytes, without creating an object.
 cdef struct Column:
     char text[MAX_COLUMN_BYTES + 1]  # with the blank that follows
     Py_ssize_t size  # the length of `text`
     uint64_t word  # the first eight bytes of `text` in the machine's byte order, to be compared under `mask`
     uint64_t mask
-    PyObject *flags  # an owned reference that is never released
-    bint replica
-    bint myself
+    Flags flags
 
 cdef Column COLUMNS[MAX_COLUMNS]
 cdef int COLUMN_COUNT = 0
-
-# An aux field. `name` is an index into AUX_NAMES.
-cdef struct Aux:
-    int name
-    Cursor value
 
 # A node line. The cursors point into it. No Python object is created before the whole line is known to be usual.
 cdef struct NodeLine:
@@ -38,9 +30,10 @@ cdef struct NodeLine:
     Cursor ip
     Cursor ports  # text of `:port@cport` in the line that last set these numbers; empty if there is none
     Cursor hostname
-    Column *column  # NULL if the flags column has not been seen before
-    Cursor flags  # the text of that column if `column` is NULL
+    Flags flags  # its `names` are NULL if the flags column is not in COLUMNS
+    Cursor column  # the text of the flags column in that case
     Cursor primary  # empty if there is no primary
+    Cursor open_slots  # the end of the line, from the blank before its first open slot
     uint64_t port
     uint64_t cport
     uint64_t ping
@@ -68,32 +61,8 @@ cdef inline bint take_ports(Cursor c, uint64_t *port, uint64_t *cport) noexcept 
     return c.at == c.end
 
 
-cdef inline bint take_aux_field(Cursor *c, Aux *aux) noexcept nogil:
-    """Takes one of the usual aux fields if its value is valid."""
-    cdef uint64_t number
-    aux.value.at = c.at
-    if take_text(c, b"shard-id=", 9):
-        aux.name = SHARD_ID
-        return take_id(c, &aux.value)
-    if take_text(c, b"tls-port=", 9):
-        aux.name = TLS_PORT
-        aux.value.at = c.at
-        if not take_number(c, LAST_PORT, &number):
-            return False
-        aux.value.end = c.at
-        return True
-    if take_text(c, b"availability-zone=", 18):
-        aux.name = AVAILABILITY_ZONE
-    elif take_text(c, b"nodename=", 9):
-        aux.name = NODENAME
-    else:
-        return False
-    take_run(c, AUX, &aux.value)
-    return True
-
-
 cdef inline bint take_aux(Cursor *c, NodeLine *node) noexcept nogil:
-    """Takes the aux fields, each after a comma, if they are usual. The caller must check that a blank follows."""
+    """Takes the aux fields, each after a comma, if they are valid. The caller must check that a blank follows."""
     while take_byte(c, c","):
         if node.aux_count == MAX_AUX or not take_aux_field(c, &node.aux[node.aux_count]):
             return False
@@ -145,11 +114,35 @@ cdef inline bint take_address(Cursor *c, NodeLine *node) noexcept nogil:
     return take_aux(c, node)
 
 
+cdef bint take_open_slot(Cursor *c, uint64_t *slot, bint *is_migrating, Cursor *node_id) noexcept nogil:
+    """Takes a blank and `[slot->-id]` or `[slot-<-id]`."""
+    if not take_text(c, b" [", 2) or not take_number(c, LAST_SLOT, slot):
+        return False
+    is_migrating[0] = take_text(c, b"->-", 3)
+    return (is_migrating[0] or take_text(c, b"-<-", 3)) and take_id(c, node_id) and take_byte(c, c"]")
+
+
+cdef bint are_open_slots(Cursor c) noexcept nogil:
+    """Returns whether the cursor has only open slots, in ascending order."""
+    cdef uint64_t slot, least = 0
+    cdef bint is_migrating
+    cdef Cursor node_id
+    while c.at < c.end:
+        if not take_open_slot(&c, &slot, &is_migrating, &node_id) or slot < least:
+            return False
+        least = slot + 1
+    return True
+
+
 cdef inline bint take_slots(Cursor *c, NodeLine *node) noexcept nogil:
-    """Takes the rest of the line if it has only owned slots, ascending and merged."""
+    """Takes the rest of the line if it has owned slots, ascending and merged, and then open slots."""
     cdef uint64_t first, last, least = 0
     node.range_count = 0
+    node.open_slots.at = node.open_slots.end = c.end
     while c.at < c.end:
+        if c.end - c.at > 1 and c.at[1] == c"[":
+            node.open_slots.at = c.at
+            return are_open_slots(node.open_slots)
         if not take_byte(c, c" ") or not take_number(c, LAST_SLOT, &first):
             return False
         last = first
@@ -174,10 +167,10 @@ cdef inline bint take_flags(Cursor *c, NodeLine *node) noexcept nogil:
         if (word ^ COLUMNS[place].word) & COLUMNS[place].mask == 0 and (
             take_text(c, COLUMNS[place].text, COLUMNS[place].size)
         ):
-            node.column = &COLUMNS[place]
+            node.flags = COLUMNS[place].flags
             return True
-    node.column = NULL
-    return take_run(c, WORD, &node.flags) > 0 and take_byte(c, c" ")
+    node.flags.names = NULL
+    return take_run(c, WORD, &node.column) > 0 and take_byte(c, c" ")
 
 
 cdef inline bint take_link(Cursor *c, NodeLine *node) noexcept nogil:
@@ -195,6 +188,8 @@ cdef bint take_node(Cursor c, NodeLine *node) noexcept nogil:
     """Takes a node line that has the usual form. Returns False for any other line, valid or not."""
     if c.end - c.at > MAX_LINE_BYTES or not take_id(&c, &node.id) or not take_byte(&c, c" "):
         return False
+    if (c.end - 1)[0] == c"\r":  # `at` can't pass `end`: the last byte that was taken is a blank
+        c.end -= 1
     if not take_address(&c, node) or not take_byte(&c, c" ") or not take_flags(&c, node):
         return False
     node.primary.at = node.primary.end = c.at
@@ -208,36 +203,50 @@ cdef bint take_node(Cursor c, NodeLine *node) noexcept nogil:
     )
 
 
-cdef inline Column *column_of(NodeLine *node) except? NULL:
-    """Returns the meaning of the line's flags column, or NULL if the column is unusual or invalid."""
-    return new_column(node.flags) if node.column == NULL else node.column
-
-
-cdef Column *new_column(Cursor run) except? NULL:
+cdef bint learn_flags(NodeLine *node) except -1:
+    """Sets the flags of a line whose column is not in COLUMNS, and adds it. Returns False if it is long or invalid."""
     global COLUMN_COUNT
+    cdef Py_ssize_t size = node.column.end - node.column.at
     cdef Column *column
-    if COLUMN_COUNT == MAX_COLUMNS or run.end - run.at > MAX_COLUMN_BYTES:
-        return NULL
-    text = PyBytes_FromStringAndSize(<const char *>run.at, run.end - run.at)
+    if size > MAX_COLUMN_BYTES:
+        return False
     try:
-        flags = _flags_of(text)
+        names = _flags_of(PyBytes_FromStringAndSize(<const char *>node.column.at, size))
     except ParseError:
-        return NULL
-    if _flags_column(flags).encode() != text or COLUMN_COUNT == MAX_COLUMNS:
-        return NULL  # checked again, because another thread may have filled the table in the meantime
+        return False
+    names = FLAG_TUPLES.setdefault(names, names)
+    node.flags = Flags(<PyObject *>names, "slave" in names, "myself" in names)
+    # No other thread runs from here on. A full table starts again, so that odd files don't slow down later ones.
+    COLUMN_COUNT %= MAX_COLUMNS
     column = &COLUMNS[COLUMN_COUNT]
-    memcpy(column.text, run.at, run.end - run.at)
-    column.text[run.end - run.at] = c" "
-    column.size = run.end - run.at + 1
+    memcpy(column.text, node.column.at, size)
+    column.text[size] = c" "
+    column.size = size + 1
     column.word = column.mask = 0
     memcpy(&column.word, column.text, min(column.size, 8))
     memset(&column.mask, 0xFF, min(column.size, 8))
-    column.replica = "slave" in flags
-    column.myself = "myself" in flags
-    Py_INCREF(flags)
-    column.flags = <PyObject *>flags
+    column.flags = node.flags
     COLUMN_COUNT += 1
-    return column
+    return True
+
+
+cdef inline bint read_node(Cursor c, NodeLine *node) except -1:
+    """Returns whether a line is a usual node line. `node` then has all its values."""
+    return take_node(c, node) and (node.flags.names != NULL or learn_flags(node))
+
+
+cdef inline tuple open_slots_of(Cursor c, bint migrating):
+    """Returns the migrating or the importing slots among the open slots of a line."""
+    cdef uint64_t slot
+    cdef bint is_migrating
+    cdef Cursor node_id
+    if c.at == c.end:
+        return ()
+    cdef list pairs = []
+    while take_open_slot(&c, &slot, &is_migrating, &node_id):
+        if is_migrating == migrating:
+            pairs.append((slot, text_of(node_id)))
+    return tuple(pairs)
 
 
 cdef inline tuple slots_of(NodeLine *node):
@@ -247,7 +256,8 @@ cdef inline tuple slots_of(NodeLine *node):
         return ()
     ranges = PyTuple_New(node.range_count)
     for place in range(node.range_count):
-        pair = (node.firsts[place], node.lasts[place])
+        first = <object>node.firsts[place]
+        pair = (first, first if node.lasts[place] == node.firsts[place] else <object>node.lasts[place])
         PyObject_GC_UnTrack(<void *>pair)  # holds only ints: the collector would untrack it on its first visit
         Py_INCREF(pair)  # PyTuple_SET_ITEM takes over this reference
         PyTuple_SET_ITEM(ranges, place, pair)
@@ -286,7 +296,7 @@ if RECORD.size != RECORD_BYTES:
     raise ImportError("NodeRecord has other fields than nodesconf_c sets")
 
 
-cdef object record_of(NodeLine *node, Column *column, object node_id, object primary):
+cdef object record_of(NodeLine *node, object node_id, object primary):
     """Returns the NodeRecord of a line. Skips the constructor, which would take most of the time."""
     global PORT, CPORT, PORT_VALUE, CPORT_VALUE
     cdef object record = raw_instance(<type>RECORD.kind)  # like new_instance, with a constant size
@@ -294,7 +304,7 @@ cdef object record_of(NodeLine *node, Column *column, object node_id, object pri
     cdef dict aux = {}
     cdef int place
     for place in range(node.aux_count):
-        aux[<object>PyTuple_GET_ITEM(AUX_NAMES, node.aux[place].name)] = text_of(node.aux[place].value)
+        put_aux_field(aux, &node.aux[place])
     if node.port != PORT_VALUE:
         PORT = node.port
         PORT_VALUE = node.port
@@ -307,14 +317,15 @@ cdef object record_of(NodeLine *node, Column *column, object node_id, object pri
     put(record, CPORT_PLACE, CPORT)
     give(record, HOSTNAME_PLACE, new_text(node.hostname))
     put(record, AUX_PLACE, aux)
-    put(record, FLAGS_PLACE, <object>column.flags)
+    put(record, FLAGS_PLACE, <object>node.flags.names)
     put(record, PRIMARY_PLACE, primary)
     give(record, PING_PLACE, PyLong_FromUnsignedLongLong(node.ping))
     give(record, PONG_PLACE, PyLong_FromUnsignedLongLong(node.pong))
     # The epoch column of a replica with a primary shows the epoch of the primary.
-    give(record, EPOCH_PLACE, PyLong_FromUnsignedLongLong(0 if column.replica and primary is not None else node.epoch))
+    cdef uint64_t epoch = 0 if node.flags.replica and primary is not None else node.epoch
+    give(record, EPOCH_PLACE, PyLong_FromUnsignedLongLong(epoch))
     put(record, CONNECTED_PLACE, True if node.connected else False)
     put(record, SLOTS_PLACE, slots_of(node))
-    put(record, MIGRATING_PLACE, ())
-    put(record, IMPORTING_PLACE, ())
+    put(record, MIGRATING_PLACE, open_slots_of(node.open_slots, True))
+    put(record, IMPORTING_PLACE, open_slots_of(node.open_slots, False))
     return record

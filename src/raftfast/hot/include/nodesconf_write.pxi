@@ -11,7 +11,6 @@ cdef extern from "Python.h":
     bint is_ascii "PyUnicode_IS_ASCII"(object text)
 
 cdef dict FLAGS_TEXT = {}  # flags of a record → column; a cache of up to 256
-cdef tuple WRITTEN_AUX_NAMES = ("availability-zone", "tls-port", "nodename", "shard-id")
 cdef object UNSET = object()
 
 cdef struct Text:
@@ -78,9 +77,9 @@ cdef inline bint read_ascii(object word, Cursor *c) except -1:
     return True
 
 
-cdef inline bint write_word(Text *text, object word, unsigned char kind, Py_ssize_t max_size) except -1:
+cdef inline bint write_word(Text *text, object word, Py_ssize_t max_size) except -1:
     cdef Cursor c, run
-    if not read_ascii(word, &c) or take_run(&c, kind, &run) > max_size or c.at != c.end:
+    if not read_ascii(word, &c) or take_run(&c, FIELD, &run) > max_size or c.at != c.end:
         return False
     append(text, <const char *>run.at, run.end - run.at)
     return True
@@ -94,29 +93,54 @@ cdef inline bint write_id(Text *text, object word) except -1:
     return True
 
 
-cdef bint write_aux(Text *text, object aux) except -1:
-    """Writes the aux fields, each after a comma."""
-    cdef Py_ssize_t start, count = 0
+cdef bint write_aux_field(Text *text, object name, object value) except -1:
+    """Writes a comma and `name=value`, and checks the field by reading it."""
+    cdef Py_ssize_t start = text.size + 1
     cdef Cursor c
     cdef Aux taken
+    if not read_ascii(name, &c) or type(value) is not str:
+        return False
+    append(text, b",", 1)
+    append(text, <const char *>c.at, c.end - c.at)
+    append(text, b"=", 1)
+    if read_ascii(value, &c):
+        append(text, <const char *>c.at, c.end - c.at)
+    else:
+        try:
+            encoded = (<str>value).encode("utf-8", "surrogateescape")
+        except UnicodeEncodeError:
+            return False
+        append(text, PyBytes_AS_STRING(encoded), PyBytes_GET_SIZE(encoded))
+    c.at = <const unsigned char *>text.start + start
+    c.end = <const unsigned char *>text.start + text.size
+    return take_aux_field(&c, &taken) and c.at == c.end
+
+
+cdef bint write_aux(Text *text, object aux) except -1:
+    """Writes the known aux fields in their order, and then the others, sorted by name."""
+    cdef uint64_t known = 0  # a bit for each place in AUX_NAMES
+    cdef list others = None
+    cdef int place
     if type(aux) is not dict:
         return False
-    for name in WRITTEN_AUX_NAMES:
-        value = (<dict>aux).get(name)
-        if value is None:
-            continue
-        append(text, b",", 1)
-        start = text.size
-        write_word(text, name, AUX, MAX_LINE_BYTES)
-        append(text, b"=", 1)
-        if not write_word(text, value, AUX, MAX_LINE_BYTES):
+    for name in <dict>aux:
+        if type(name) is not str:
             return False
-        c.at = <const unsigned char *>text.start + start
-        c.end = <const unsigned char *>text.start + text.size
-        if not take_aux_field(&c, &taken) or c.at != c.end:
+        place = AUX_ORDER.get(name, -1)
+        if place >= 0:
+            known |= <uint64_t>1 << place
+        elif others is None:
+            others = [name]
+        else:
+            others.append(name)
+    for place in range(KNOWN_AUX_COUNT):
+        if known >> place & 1 and not write_aux_field(text, AUX_NAMES[place], (<dict>aux).get(AUX_NAMES[place])):
             return False
-        count += 1
-    return count == len(<dict>aux)
+    if others is not None:
+        for name in sorted(others):
+            if not write_aux_field(text, name, (<dict>aux).get(name)):
+                return False
+    return True
 
 
 cdef bint write_flags(Text *text, object flags) except -1:
@@ -131,15 +155,16 @@ cdef bint write_flags(Text *text, object flags) except -1:
             column = f" {_flags_column(flags)} ".encode()
         except ParseError:
             return False
-        if len(FLAGS_TEXT) < 256:
-            FLAGS_TEXT[flags] = column
+        if len(FLAGS_TEXT) == 256:
+            FLAGS_TEXT.clear()
+        FLAGS_TEXT[flags] = column
     append(text, PyBytes_AS_STRING(column), PyBytes_GET_SIZE(column))
     return True
 
 
 cdef bint write_slots(Text *text, object slots, char *owned) except -1:
     """Writes slots that are ascending and merged. Unless `owned` is NULL, they must be free there, and are marked."""
-    cdef uint64_t first, last, least = 0
+    cdef uint64_t first, last = 0, least = 0
     if type(slots) is not tuple:
         return False
     for pair in <tuple>slots:
@@ -166,27 +191,49 @@ cdef inline bint is_empty(object pairs):
     return type(pairs) is tuple and len(<tuple>pairs) == 0
 
 
+cdef bint write_open_slots(Text *text, object migrating, object importing) except -1:
+    """Writes open slots in ascending order, if no slot is open twice."""
+    cdef Py_ssize_t start = text.size
+    cdef uint64_t slot
+    if is_empty(migrating) and is_empty(importing):
+        return True
+    cdef list items = []
+    for arrow, pairs in ((b"->-", migrating), (b"-<-", importing)):
+        if type(pairs) is not tuple:
+            return False
+        for pair in <tuple>pairs:
+            if type(pair) is not tuple or len(<tuple>pair) != 2:
+                return False
+            if not read_number(pair[0], LAST_SLOT, &slot) or type(pair[1]) is not str:
+                return False
+            items.append((slot, arrow, pair[1]))
+    for slot, arrow, node_id in sorted(items):
+        append(text, b" [", 2)
+        append_number(text, slot)
+        append(text, PyBytes_AS_STRING(arrow), 3)
+        if not write_id(text, node_id):
+            return False
+        append(text, b"]", 1)
+    return are_open_slots(Cursor(<unsigned char *>text.start + start, <unsigned char *>text.start + text.size))
+
+
 cdef bint write_address(Text *text, object node) except -1:
     append(text, b" ", 1)
     if not (
-        write_word(text, field(node, IP_PLACE), FIELD, MAX_IP_BYTES)
+        write_word(text, field(node, IP_PLACE), MAX_IP_BYTES)
         and write_number(text, c":", field(node, PORT_PLACE), LAST_PORT)
         and write_number(text, c"@", field(node, CPORT_PLACE), LAST_PORT)
     ):
         return False
     append(text, b",", 1)
-    return (
-        write_word(text, field(node, HOSTNAME_PLACE), FIELD, MAX_HOSTNAME_BYTES)
-        and write_aux(text, field(node, AUX_PLACE))
-    )
+    return write_word(text, field(node, HOSTNAME_PLACE), MAX_HOSTNAME_BYTES) and write_aux(text, field(node, AUX_PLACE))
 
 
 cdef bint write_node(Text *text, object node, object epoch, char *owned) except -1:
     """Writes the line of a NodeRecord with this epoch, without a line end. For `owned`, see `write_slots`."""
     cdef Py_ssize_t start = text.size
     if not (
-        is_empty(field(node, MIGRATING_PLACE)) and is_empty(field(node, IMPORTING_PLACE))
-        and write_id(text, field(node, ID_PLACE)) and write_address(text, node)
+        write_id(text, field(node, ID_PLACE)) and write_address(text, node)
         and write_flags(text, field(node, FLAGS_PLACE))
     ):
         return False
@@ -208,7 +255,11 @@ cdef bint write_node(Text *text, object node, object epoch, char *owned) except 
         append(text, b" disconnected", 13)
     else:
         return False
-    return write_slots(text, field(node, SLOTS_PLACE), owned) and text.size - start <= MAX_LINE_BYTES
+    return (
+        write_slots(text, field(node, SLOTS_PLACE), owned)
+        and write_open_slots(text, field(node, MIGRATING_PLACE), field(node, IMPORTING_PLACE))
+        and text.size - start <= MAX_LINE_BYTES
+    )
 
 
 cdef object node_text(object node):
@@ -244,7 +295,10 @@ cdef bint write_nodes(Text *text, dict by_id) except -1:
         if has_flag(flags, "meet") or has_flag(flags, "handshake") or not write_node(text, node, epoch, owned):
             return False
         append(text, b"\n", 1)
-        myself_count += has_flag(flags, "myself")
+        if has_flag(flags, "myself"):
+            myself_count += 1
+        elif not is_empty(field(node, MIGRATING_PLACE)) or not is_empty(field(node, IMPORTING_PLACE)):
+            return False  # the shared rules move them to the line of myself
     return myself_count == 1
 
 
