@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from cases import DECODE, ENCODE, PARSE_PLAIN, TASKS, THOUSAND_NODES, append_entries, plain_nodes
+from cases import DECODE, ENCODE, PARSE_PLAIN, TASKS, append_entries, plain_nodes
 from raftfast.typed.containers.tables.expiry import Lifetimes
 from raftfast.typed.values.encoding import Form
 from report import NODES_CONF, SNAPSHOTS, WIRE_CODEC, place
@@ -150,4 +150,4 @@ def test_nodesconf_beside_redis_py(benchmark: Any) -> None:
     from redis._parsers import helpers
 
     place(benchmark, NODES_CONF, PARSE_PLAIN, "redis-py")
-    assert len(benchmark(helpers.parse_cluster_nodes, plain_nodes().decode())) == THOUSAND_NODES.count(b"\n") - 1
+    assert len(benchmark(helpers.parse_cluster_nodes, plain_nodes().decode())) == 1000

@@ -17,7 +17,7 @@ from raftfast import messages
 from real_inputs import MESSAGES, gossip_file
 from report import CALLS, NODES_CONF, RING_BUFFER, WIRE_CODEC
 
-__all__ = ["DECODE", "ENCODE", "PARSE_PLAIN", "TASKS", "THOUSAND_NODES", "append_entries", "plain_nodes"]
+__all__ = ["DECODE", "ENCODE", "PARSE_PLAIN", "TASKS", "append_entries", "plain_nodes"]
 
 Call = Callable[[], Any]
 
@@ -28,7 +28,7 @@ HELD = 10_000  # entries in a log
 BATCH = 64  # entries that arrive together
 
 _VECTORS = Path(__file__).resolve().parents[1] / "tests" / "vectors" / "nodesconf"
-THOUSAND_NODES = gossip_file(1000)  # mixes all forms that real clusters write
+MIXED_NODES = gossip_file(1000)  # mixes all forms that real clusters write
 _HEAD = (_VECTORS / "05_raft_full.conf").read_bytes().partition(b"crc ")[0]
 
 
@@ -144,8 +144,9 @@ def _trim(count: int) -> Callable[[ModuleType], Call]:
 
 
 def plain_nodes() -> bytes:
-    """Returns the thousand nodes as CLUSTER NODES shows them: without aux fields and without the vars line."""
-    lines = [line.split(b" ") for line in THOUSAND_NODES.splitlines() if not line.startswith(b"vars")]
+    """Returns a thousand nodes as CLUSTER NODES shows them: without aux fields and without the vars line."""
+    data = (_VECTORS / "09_thousand_nodes.conf").read_bytes()
+    lines = [line.split(b" ") for line in data.splitlines() if not line.startswith(b"vars")]
     for columns in lines:
         address, hostname = columns[1].split(b",")[:2]
         columns[1] = address + b"," + hostname if hostname else address
@@ -192,9 +193,9 @@ TASKS: list[tuple[str, str, str, Callable[[ModuleType], Call]]] = [
     (WIRE_CODEC, ENCODE, "wire", _encode),
     (WIRE_CODEC, "decode a stream of 1,000 mixed messages", "wire", _feed),
     (WIRE_CODEC, "encode and decode InstallSnapshot, 4 × 64 KiB", "wire", _snapshot),
-    (NODES_CONF, "parse 1,000 nodes", "nodesconf", lambda module: partial(module.parse, THOUSAND_NODES)),
+    (NODES_CONF, "parse 1,000 nodes", "nodesconf", lambda module: partial(module.parse, MIXED_NODES)),
     (NODES_CONF, PARSE_PLAIN, "nodesconf", lambda module: partial(module.parse, plain_nodes())),
-    (NODES_CONF, "write 1,000 nodes", "nodesconf", lambda module: partial(module.dump, module.parse(THOUSAND_NODES))),
+    (NODES_CONF, "write 1,000 nodes", "nodesconf", lambda module: partial(module.dump, module.parse(MIXED_NODES))),
     (NODES_CONF, "parse 10,000 log lines", "nodesconf", _parse_log),
     (NODES_CONF, "write 64 log lines", "nodesconf", lambda module: partial(module.log_lines, 43, [LINE] * BATCH)),
     (NODES_CONF, "checksum 64 KiB", "nodesconf", lambda module: partial(module.crc64, bytes(64 << 10))),
