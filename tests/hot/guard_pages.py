@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from cffi import FFI
-from nodesconf_cases import ID, REAL_FILES, REAL_LINES, resealed
+from nodesconf_cases import ID, LIMIT_LINES, REAL_FILES, REAL_LINES, resealed
 from wire_cases import INVALID, VALID, message_of
 
 from raftfast import messages
@@ -263,7 +263,7 @@ def nodesconf(run: Run) -> None:
             run.each("parse_address", nodesconf_c.parse_address, cut[41:].partition(b" ")[0], buffers=False)
             run.each("crc64", nodesconf_c.crc64, cut, buffers=True)
             run.each("log_lines", lambda given: nodesconf_c.log_lines(9, [b"x", given, given]), cut, buffers=False)
-    for line in REAL_LINES:
+    for line in REAL_LINES + LIMIT_LINES:
         for cut in cuts(run, line):
             run.each("parse_node_line", nodesconf_c.parse_node_line, cut, buffers=False)
     for line in (b"7 NOOP", b"7 APP - x", b"7 NODE_FAIL a b"):

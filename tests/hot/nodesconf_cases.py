@@ -26,6 +26,14 @@ REAL_FILES = [
 
 REAL_LINES = [line for data in REAL_FILES for line in data.split(b"\n")[:3]]
 
+_LONGEST_IP = b"ffff:" * 6 + b"255.255.255.255"
+LIMIT_LINES = [
+    b"%b :1@2,,client-ipv6=%b %b - 0 0 0 connected" % (ID.encode(), ip, column)
+    for ip in (_LONGEST_IP, _LONGEST_IP + b"5")
+    for column in (b"fail," * 15 + b"slave", b"fail," * 15 + b"master")
+]
+"""Lines whose address for clients and whose flags just fit into the compiled parser's buffers, or just don't."""
+
 BAD_RECORDS = [
     {"id": "short"},
     {"ip": "a b"},

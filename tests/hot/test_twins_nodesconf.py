@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from nodesconf_cases import BAD_RECORDS, REAL_FILES, WRONG_TYPES, records, resealed
+from nodesconf_cases import BAD_RECORDS, LIMIT_LINES, REAL_FILES, WRONG_TYPES, records, resealed
 
 from raftfast.errors import ParseError
 from raftfast.records import Address, NodeRecord, NodesConf
@@ -202,6 +202,11 @@ def test_twins_agree_on_damaged_node_lines(line):
         record = py.parse_node_line(line)
         assert py.parse_node_line(c.format_node_line(record)) == record
     same("parse_address", line[41:].split(b" ")[0])
+
+
+@pytest.mark.parametrize("line", LIMIT_LINES)
+def test_twins_agree_at_the_limits_of_buffers(line):
+    same("parse_node_line", line)
 
 
 ODD_RECORDS = [
