@@ -208,7 +208,7 @@ KINDS = {
     "dict": Kind("a shared dict", LoadedDictMember, User, 5_000_000),
     "slots": Kind("a `State`, dataclasses with slots", LoadedStateMember, SlotsUser, 1_000_000),
     "plain": Kind("a `State`, plain dataclasses", LoadedStateMember, User, 250_000),
-    "list": Kind("a `State`, dataclasses with a list", LoadedStateMember, TaggedUser, 250_000),
+    "list": Kind("a `State`, dataclasses with a list", LoadedStateMember, TaggedUser, 100_000),
     "pydantic": Kind("a `State`, pydantic models", LoadedStateMember, ModelUser, 50_000),
 }
 

@@ -27,6 +27,7 @@ from raftfast.typed.values.encoding import form_of
 pytestmark = pytest.mark.medium
 
 DOCS = Path(__file__).parents[2] / "docs"
+LIMITS = ("MAX_FLAT_RECORDS", "MAX_RECORDS", "MAX_NESTED_RECORDS", "MAX_SLOW_RECORDS")
 SLOTS = "slots=True, or move the field into a shared dict"
 MOVE = "elections: move the field into a shared dict"
 
@@ -121,7 +122,7 @@ def router_of(**fields: tuple[Any, Any]) -> Router:
 @pytest.fixture
 def warnings(monkeypatch, caplog) -> Callable[[Router], list[str]]:
     """Divides the limits by 20, and gives a function that returns the warnings of a snapshot."""
-    for name in ("MAX_FLAT_RECORDS", "MAX_RECORDS", "MAX_SLOW_RECORDS"):
+    for name in LIMITS:
         monkeypatch.setattr(sizes, name, getattr(sizes, name) // 20)
 
     def of(router: Router) -> list[str]:
@@ -140,7 +141,7 @@ def warnings(monkeypatch, caplog) -> Callable[[Router], list[str]]:
         (Plain, Plain, "MAX_RECORDS", SLOTS),
         (Frozen, Frozen, "MAX_RECORDS", SLOTS),
         (OnPlainBase, OnPlainBase, "MAX_RECORDS", SLOTS),
-        (Tagged, Tagged, "MAX_RECORDS", MOVE),
+        (Tagged, Tagged, "MAX_NESTED_RECORDS", MOVE),
         (Named, Named, "MAX_RECORDS", MOVE),
         (Model, Model, "MAX_SLOW_RECORDS", MOVE),
         (Row, Row, "MAX_SLOW_RECORDS", MOVE),
@@ -235,7 +236,7 @@ def test_estimate_reads_no_more_of_a_larger_value(monkeypatch) -> None:
 def test_manual_has_the_limits_of_the_warning() -> None:
     section = (DOCS / "limits.md").read_text(encoding="utf-8").partition("### The size of a state")[2]
     rows = re.findall(r"^\| a `State`.* \| ([\d,]+) \|", section, re.MULTILINE)
-    assert rows == [f"{limit:,}" for limit in (sizes.MAX_FLAT_RECORDS, sizes.MAX_RECORDS, sizes.MAX_SLOW_RECORDS)]
+    assert rows == [f"{getattr(sizes, name):,}" for name in LIMITS]
 
 
 def bank(*, slots: bool) -> Any:

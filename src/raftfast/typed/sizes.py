@@ -26,8 +26,12 @@ MAX_PLAIN_ITEMS = 1_000_000
 
 MAX_FLAT_RECORDS = 1_000_000
 MAX_RECORDS = 250_000
+MAX_NESTED_RECORDS = 100_000
 MAX_SLOW_RECORDS = 50_000
-"""The records in a `State`: flat ones with slots, most others, and those whose text is written while calls wait."""
+"""The records in a `State`: flat ones with slots, other flat ones, those with a container, and slow ones.
+
+A snapshot writes the whole text of a slow record while calls wait.
+"""
 
 _FEW_RECORDS = 100
 """Fewer records of a class than this don't count, because finding their limit costs more than reading them."""
@@ -127,7 +131,7 @@ def _limit_and_cure(record: RecordShape, field: Shape) -> tuple[int, str]:
     if not record.adapter.has_attributes or any(each in inside or record in shapes_inside(each) for each in unions):
         return MAX_SLOW_RECORDS, move
     if any(kind in (list, dict, set, frozenset, deque) for each in inside for kind in each.kinds):
-        return MAX_RECORDS, move
+        return MAX_NESTED_RECORDS, move
     if only_slots(record.kind, list(record.fields)):
         return MAX_FLAT_RECORDS, move
     if record.kind.__dictoffset__ and (is_dataclass(record.kind) or hasattr(record.kind, "__attrs_attrs__")):
