@@ -173,6 +173,11 @@ def test_client_mode_has_a_line_for_each_figure() -> None:
     assert len(list(client_mode.measure(0.01, rounds=1, clients=2, keys=10))) == 7
 
 
+def test_memory_peaks_measures_an_outage() -> None:
+    _, peaks = memory_peaks.measure_outage("raw", [0.1, 0.2])
+    assert 0 < peaks[0] <= peaks[1]
+
+
 def test_fixed_rate_has_a_row_for_each_rate() -> None:
     _, (rate, _, median, _, refused, unknown, _) = fixed_rate.overload(0.1, [300])
     assert (rate, refused, unknown) == ("300", "0", "0")
