@@ -42,7 +42,7 @@ _TOO_OLD = "too old for this command: it runs raftfast 0.1, or it is a Valkey se
 _NOT_OURS = "it has another secret, or this is not the bus port of a node"
 _NEEDS_SECRET = "it has a secret, or this is not the bus port of a node: use --secret-file"
 _NO_TLS = ("TLS: wrong version number", "TLS: record layer failure")
-"""What the versions of OpenSSL say if the other side answers in plain text, as a web server does."""
+"""The errors of OpenSSL, in several versions, if the other side answers in plain text, as a web server does."""
 _NO_ADDRESS = "give HOST:PORT, the bus port of a member, or set RAFTFAST_PEERS or RAFTFAST_DIR"
 _REFUSAL_SECONDS = 0.05
 """Seconds within which a node with a secret closes a plain link. Older nodes first wait at least 0.1 s for HELLO."""

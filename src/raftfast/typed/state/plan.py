@@ -74,7 +74,7 @@ class Plan:
         self.fields: dict[str, Form] = {}
         self.values: dict[str, Any] = {}
         self.warnings: dict[object, str] = {}
-        """What snapshots have warned of in this process, by key."""
+        """The warnings of snapshots in this process, by key."""
         for field in hints:
             self.fields[field] = form_in(hints, field, f"{name}.{field}")
             self.values[field] = self.fields[field].copy(initial(field), f"{name}.{field}")
