@@ -123,7 +123,10 @@ class CommandSpec(dispatch.Spec):
 
     def check_markers(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """Raises TypeError if a call passes an argument after `*` by position, or one before `/` by name."""
-        if len(args) > self._max_positional or not self._positional_only.isdisjoint(kwargs):
+        if not self._positional_only.isdisjoint(kwargs):  # `Signature.bind` misses some of these in newer Pythons
+            name = min(self._positional_only.intersection(kwargs))
+            raise TypeError(f"{name!r} is a positional-only argument of {self.verb}, but was passed by name")
+        if len(args) > self._max_positional:
             self._check_call(args, kwargs)
 
     def _encode_with_markers(self, args: tuple[Any, ...], kwargs: dict[str, Any], level: int | None = None) -> bytes:
