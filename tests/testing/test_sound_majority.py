@@ -84,6 +84,16 @@ Fault = Callable[[SoundMajority, SimulatedNode, list[SimulatedNode]], None]
 """Gets the run, its leader, and the two other members."""
 
 
+def test_leader_whose_port_is_closed_counts_itself_among_those_that_it_reaches() -> None:
+    """Two of four members can't connect to it, so it keeps its office. It can't connect to the third one."""
+    run, leader, others = formed(4)
+    run.heal_all_but([leader])
+    run.simulation.network.close_port(leader, [leader, *others[:2]])
+    run.simulation.network.close_port(others[2], [leader])
+    run.check()
+    assert not leader.is_up or run.simulation.leader() is not leader
+
+
 def close_port_to_all(run: SoundMajority, leader: SimulatedNode, others: list[SimulatedNode]) -> None:
     run.simulation.network.close_port(leader, [*others, *run.clients])
 

@@ -287,13 +287,13 @@ class SoundMajority:
         network = self.simulation.network
         there = (leader.number, node.number)
         is_broken = there in network.refused or there in network.blocked or there[::-1] in network.blocked
-        return not (is_broken or is_frozen(leader) or is_frozen(node))
+        return (node is leader or not is_broken) and not (is_frozen(leader) or is_frozen(node))
 
     def _is_slow(self, leader: SimulatedNode, node: SimulatedNode) -> bool:
         return self.simulation.network.bandwidth(leader, node) < math.inf
 
     def _is_refused(self, leader: SimulatedNode, node: SimulatedNode) -> bool:
-        return (node.number, leader.number) in self.simulation.network.refused
+        return node is not leader and (node.number, leader.number) in self.simulation.network.refused
 
     def _is_shut_out(self, leader: SimulatedNode, node: SimulatedNode) -> bool:
         """Returns whether a member can't connect to the leader, and is sure to tell it so in time."""
