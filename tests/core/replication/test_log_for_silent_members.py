@@ -104,6 +104,12 @@ class Searched(Refusing):
         return b"wrong" in self.applied and b"corrected" not in self.applied
 
 
+def repeat(world: Wiring, command: bytes, heartbeats: int) -> None:
+    for _ in range(heartbeats):
+        world.leader.propose(command)
+        world.run(world.config.heartbeat_interval)
+
+
 @pytest.mark.parametrize("is_wrong", [False, True], ids=["sound", "wrong value"])
 @pytest.mark.parametrize(("count", "seconds"), [(20, 0.0), (1, 4.0)], ids=["kept by number", "kept by time"])
 def test_leader_searches_once_before_it_drops_the_log(count: int, seconds: float, is_wrong: bool) -> None:
@@ -114,15 +120,27 @@ def test_leader_searches_once_before_it_drops_the_log(count: int, seconds: float
     world.run(0.2)
     needed = leader.member.raft.log.last_index
     world["c"].crash()
-
-    def repeat(command: bytes, heartbeats: int) -> None:
-        for _ in range(heartbeats):
-            leader.propose(command)
-            world.run(world.config.heartbeat_interval)
-
-    repeat(b"x", 80)
+    repeat(world, b"x", 80)
     assert leader.machine.searches == 1
     assert (leader.member.raft.log.boundary_index <= needed) is is_wrong
-    repeat(b"corrected", 100)
+    repeat(world, b"corrected", 100)
     assert leader.machine.searches == 1 + is_wrong
     assert leader.member.raft.log.boundary_index > needed
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_corrected", [False, True])
+def test_leader_searches_again_early_if_the_log_grows_quickly(is_corrected: bool) -> None:
+    world = Wiring("abc", machine=Searched, trim_keep=1, trim_keep_time=0.0)
+    world.form("abc")
+    leader = world.leader
+    world.done(leader.propose(b"wrong"))
+    world.run(0.2)
+    needed = leader.member.raft.log.last_index
+    world["c"].crash()
+    repeat(world, b"x", 40)
+    repeat(world, b"corrected" if is_corrected else b"x", 1)
+    assert leader.machine.searches == 1
+    repeat(world, b"x" * 400_000, 20)
+    assert leader.machine.searches == 2
+    assert (leader.member.raft.log.boundary_index > needed) is is_corrected

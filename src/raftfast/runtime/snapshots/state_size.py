@@ -21,6 +21,9 @@ _MAX_GUESSED_GROWTH = 4 << 20
 _SEARCH_PAUSE_TIMEOUTS = 10
 """After a search has found a wrong value, the log is kept for this many `node_timeout`s without another search."""
 
+_SEARCH_PAUSE_BYTES = 4 << 20
+"""That pause ends early once the log has grown by a quarter plus this size, because the value may be corrected."""
+
 
 class StateSize:
     """Combines the size of the stored state with what `StateMachine.snapshot_bytes` reports. All sizes are bytes."""
@@ -33,6 +36,7 @@ class StateSize:
         self._last_search = (0, False)
         """The applied index at the last search for a wrong value, and whether it has found one."""
         self._next_search_at = 0.0
+        self._next_search_bytes = 0
 
     def on_captured(self) -> None:
         """Notes that a compaction begins."""
@@ -84,7 +88,9 @@ class StateSize:
         machine = self._member.state_machine
         index = self._member.raft.last_applied
         now = self._member.raft.now
-        if index != self._last_search[0] and now >= self._next_search_at and isinstance(machine, LeveledMachine):
+        log_bytes = self._member.raft.log.nbytes
+        is_due = now >= self._next_search_at or log_bytes >= self._next_search_bytes
+        if index != self._last_search[0] and is_due and isinstance(machine, LeveledMachine):
             try:
                 is_found = machine.has_wrong_value()
             except Exception as error:  # the user's code must not end the node, and would fail a snapshot too
@@ -94,6 +100,7 @@ class StateSize:
             self._last_search = (index, is_found)
             if is_found:
                 self._next_search_at = now + _SEARCH_PAUSE_TIMEOUTS * self._member.config.node_timeout
+                self._next_search_bytes = log_bytes + log_bytes // 4 + _SEARCH_PAUSE_BYTES
         return self._last_search[1]
 
     def set_log_retention(self, next_index: int | None) -> None:
