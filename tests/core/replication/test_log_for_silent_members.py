@@ -23,11 +23,14 @@ class Sized(Commands):
 class Refusing(Sized, LeveledMachine):
     """Like a `State`, it can't be written while it has a wrong value."""
 
+    def is_wrong(self) -> bool:
+        return [each for each in self.applied if each in (b"wrong", b"corrected")][-1:] == [b"wrong"]
+
     def has_wrong_value(self) -> bool:
-        return b"wrong" in self.applied
+        return self.is_wrong()
 
     def snapshot(self) -> Iterable[bytes]:
-        if b"wrong" in self.applied:
+        if self.is_wrong():
             raise SnapshotError("a field can't be written")
         return super().snapshot()
 
@@ -101,7 +104,7 @@ class Searched(Refusing):
 
     def has_wrong_value(self) -> bool:
         self.searches += 1
-        return b"wrong" in self.applied and b"corrected" not in self.applied
+        return self.is_wrong()
 
 
 def repeat(world: Wiring, command: bytes, heartbeats: int) -> None:
@@ -144,3 +147,22 @@ def test_leader_searches_again_early_if_the_log_grows_quickly(is_corrected: bool
     repeat(world, b"x" * 400_000, 20)
     assert leader.machine.searches == 2
     assert (leader.member.raft.log.boundary_index > needed) is is_corrected
+
+
+@pytest.mark.medium
+def test_search_that_finds_nothing_ends_the_pause() -> None:
+    world = Wiring("abc", machine=Searched, trim_keep=1, trim_keep_time=0.0)
+    world.form("abc")
+    log = world.leader.member.raft.log
+    for _ in range(2):
+        repeat(world, b"wrong", 2)
+        needed = log.last_index
+        world["c"].crash()
+        repeat(world, b"x", 35)
+        assert log.boundary_index <= needed
+        repeat(world, b"corrected", 1)
+        repeat(world, b"x" * 1_000_000, 8)
+        assert log.boundary_index > needed
+        world["c"].start()
+        repeat(world, b"x", 20)
+        assert world["c"].member.raft.log.last_index == log.last_index

@@ -89,8 +89,9 @@ class StateSize:
         index = self._member.raft.last_applied
         now = self._member.raft.now
         log_bytes = self._member.raft.log.nbytes
-        is_due = now >= self._next_search_at or log_bytes >= self._next_search_bytes
-        if index != self._last_search[0] and is_due and isinstance(machine, LeveledMachine):
+        searched_index, is_found = self._last_search
+        is_paused = is_found and now < self._next_search_at and log_bytes < self._next_search_bytes
+        if index != searched_index and not is_paused and isinstance(machine, LeveledMachine):
             try:
                 is_found = machine.has_wrong_value()
             except Exception as error:  # the user's code must not end the node, and would fail a snapshot too
@@ -98,10 +99,9 @@ class StateSize:
                 self._member.report(text, once=f"search {type(error).__name__}")
                 is_found = True
             self._last_search = (index, is_found)
-            if is_found:
-                self._next_search_at = now + _SEARCH_PAUSE_TIMEOUTS * self._member.config.node_timeout
-                self._next_search_bytes = log_bytes + log_bytes // 4 + _SEARCH_PAUSE_BYTES
-        return self._last_search[1]
+            self._next_search_at = now + _SEARCH_PAUSE_TIMEOUTS * self._member.config.node_timeout
+            self._next_search_bytes = log_bytes + log_bytes // 4 + _SEARCH_PAUSE_BYTES
+        return is_found
 
     def set_log_retention(self, next_index: int | None) -> None:
         """Tells Raft up to which size the log is cheaper than a new snapshot. A compaction is storing `next_index`."""
