@@ -413,3 +413,28 @@ def test_end_of_a_shortage_ends_the_delay_after_a_failed_snapshot(*, is_short: b
     simulation.heal()
     simulation.run_for(5.0)
     assert compaction.backoff.may_write(0) is is_short
+
+
+def test_shortage_that_ends_right_after_a_failure_allows_one_early_attempt() -> None:
+    """More would pause the node all the time, if each attempt fills the disk by itself."""
+    simulation, leader, _ = formed()
+    backoff = leader.driver.compaction.backoff
+
+    def tries_again_early() -> bool:
+        disk_sizes.leave(leader, RESERVE // 2)
+        simulation.run_for(2.0)
+        backoff.on_failure(StorageError("no space left"), leader.clock() - 1)
+        leader.now(leader.driver.disk.start_check)
+        simulation.run_for(0.5)
+        assert backoff.is_waiting
+        simulation.heal()
+        simulation.run_for(2.0)
+        return not backoff.is_waiting
+
+    assert tries_again_early()
+    assert not tries_again_early()
+    simulation.run_for(10.0)
+    write_everywhere(simulation, 0.1)
+    leader.now(leader.compact)
+    simulation.run_for(1.0)
+    assert tries_again_early()

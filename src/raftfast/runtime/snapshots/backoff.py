@@ -51,8 +51,10 @@ class Backoff:
     _clock: Callable[[], float]
     _retry_at: float = -math.inf
     _failed_at: float = math.inf
+    _has_failed: bool = False
+    """Whether an attempt has failed since the last compaction."""
     _waits_for_space: bool = False
-    """Whether a shortage has outlasted the failed attempt."""
+    """Whether the delay ends with the present shortage."""
 
     @property
     def is_waiting(self) -> bool:
@@ -67,18 +69,24 @@ class Backoff:
         """Begins the delay, and logs the error. An unexpected kind of error gets its traceback once."""
         now = self._clock()
         self._retry_at = now + delay_after(now - began_at)
+        # The attempt's own file may have caused the shortage. Only a first failure risks a useless attempt for that.
+        self._waits_for_space = bool(self._space.shortage) and not self._has_failed
+        self._has_failed = True
         self._failed_at = now
-        self._waits_for_space = False
         cause = str(error) if isinstance(error, RaftError) else describe(error)
         self._node_log.repeated(WARNING, "the state can't be stored now, so the log keeps growing", cause, now)
         if not isinstance(error, RaftError | MemoryError):
             lines = "".join(traceback.format_exception(error)).rstrip()
             self._member.report(f"snapshot() has failed:\n{lines}", once=f"snapshot {type(error).__name__}")
 
+    def on_compacted(self) -> None:
+        """Notes that the state was stored, so that the next failure is a first one."""
+        self._has_failed = False
+
     def on_disk_checked(self) -> None:
         """Ends the delay when a shortage ends, because a member may wait for a snapshot."""
         if self._space.shortage:  # shortly after the failure, the file of that attempt may be the cause
-            self._waits_for_space = self._clock() >= self._failed_at + _MIN_DELAY
+            self._waits_for_space |= self._clock() >= self._failed_at + _MIN_DELAY
         elif self._waits_for_space:
             self.clear()
 

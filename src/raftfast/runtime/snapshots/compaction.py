@@ -391,6 +391,7 @@ class Compaction:
         self._end()
         self.size.on_stored()
         self._space.on_compacted()
+        self.backoff.on_compacted()
         self._activity.on_compacted(
             attempt.index, dropped, self._storage.state_bytes, attempt.began_at, attempt.pause_seconds, attempt.reason
         )
