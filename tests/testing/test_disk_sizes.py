@@ -415,17 +415,23 @@ def test_end_of_a_shortage_ends_the_delay_after_a_failed_snapshot(*, is_short: b
     assert compaction.backoff.may_write(0) is is_short
 
 
-def test_shortage_that_ends_right_after_a_failure_allows_one_early_attempt() -> None:
+@pytest.mark.parametrize("is_seen_before", [True, False])
+def test_shortage_that_ends_right_after_a_failure_allows_one_early_attempt(*, is_seen_before: bool) -> None:
     """More would pause the node all the time, if each attempt fills the disk by itself."""
     simulation, leader, _ = formed()
     backoff = leader.driver.compaction.backoff
 
-    def tries_again_early() -> bool:
-        disk_sizes.leave(leader, RESERVE // 2)
-        simulation.run_for(2.0)
-        backoff.on_failure(StorageError("no space left"), leader.clock() - 1)
+    def check_disk() -> None:
         leader.now(leader.driver.disk.start_check)
         simulation.run_for(0.5)
+
+    def tries_again_early() -> bool:
+        disk_sizes.leave(leader, RESERVE // 2)
+        if is_seen_before:
+            check_disk()
+        backoff.on_failure(StorageError("no space left"), leader.clock() - 1)
+        if not is_seen_before:
+            check_disk()
         assert backoff.is_waiting
         simulation.heal()
         simulation.run_for(2.0)

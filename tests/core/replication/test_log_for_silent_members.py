@@ -144,7 +144,7 @@ def test_leader_searches_again_early_if_the_log_grows_quickly(is_corrected: bool
     repeat(world, b"x", 40)
     repeat(world, b"corrected" if is_corrected else b"x", 1)
     assert leader.machine.searches == 1
-    repeat(world, b"x" * 400_000, 20)
+    repeat(world, b"x" * 400_000, 23)  # too few for a third search, because the pauses grow with the log
     assert leader.machine.searches == 2
     assert (leader.member.raft.log.boundary_index > needed) is is_corrected
 

@@ -50,7 +50,7 @@ class Backoff:
     _node_log: NodeLog
     _clock: Callable[[], float]
     _retry_at: float = -math.inf
-    _failed_at: float = math.inf
+    _shortage_counts_at: float = math.inf
     _has_failed: bool = False
     """Whether an attempt has failed since the last compaction."""
     _waits_for_space: bool = False
@@ -70,9 +70,9 @@ class Backoff:
         now = self._clock()
         self._retry_at = now + delay_after(now - began_at)
         # The attempt's own file may have caused the shortage. Only a first failure risks a useless attempt for that.
+        self._shortage_counts_at = now + _MIN_DELAY if self._has_failed else now
         self._waits_for_space = bool(self._space.shortage) and not self._has_failed
         self._has_failed = True
-        self._failed_at = now
         cause = str(error) if isinstance(error, RaftError) else describe(error)
         self._node_log.repeated(WARNING, "the state can't be stored now, so the log keeps growing", cause, now)
         if not isinstance(error, RaftError | MemoryError):
@@ -85,8 +85,8 @@ class Backoff:
 
     def on_disk_checked(self) -> None:
         """Ends the delay when a shortage ends, because a member may wait for a snapshot."""
-        if self._space.shortage:  # shortly after the failure, the file of that attempt may be the cause
-            self._waits_for_space |= self._clock() >= self._failed_at + _MIN_DELAY
+        if self._space.shortage:
+            self._waits_for_space = self._clock() >= self._shortage_counts_at
         elif self._waits_for_space:
             self.clear()
 
