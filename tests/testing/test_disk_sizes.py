@@ -417,7 +417,7 @@ def test_end_of_a_shortage_ends_the_delay_after_a_failed_snapshot(*, is_short: b
 
 @pytest.mark.parametrize("is_seen_before", [True, False])
 def test_shortage_that_ends_right_after_a_failure_allows_one_early_attempt(*, is_seen_before: bool) -> None:
-    """More would pause the node all the time, if each attempt fills the disk by itself."""
+    """If each attempt fills the disk by itself, further early attempts would pause the node all the time."""
     simulation, leader, _ = formed()
     backoff = leader.driver.compaction.backoff
 

@@ -684,9 +684,9 @@ class Node(MembershipCalls, Shared[S]):
         """Computes `state_digest` of the current state in steps, so that the event loop can do other work in between.
 
         Yields empty texts, and the digest last. Call it on the event loop. Another thread may take the steps. If the
-        caller pauses, the node may take them on the event loop, so that compactions can go on. A compaction waits
-        half a `node_timeout` for the first step, and for each step of another thread. Don't pause if the pieces of
-        your `snapshot` wait for the event loop, because the loop would hang.
+        caller pauses, the node may take them on the event loop, so that compactions can go on. Before it takes the
+        first step, or takes over from a thread, it waits for up to half a `node_timeout`. Don't pause if the pieces
+        of your `snapshot` wait for the event loop, because the loop would hang.
 
         If your class has its own `snapshot`, the first steps may wait for an unfinished digest, or for a reader of a
         copy on `self`. The digest then describes the state after that wait, and not the state at the call.

@@ -51,6 +51,7 @@ class Backoff:
     _clock: Callable[[], float]
     _retry_at: float = -math.inf
     _shortage_counts_at: float = math.inf
+    """If a check sees a shortage from this time on, the delay ends with that shortage."""
     _has_failed: bool = False
     """Whether an attempt has failed since the last compaction."""
     _waits_for_space: bool = False
@@ -69,7 +70,8 @@ class Backoff:
         """Begins the delay, and logs the error. An unexpected kind of error gets its traceback once."""
         now = self._clock()
         self._retry_at = now + delay_after(now - began_at)
-        # The attempt's own file may have caused the shortage. Only a first failure risks a useless attempt for that.
+        # The attempt's own file may have caused the shortage. An early attempt would then fail again. So after a
+        # repeated failure, only a shortage that lasts counts.
         self._shortage_counts_at = now + _MIN_DELAY if self._has_failed else now
         self._waits_for_space = bool(self._space.shortage) and not self._has_failed
         self._has_failed = True
