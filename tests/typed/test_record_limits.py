@@ -309,18 +309,30 @@ def test_manual_moves_a_field_into_a_dict_beside_writes(run, tmp_path: Path, rel
             nodes = cluster.nodes
             await nodes[0].call_many(old.Flags.put.call(*pair) for pair in expected.items())
             release = new
-            for member in range(3):
+            for member in range(2):
                 await cluster.restart(nodes[member])
                 await cluster.wait_until(lambda: all(each.ready for each in nodes))
                 await write(nodes[member], "1")
-                if member < 2:
-                    assert isinstance(await error_of(new.move(nodes[member])), Rejected)
-                    await nodes[2].barrier()
-                    assert nodes[2].state.flags == expected
+                assert isinstance(await error_of(new.move(nodes[member])), Rejected)
+                await nodes[2].barrier()
+                assert nodes[2].state.flags == expected
 
+            # The move begins on a follower that has not heard of the last update yet.
+            if (leader := await cluster.leader()) is not nodes[1]:
+                await leader.transfer_leadership(nodes[1].node_id)
+            await nodes[0].barrier()
+            transports = [link._transport for link in nodes[0]._known().links.values()]
+            for transport in transports:
+                transport.pause_reading()
+            await cluster.restart(nodes[2])
+            await cluster.wait_until(lambda: nodes[2].ready)
+            await write(nodes[2], "1")
             interrupted = asyncio.create_task(new.move(nodes[0]))
-            await cluster.wait_until(lambda: nodes[1].state.is_moving)
-            interrupted.cancel()
+            for transport in transports:
+                transport.resume_reading()
+            await cluster.wait_until(lambda: nodes[1].state.is_moving or interrupted.done())
+            if not interrupted.cancel():
+                await interrupted
             await write(nodes[1], "2499")
             moving = asyncio.create_task(new.move(nodes[0]))
             for name in ("0", "1200", "2400") * 5:
