@@ -150,6 +150,7 @@ def raft_sim(raft_seed: int, request: pytest.FixtureRequest) -> Iterator[Callabl
     yield make
     del request.node.stash[_simulations]
     _check_states(request.node, [node.last_state_machine for simulation in made for node in simulation.nodes])
+    request.node.stash[_warnings].extend(text for simulation in made for text in simulation.checks.typos.values())
 
 
 @pytest.fixture
@@ -218,7 +219,7 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
             for text in getattr(report, "raftfast_warnings", ()):
                 tests.setdefault(text, report.nodeid)
     if tests:
-        terminalreporter.section("raftfast: what a restore would change", yellow=True)
+        terminalreporter.section("raftfast: probable mistakes in a state", yellow=True)
     for text, test in sorted(tests.items()):
         terminalreporter.line(f"{test}\n  {text}")
 

@@ -181,11 +181,11 @@ def test_summary_lists_each_finding_once_and_fails_no_test(user: UserPytest, plu
     user.write("test_it.py", TESTS)
     done = user.run("-q", "-W", "error", *(["-n", "2"] if plugins else []), plugins=plugins)
     assert (done.outcomes, done.code) == ({"passed": 8}, 0), done.stdout + done.stderr
-    lines = done.stdout.partition("raftfast: what a restore would change")[2].splitlines()[1:-1]
+    lines = done.stdout.partition("raftfast: probable mistakes in a state")[2].splitlines()[1:-1]
     assert [line.partition(", which")[0] for line in lines[1::2]] == [
         "  Counts.days holds a value of the class defaultdict",
         "  Shares.a[...] and Shares.b[...] hold the same list",
         "  Simulated.a[...] and Simulated.b[...] hold the same list",
     ]
     assert lines[0].startswith("test_it.py::test_real[Counts")
-    assert "raftfast: what" not in user.run("-q", "-k", "Sound").stdout
+    assert "raftfast: probable" not in user.run("-q", "-k", "Sound").stdout

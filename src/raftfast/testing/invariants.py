@@ -196,6 +196,8 @@ class Checks:
             "the disk of this leader hangs or is too slow: handing over",
             "most voters can't connect to the port of this leader: handing over",
         )
+        self.typos: dict[tuple[str, type], str] = {}
+        """The warnings about probable typos, by command and class of error. They fail no run."""
         self.readiness = ReadinessCheck()
         self._nodes = nodes
         self._seen: dict[int, _LastSeen] = {}
@@ -627,6 +629,11 @@ class MachineWatch(Watch):
         elif truth.digest_at(index) != digest:
             raise BrokenInvariant(f"node {node.number} has applied other commands before {index} than other nodes")
         return truth.states.is_due(index)
+
+    def typo_seen(self, name: str, error: Exception) -> None:
+        """Keeps a warning for pytest's summary."""
+        text = f"{name} raised {error!r}. If that is intended, declare it with raises="
+        self._checks.typos.setdefault((name, type(error)), text)
 
     def restored(self, index: int, digest: bytes) -> None:
         """Checks that the machine has restored the right state, from a snapshot or from its disk."""

@@ -14,7 +14,7 @@ from itertools import chain
 from raftfast.errors import InvariantViolation, RaftError, SnapshotError
 from raftfast.machine_calls import LiveSnapshot, Pieces, take_snapshot, uses_yield
 from raftfast.statemachine import LeveledMachine, Replacement, StateMachine, has_user_snapshot, prepare_restore
-from raftfast.typed.router import Router, state_command
+from raftfast.typed.router import OWN, Router, state_command
 from raftfast.typed.state.own_errors import MARK
 from raftfast.typed.state.state import State
 
@@ -63,6 +63,9 @@ def split_command(command: bytes) -> tuple[int, bytes]:
 _FORBIDDEN_ERRORS = (AssertionError, RaftError, MemoryError, RecursionError, OSError, ImportError)
 """Errors that a command of a typed state must not raise: an `assert` found a bug, and the others stop a node."""
 
+_TYPO_ERRORS = (AttributeError, NameError, TypeError)
+"""Errors that are more often a mistake in a command than its refusal of a call."""
+
 
 class Watch:
     """Receives what a machine has done. This class checks nothing."""
@@ -70,6 +73,9 @@ class Watch:
     def applied(self, index: int, command: bytes, digest: bytes, result: bytes) -> bool:
         """The machine has applied a command. Returns whether to compare its state now."""
         return False
+
+    def typo_seen(self, name: str, error: Exception) -> None:
+        """The command `name` of a typed state has raised an undeclared error that looks like a typo."""
 
     def restored(self, index: int, digest: bytes) -> None:
         """The machine has restored a snapshot whose last command has this index. With index 0 it was emptied."""
@@ -114,13 +120,15 @@ class WatchedMachine(LeveledMachine):
         if index <= self.index:
             raise InvariantViolation(f"command {index} was applied after command {self.index}")
         inner = split_command(command)[1]
+        state = self.inner.own if isinstance(self.inner, Router) else self.inner
         try:
             answer = self.inner.apply(index, inner)
         except Exception as error:
             if not isinstance(self.inner, (Router, State)) or isinstance(error, _FORBIDDEN_ERRORS):
                 raise MachineFault(f"apply({index}, {excerpt(inner)}) raised {error!r}") from error
+            if isinstance(state, State) and isinstance(error, _TYPO_ERRORS):
+                self._report_typo(state, inner, error)
             answer = repr(error).encode()
-        state = self.inner.own if isinstance(self.inner, Router) else self.inner
         if isinstance(state, State) and state._inner.mistakes:
             raise MachineFault("\n".join(mistake.text for mistake in state._inner.mistakes.values()))
         if isinstance(state, State) and answer and answer[:1] == MARK and (verb := state_command(inner)):
@@ -137,6 +145,12 @@ class WatchedMachine(LeveledMachine):
         if self._watch.applied(index, command, self.digest, result) and not self._is_being_read():
             self.compare_state()
         return result
+
+    def _report_typo(self, state: State, command: bytes, error: Exception) -> None:
+        verb = state_command(OWN + command if state is self.inner else command)
+        # `apply` also raises a declared error if it can't be stored as an answer.
+        if verb in state._inner.plan.methods and not getattr(type(state), verb).errors.declares(error):
+            self._watch.typo_seen(f"{type(state).__name__}.{verb}", error)
 
     def _is_being_read(self) -> bool:
         """Returns whether a comparison would have to read a result of the machine's `snapshot` before the node does."""

@@ -54,6 +54,9 @@ class OwnErrors:
             if issubclass(kind, RaftError):
                 raise TypeError(f"raises can't have {kind.__name__}: callers would take it for an error of the cluster")
 
+    def declares(self, error: Exception) -> bool:
+        return isinstance(error, self._kinds)
+
     def caught_in(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Returns a function that returns `Raised` in place of raising a declared exception."""
         if not self._kinds:

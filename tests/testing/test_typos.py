@@ -1,0 +1,76 @@
+"""The simulator takes an exception for an answer, but pytest's summary names those that look like a typo."""
+
+from __future__ import annotations
+
+import pytest
+from user_pytest import UserPytest
+
+from raftfast import State, command
+from raftfast.testing.machine import Watch, WatchedMachine
+from raftfast.typed.router import OWN, Router
+
+ERRORS = {kind.__name__: kind for kind in (AttributeError, NameError, UnboundLocalError, TypeError, ValueError)}
+
+
+class Failing(State):
+    @command
+    def undeclared(self, error: str) -> None:
+        raise ERRORS[error]
+
+    @command(raises=(AttributeError, NameError, TypeError))
+    def declared(self, error: str) -> None:
+        raise ERRORS[error](object())  # it can't be stored as an answer, so `apply` raises it
+
+
+class Typos(Watch):
+    def __init__(self) -> None:
+        self.seen: list[tuple[str, type]] = []
+
+    def typo_seen(self, name: str, error: Exception) -> None:
+        self.seen.append((name, type(error)))
+
+
+@pytest.mark.parametrize("error", ERRORS)
+@pytest.mark.parametrize("prefix", [b"", OWN])
+def test_only_undeclared_errors_of_three_kinds_are_typos(error: str, prefix: bytes) -> None:
+    typos = Typos()
+    machine = WatchedMachine(lambda: Router(Failing()) if prefix else Failing(), typos)
+    machine.apply(1, b"1 " + prefix + Failing.declared.encode(error))
+    assert machine.apply(2, b"2 " + prefix + Failing.undeclared.encode(error)) == f"2 {error}()".encode()
+    assert typos.seen == ([] if error == "ValueError" else [("Failing.undeclared", ERRORS[error])])
+
+
+TESTS = """
+import pytest
+
+import raftfast
+
+
+class Stock(raftfast.State):
+    items: dict[str, int]
+
+    @raftfast.command
+    def put(self, name: str) -> None:
+        self.itmes[name] = 1
+
+    @raftfast.command
+    def take(self, name: str) -> None:
+        del self.items[name]
+
+
+@pytest.mark.raft_seeds(seeds=[1, 2])
+def test_stock(raft_sim):
+    raft_sim(3, state=Stock).run(1.0)
+"""
+
+
+@pytest.mark.slow
+def test_summary_names_a_typo_once_and_fails_no_test(user: UserPytest) -> None:
+    user.write("test_it.py", TESTS)
+    done = user.run("-q", "-W", "error")
+    assert (done.outcomes, done.code) == ({"passed": 2}, 0), done.stdout + done.stderr
+    assert done.stdout.partition("raftfast: probable mistakes in a state")[2].splitlines()[1:-1] == [
+        "test_it.py::test_stock[seed=1]",
+        """  Stock.put raised AttributeError("'Stock' object has no attribute 'itmes'"). """
+        "If that is intended, declare it with raises=",
+    ]
