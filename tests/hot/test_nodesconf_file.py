@@ -162,7 +162,7 @@ def test_a_crlf_gossip_file_loads_and_a_raft_file_does_not(nodesconf, file):
     assert nodesconf.parse(gossip.replace(b"\n", b"\r\n")) == nodesconf.parse(gossip)
     raft = file().crc()
     raft.text = raft.text.replace(b"\n", b"\r\n")
-    raft.refused(4, "crc")
+    raft.refused(4, "the file has CRLF line ends")
 
 
 def test_exactly_one_node_must_have_the_flag_myself(file):

@@ -218,6 +218,11 @@ class ConfReader:
     def _crc_line(self, raw: bytes, start: int) -> None:
         found = _CRC_LINE.fullmatch(raw)
         if found is None:
+            if raw.endswith(b"\r"):
+                raise ParseError(
+                    "bad crc line: the file has CRLF line ends, "
+                    "so an editor, Git or a transfer in text mode has changed it"
+                )
             raise ParseError("bad crc line: it is not of the form crc <16 hex digits>")
         if int(found[1], 16) == 0:
             self.warnings.append("a crc line is zero: the lines before it were not checked")

@@ -25,7 +25,6 @@ _ID = re.compile("[0-9a-z]{40}")
 _CONVERSIONS = {
     rb"\xff\xfe|\xfe\xff|\0?(?:[ -~]\0){8}": "is in UTF-16",
     rb"\xef\xbb\xbf": "begins with a byte order mark",
-    rb"[^\n]*\r\n": "has CRLF line ends",
 }
 """How a file begins that a tool for texts has converted."""
 
