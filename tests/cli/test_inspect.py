@@ -44,6 +44,11 @@ def test_inspect_describes_a_sound_file_and_does_not_change_it(capsys):
     assert SOUND.read_bytes() == before
 
 
+def test_inspect_says_that_the_members_are_those_of_the_stored_state(capsys):
+    assert run(["inspect", str(SOUND)]) == 0
+    assert "those of the stored state; the log may change them" in capsys.readouterr().out
+
+
 def test_half_written_last_line_is_shown_but_is_no_damage(capsys):
     assert run(["inspect", str(VECTORS / "06_raft_torn_last_line.conf")]) == 0
     out = capsys.readouterr().out

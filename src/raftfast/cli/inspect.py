@@ -42,6 +42,8 @@ def command(file: Path, as_json: bool, repair_tail: bool) -> int:
     The exit code is 0 if the file is sound. A folder is sound only if a node would start in it. Otherwise the exit code
     is 1 and standard error has one line, such as `FILE: line N: reason`.
 
+    The members and their roles are those of the stored state. `raftfast status` shows the current ones.
+
     The node may run meanwhile. The command can't tell whether your program accepts the stored state, or may write to
     the folder.
     """
@@ -192,6 +194,8 @@ def describe(conf: NodesConf, size_bytes: int) -> Iterator[str]:
         of_them = "" if _dialect(conf) == "gossip" else f", {voters} of them voters"
         yield f"  nodes      {len(conf.nodes)}{of_them}; {slots} of {SLOTS} slots assigned"
         yield from (f"    {_node_line(node)}" for node in conf.nodes)
+    if conf.entries:
+        yield "  note       these members and roles are those of the stored state; the log may change them"
     yield f"  torn tail  {f'{len(conf.torn_tail)} bytes, dropped' if conf.torn_tail else 'none'}"
     for warning in conf.warnings:
         yield f"  warning    {printable(warning)}"
