@@ -11,6 +11,7 @@ import ast
 import asyncio
 import inspect
 import re
+import runpy
 import subprocess
 import sys
 from dataclasses import fields
@@ -104,6 +105,29 @@ def test_state_machine_of_the_guide_restores_its_snapshot_however_it_is_split(pi
     data = b"".join(pieces)
     machine.restore(data[at : at + piece_bytes] for at in range(0, len(data), piece_bytes))
     assert machine.records == records
+
+
+def recipe(name: str, folder: Path) -> dict[str, Any]:
+    """Runs the block of embedding.md that names this file, and returns its names."""
+    for block in PAGES["embedding"]:
+        save(block, folder)
+    return runpy.run_path(str(folder / name))
+
+
+def test_periodic_task_adds_the_jobs_that_a_crash_has_left_out(folder: Path) -> None:
+    names = recipe("signups.py", folder)
+
+    async def run() -> None:
+        async with raftfast.Node("signups", state=names["Signups"]()) as node:
+            await node.state.sign_up("ann")
+            await node.state.sign_up("bob")
+            await node.queue("greetings", str).put("bob", key="bob")  # a run of the task ended after this step
+        async with names["signups"] as node:
+            await node.wait_for(lambda: not node.state.to_greet)
+            jobs = node.queue("greetings", str)
+            assert [await jobs.get() for _ in range(len(jobs))] == ["bob", "ann"]
+
+    asyncio.run(run())
 
 
 def test_each_node_with_peers_in_a_text_has_a_secret() -> None:
