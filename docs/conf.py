@@ -52,6 +52,7 @@ NAVIGATION = {
     "Valkey and Redis": [
         "docs/valkey/store",
         "docs/valkey/serve",
+        "docs/valkey/security",
         "docs/valkey/cluster",
         "docs/valkey/failover",
     ],
