@@ -280,22 +280,24 @@ def test_adding_slots_is_a_rolling_update_that_can_go_back(run, tmp_path: Path) 
 
 
 @pytest.fixture
-def releases(tmp_path: Path, monkeypatch) -> Iterator[list[Any]]:
-    """The modules of docs/updating.md before and after the move."""
-    names = ("flags_1", "flags_moved")
-    page = (DOCS / "updating.md").read_text(encoding="utf-8")
-    for name in names:
-        (block,) = re.findall(rf"^# {name}\.py\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
-        (tmp_path / f"{name}.py").write_text(block, encoding="utf-8")
-        monkeypatch.delitem(sys.modules, name, raising=False)
-    monkeypatch.syspath_prepend(tmp_path)
-    yield [importlib.import_module(name) for name in names]
-    for name in names:
-        del sys.modules[name]
+def releases(monkeypatch) -> Iterator[list[Any]]:
+    """The program of examples/move_to_shared_dict.py before and after the move."""
+    monkeypatch.syspath_prepend(DOCS.parent / "examples")
+    new = importlib.import_module("move_to_shared_dict")
+
+    class Flags(State):
+        flags: dict[str, new.Flag]
+
+        @command
+        def put(self, name: str, flag: new.Flag) -> None:
+            self.flags[name] = flag
+
+    yield [SimpleNamespace(Flag=new.Flag, Flags=Flags), new]
+    del sys.modules[new.__name__]
 
 
 @pytest.mark.slow
-def test_manual_moves_a_field_into_a_dict_beside_writes(run, tmp_path: Path, releases: list[Any]) -> None:
+def test_example_moves_a_field_into_a_dict_beside_writes(run, tmp_path: Path, releases: list[Any]) -> None:
     old, new = releases
     expected = {str(number): old.Flag(0) for number in range(2500)}
 
