@@ -1,11 +1,15 @@
-"""Unmodified `redis-cli --cluster` with the plain control plane: what operators do with a cluster over its life."""
+"""Unmodified `redis-cli --cluster` with the plain control plane: what operators do with a cluster over its life.
+
+The tests also run with `valkey-cli` if it is in PATH. conda-forge has it in the package `valkey-server`.
+"""
 
 from __future__ import annotations
 
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,7 +17,8 @@ from real_cluster import PATIENCE, Cluster
 
 from served_node import ServedNode
 
-if shutil.which("redis-cli") is None:
+PROGRAMS = [name for name in ("redis-cli", "valkey-cli") if shutil.which(name)]
+if not PROGRAMS:
     pytest.skip("there is no redis-cli (Debian has it in redis-tools)", allow_module_level=True)
 
 
@@ -24,9 +29,14 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     made.kill()
 
 
-def said(command: str, *arguments: object, ok: bool = True) -> str:
-    """Returns what `redis-cli --cluster` prints. Its questions are answered with yes."""
-    line = ["redis-cli", "--cluster", command, *map(str, arguments)]
+@pytest.fixture(params=PROGRAMS)
+def said(request: pytest.FixtureRequest) -> Callable[..., str]:
+    return partial(output_of, request.param)
+
+
+def output_of(program: str, command: str, *arguments: object, ok: bool = True) -> str:
+    """Returns what the program prints with `--cluster`. Its questions are answered with yes."""
+    line = [program, "--cluster", command, *map(str, arguments)]
     done = subprocess.run(line, input="yes\n", capture_output=True, text=True, timeout=PATIENCE, check=False)
     assert not ok or done.returncode == 0, done.stdout + done.stderr
     return done.stdout
@@ -45,7 +55,7 @@ def slots(node: ServedNode) -> int:
     return sum(each[-1] - each[0] + 1 for each in ranges)
 
 
-def test_redis_cli_can_create_change_check_and_fix_a_cluster(cluster: Cluster) -> None:
+def test_redis_cli_can_create_change_check_and_fix_a_cluster(cluster: Cluster, said: Callable[..., str]) -> None:
     nodes = cluster.start(6)
     first, second, third, *_, last = nodes
 
@@ -95,10 +105,10 @@ def test_redis_cli_can_create_change_check_and_fix_a_cluster(cluster: Cluster) -
     assert "6 OK, 0 ERR" in said("set-timeout", at(first), 2500)
     assert last.call("CONFIG", "GET", "cluster-node-timeout")[1] == b"2500"
     assert said("call", at(first), "ping").count("PONG") == 6
-    assert "4 masters" in said("info", at(first))
+    assert re.search("4 (masters|primaries)", said("info", at(first)))
 
 
-def test_redis_cli_create_also_works_with_the_store(tmp_path: Path) -> None:
+def test_redis_cli_create_also_works_with_the_store(tmp_path: Path, said: Callable[..., str]) -> None:
     """The store decides about its slots and replicas itself, but the command succeeds all the same."""
     cluster = Cluster(tmp_path)
     try:

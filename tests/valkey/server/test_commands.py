@@ -79,6 +79,7 @@ EXACT = [
         b"*0\r\n*0\r\n*0\r\n$-1\r\n",
     ),
     (b"CONFIG GET cluster-node-timeout\r\n", b"*2\r\n$20\r\ncluster-node-timeout\r\n$4\r\n1500\r\n"),
+    (b"CONFIG GET cluster-databases\r\n", b"*2\r\n$17\r\ncluster-databases\r\n$1\r\n1\r\n"),
     (b"CONFIG GET nope\r\n", b"*0\r\n"),
     (b"CONFIG GET [^a-r]ave\r\n", b"*2\r\n$4\r\nsave\r\n$0\r\n\r\n"),
     (b"SENTINEL GET-MASTER-ADDR-BY-NAME other\r\n", b"*-1\r\n"),

@@ -43,6 +43,7 @@ def _parameters(client: Client) -> dict[str, str]:
         "appendonly": "yes",
         "bind": client.port.host,
         **{name: labels[label] for name, label in _ANNOUNCED.items()},
+        "cluster-databases": "1",  # valkey-cli 9.1 moves no slot without it
         "cluster-enabled": "yes",
         _NODE_TIMEOUT: str(round(config.node_timeout * 1000)),
         _ENDPOINT_TYPE: client.port.endpoint_type,
