@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import re
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -19,7 +21,7 @@ from node_cluster import PATIENCE
 from raftfast import Config, Node, blocking
 from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.metrics import NodeCollector
-from raftfast.node.internals import engine_of
+from raftfast.node.internals import engine_of, tables_of
 from raftfast.testing import Cluster
 
 
@@ -150,3 +152,65 @@ def test_metrics_show_the_jobs_of_each_queue(tmp_path: Path) -> None:
         counts = [found[f"raftfast_queue_{kind}_jobs"] for kind in ("waiting", "delayed", "taken", "failed")]
         assert counts == [4, 3, 1, 2]
         assert registry.get_sample_value("raftfast_queue_taken_jobs", {"queue": 'a "queue"\n'}) == 0
+
+
+@pytest.fixture
+def forgetful_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[blocking.Node[None]]:
+    """A node that remembers its first 20 names and its last 20 queues. More than 5 queues are many."""
+    monkeypatch.setattr("raftfast.typed.containers.base.MAX_KINDS", 20)
+    monkeypatch.setattr("raftfast.typed.containers.tables.job_tables._MAX_RECENT_QUEUES", 20)
+    monkeypatch.setattr("raftfast.metrics._FEW_QUEUES", 5)
+    with blocking.Node(tmp_path / "n", bus_port=0) as node:
+        yield node
+
+
+def exported_queues(node: blocking.Node[None]) -> list[str]:
+    gc.collect()  # a dropped queue may be part of a cycle
+    metrics = [each for each in NodeCollector(node).collect() if each.name == "raftfast_queue_waiting_jobs"]
+    return [sample.labels["queue"] for metric in metrics for sample in metric.samples]
+
+
+def open_and_drop_queues(node: blocking.Node[None], numbers: range) -> None:
+    for number in numbers:
+        node.queue(str(number), int)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("dicts", [0, 9500, 10_000])
+def test_thousand_queues_keep_their_metrics_beside_any_number_of_dicts(tmp_path: Path, dicts: int) -> None:
+    with blocking.Node(tmp_path / "n", bus_port=0) as node:
+        for number in range(dicts):
+            node.dict(str(number), int)
+        open_and_drop_queues(node, range(1000))
+        assert len(exported_queues(node)) == 1000
+        open_and_drop_queues(node, range(1001))
+        assert exported_queues(node) == []
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("earlier_queues", [0, 30])
+def test_queues_in_use_keep_their_metrics_while_others_come_and_go(forgetful_node, earlier_queues: int) -> None:
+    node = forgetful_node
+    open_and_drop_queues(node, range(earlier_queues))
+    held = node.queue("held", int)
+    open_and_drop_queues(node, range(100, 100 + earlier_queues))
+    node.queue("waiting", int).put(1)
+    node.queue("delayed", int).put(1, delay=1000)
+    with node.transaction() as t:
+        t.queue("of a transaction", int).put(1)
+    node.queue("failed", int).put(1)
+    with suppress(KeyError), node.queue("failed", int).take(max_attempts=1):
+        raise KeyError
+    for first in range(200, 250, 10):
+        open_and_drop_queues(node, range(first, first + 10))
+        assert exported_queues(node) == ["delayed", "failed", "held", "of a transaction", "waiting"]
+    del held
+    assert "held" not in exported_queues(node)
+    assert len(tables_of(blocking.async_node_of(node)).recent_queues) == 20
+
+
+def test_oldest_queues_keep_their_metrics_if_too_many_are_in_use(forgetful_node, monkeypatch) -> None:
+    monkeypatch.setattr("raftfast.metrics._MAX_QUEUES", 6)
+    for name in "hgfedcba":
+        forgetful_node.queue(name, int).put(1)
+    assert exported_queues(forgetful_node) == list("cdefgh")

@@ -88,6 +88,8 @@ class Typed(Container, Generic[T]):
             raise TypeError(f"{container} {own_name!r} has values of the type {known} elsewhere, not {tree}")
         if len(self._tables.kinds) < MAX_KINDS:
             self._tables.kinds[name] = tree
+        else:
+            self._tables.note_use(name)
 
     def _write(self, value: T) -> str:
         first_level = self._values.first_level

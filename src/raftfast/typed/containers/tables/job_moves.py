@@ -130,6 +130,12 @@ class JobMoves(Tables):
         queue = self.table(names.queue)
         return {key for key, deaths in died.items() if key in queue and (policy.max_attempts or deaths.text != "1")}
 
+    def with_jobs(self, queues: list[str]) -> set[str]:
+        """Returns those of the queues that have a job, also a failed one. `names_of` would be too slow for many."""
+        tables = self._tables
+        places = ("later:", "queue:", "taken:", "failed:")
+        return {queue for place in places for queue in queues if place + queue in tables}
+
     def count_due(self, names: Names) -> int:
         return len(self.table(names.queue)) + len(self.table(names.taken)) - len(self.table(names.held))
 

@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import secrets
 import time
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from contextvars import Context
 from threading import get_ident
@@ -37,6 +37,9 @@ _MAX_RECEIPTS = 10_000
 _MAX_EXPECTED_KEYS = 10_000
 """Keys that `expect_key` remembers. A command that was lost in an outage never brings its key."""
 
+_MAX_RECENT_QUEUES = 10_000
+"""A process may open a queue for each request, and must not remember them all."""
+
 _FENCE = "fence"
 
 NewJob = tuple[str, int, str, float, str | None]
@@ -56,6 +59,8 @@ class JobTables(JobMoves):
         self.ages = Ages(self)
         self.workers = WeakValueDictionary[str, Any]()
         """The `Workers` of this process, by queue."""
+        self.recent_queues = OrderedDict[str, None]()
+        """For the metrics: the queues of this process for which `kinds` had no room. The last one was used last."""
         self.waiting_leases: dict[Any, None] = {}
         """The `Lease` of each task of this process that waits for a lock, or for the answer to its release."""
         self.left_entries: dict[str, dict[str, None]] = {}
@@ -100,6 +105,16 @@ class JobTables(JobMoves):
         self._begin_process()
         for workers in self.workers.values():
             workers.__init__(workers.access, workers.queue)
+
+    def note_use(self, name: str) -> None:
+        """Puts a table at the end of `recent_queues`, if it belongs there. May be called from any thread."""
+        if name.startswith("queue:") and name not in self.kinds:
+            try:
+                self.recent_queues.move_to_end(name)
+            except KeyError:
+                self.recent_queues[name] = None
+                if len(self.recent_queues) > _MAX_RECENT_QUEUES:
+                    self.recent_queues.popitem(last=False)
 
     def expect_key(self, name: str, key: str, call: Callable[[], None]) -> None:
         """Runs `call` once on the loop, soon after a key has appeared. Forgets the oldest key if there are too many."""
