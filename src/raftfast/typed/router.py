@@ -21,7 +21,7 @@ from raftfast.version import VERSION
 from .containers.reserve import may_use_reserve
 from .containers.tables.job_tables import JobTables
 from .containers.tables.tables import Item, Lines, freed_on_error
-from .sizes import MAX_PLAIN_ITEMS, MAX_STATE_BYTES, MAX_TABLES_BYTES, RecordWatch, SizeWatch
+from .sizes import MAX_PLAIN_ITEMS, MAX_STATE_BYTES, MAX_TABLES_BYTES, NameWatch, RecordWatch, SizeWatch
 from .state import dispatch, stale
 from .state.plan import ClusterSchema, Conversion
 from .state.program import Program, is_same
@@ -64,6 +64,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         self._own_size = SizeWatch("the State", MAX_STATE_BYTES)
         self._tables_size = SizeWatch("the shared dicts, sets and queues", MAX_TABLES_BYTES)
         self._plain_items = SizeWatch("the sets, queues and unpacked dicts", MAX_PLAIN_ITEMS, "million items")
+        self._names = NameWatch()
         self.skips_own = False
         """Whether this is a client without `state`, which uses only the ready-made types of its cluster."""
         try:
@@ -204,6 +205,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         """Returns the size of the tables in bytes and LF, then the tables, then the user's own state."""
         own = self.own
         self._plain_items.check(_plain_items(self.tables._tables))
+        self._names.check(len(self.tables._tables))
         tables = self._tables_size.measured(_with_size(self.tables.snapshot()))
         if own is None:
             return tables
@@ -247,6 +249,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         of_tables, of_own = split_snapshot(iter(pieces))
         rows = self.tables.read(self._tables_size.measured(of_tables))
         self._plain_items.check(_plain_items(rows.tables))
+        self._names.check(len(rows.tables))
         own = self.own
         new_own = Replacement()
         with freed_on_error(rows):

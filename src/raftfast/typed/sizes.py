@@ -15,11 +15,14 @@ from .values.records import RecordShape, only_slots
 from .values.shapes import Shape, shown
 from .values.unions import UnionShape
 
-__all__ = ["MAX_PLAIN_ITEMS", "MAX_STATE_BYTES", "MAX_TABLES_BYTES", "RecordWatch", "SizeWatch"]
+__all__ = ["MAX_PLAIN_ITEMS", "MAX_STATE_BYTES", "MAX_TABLES_BYTES", "NameWatch", "RecordWatch", "SizeWatch"]
 
 MAX_STATE_BYTES = 120_000_000
 MAX_TABLES_BYTES = 800_000_000
 """The size in a snapshot of a million small records in a `State`, and of five million in shared dicts."""
+
+MAX_NAMES = 100_000
+"""The tables. A snapshot visits each of them on the event loop."""
 
 MAX_PLAIN_ITEMS = 1_000_000
 """The items in tables that are not packed. Python enlarges such a table in one step."""
@@ -81,6 +84,21 @@ class SizeWatch:
 
     def _shown(self, size: int) -> str:
         return f"{round(size / 1e6, 1 if size < 1e7 else 0):g} {self._unit}"
+
+
+class NameWatch(SizeWatch):
+    """Checks the number of tables."""
+
+    def __init__(self) -> None:
+        super().__init__("the shared counters, dicts, sets, queues and locks", MAX_NAMES)
+
+    def check(self, size: int) -> None:
+        if self._is_due(size):
+            _log.warning(
+                "%s use %s names. Beyond %s, snapshots can make calls fail and cause elections: "
+                "use the keys of one dict instead, and its add() to count; see docs/limits.md",
+                *(self._name, f"{size:,}", f"{self._limit:,}"),
+            )
 
 
 class _Records(NamedTuple):

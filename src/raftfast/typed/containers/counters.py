@@ -11,7 +11,10 @@ _ADD = Tables.add.verb
 
 
 class SharedCounter(Container):
-    """A replicated integer that starts at 0. Returned by `Node.counter`."""
+    """A replicated integer that starts at 0. Returned by `Node.counter`.
+
+    A counter can't be deleted, and docs/limits.md limits the names. For a count per user, use `SharedDict.add`.
+    """
 
     async def add(self, amount: int = 1) -> int:
         """Adds `amount`, which may be negative, and returns the sum."""

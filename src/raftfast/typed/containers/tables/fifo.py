@@ -53,6 +53,12 @@ class Fifo(dict[str, _V]):
         """Yields the keys in order. Nothing may change meanwhile."""
         return chain(self.front, (key for key in self if key not in self.front))
 
+    def ordered_values(self) -> Iterable[_V]:
+        """Returns the values in order. Nothing may change while they are read."""
+        if not self.front:
+            return self.values()
+        return map(self.__getitem__, self.front if len(self.front) == len(self) else self.ordered_keys())
+
 
 class TableCopy:
     """The items of a Fifo or a dict in order, as they are now. Later changes have no effect on it.

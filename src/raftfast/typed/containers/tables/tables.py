@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import heapq
 import math
+from array import array
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
@@ -39,6 +41,12 @@ _READ_BYTES = 4 * PIECE_BYTES
 
 _WRITTEN_BYTES = 3 * PIECE_BYTES
 """Characters of a snapshot that are written in one call. After each, the thread may have to wait for the GIL."""
+
+_MIN_LARGE_ITEMS = 64
+"""A table with fewer items is *small*: it is copied and freed together with others."""
+
+_SORTED_NAMES = 8192
+"""Names that are sorted in one step, during which no other thread runs."""
 
 _T = TypeVar("_T")
 
@@ -345,7 +353,7 @@ class Tables(State):
 
     def snapshot(self) -> Lines:
         """Returns one line per key."""
-        return Lines({name: self.copy_of(name) for name in self._tables})
+        return Lines(self._rows)
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Replaces the tables by those of a snapshot. Raises ValueError and keeps the old tables if it is not one."""
@@ -399,13 +407,18 @@ class _NewRows(Replacement):
 
 
 def _contents(rows: dispatch.TableSet) -> Iterator[list[Any]]:
-    """Yields lists that keep all keys and items alive while the tables themselves are freed."""
+    """Yields lists that keep the names, the small tables and the contents of the others alive while `rows` is freed."""
+    small = []
     for name, table in rows.tables.items():
-        if isinstance(table, dict):
+        if len(table) < _MIN_LARGE_ITEMS:
+            small.append(table)
+        elif isinstance(table, dict):
             yield list(table)
             yield list(table.values())
         else:
             yield from ([page] for page in rows.pages(name))
+    yield small
+    yield list(rows.tables)
 
 
 @contextlib.contextmanager
@@ -422,21 +435,45 @@ def freed_on_error(rows: dispatch.TableSet) -> Iterator[None]:
 
 
 class Lines:
-    """The snapshot of copied tables. Each iteration writes it again, in pieces."""
+    """The snapshot of the tables as they are now. Each iteration writes it again, in pieces.
 
-    def __init__(self, tables: dict[str, TableCopy]) -> None:
-        self._tables = tables
+    The items of all small tables share one list. There may be a table for each user, and making objects for each would
+    block the event loop, above all by garbage collections. A table's *number* is its position in `_names`.
+    """
+
+    def __init__(self, rows: dispatch.TableSet) -> None:
+        self._names = list(rows.tables)
+        self._large: dict[str, TableCopy] = {}
+        self._items: list[Item] = []
+        self._starts = array("q", [0])
+        """For each number, where its items begin in `_items`. They end where the next ones begin."""
+        min_large_items = min(_MIN_LARGE_ITEMS, rows.min_paged_items)
+        for name, table in rows.tables.items():
+            if len(table) >= min_large_items:
+                self._large[name] = TableCopy(rows, name)
+            else:
+                self._items += table.ordered_values() if type(table) is Fifo else table.values()
+            self._starts.append(len(self._items))
 
     def __iter__(self) -> Iterator[bytes]:
-        lines = (part for name in sorted(self._tables) for part in self._parts(name, dispatch.item_lines))
-        return PieceWriter(codec, PIECE_BYTES).joined(lines)
+        return PieceWriter(codec, PIECE_BYTES).joined(self._parts(self._sorted_numbers(), dispatch.item_lines))
 
     def size(self) -> int:
         """Returns the number of bytes. It may read all items, so call it in the thread that writes them."""
-        tables = self._tables.items()
-        return sum(table.known_size or sum(self._parts(name, dispatch.lines_size)) for name, table in tables)
+        known = {name: table.known_size for name, table in self._large.items() if table.known_size}
+        others = (number for number, name in enumerate(self._names) if name not in known)
+        return sum(known.values()) + sum(self._parts(others, dispatch.lines_size))
 
-    def _parts(self, name: str, convert: Callable[[str, Iterator[Item], Any, int], _T]) -> Iterator[_T]:
-        items = iter(self._tables[name])
-        while part := convert(name, items, _NUMBER.codec, _WRITTEN_BYTES):
-            yield part
+    def _sorted_numbers(self) -> Iterator[int]:
+        """Yields the numbers in the order of their names."""
+        numbers = range(len(self._names))
+        name_of = self._names.__getitem__
+        runs = [array("q", sorted(numbers[at : at + _SORTED_NAMES], key=name_of)) for at in numbers[::_SORTED_NAMES]]
+        yield from heapq.merge(*runs, key=name_of)
+
+    def _parts(self, numbers: Iterable[int], convert: Callable[[str, Iterator[Item], Any, int], _T]) -> Iterator[_T]:
+        for number in numbers:
+            name = self._names[number]
+            items = iter(self._large.get(name) or self._items[self._starts[number] : self._starts[number + 1]])
+            while part := convert(name, items, _NUMBER.codec, _WRITTEN_BYTES):
+                yield part
