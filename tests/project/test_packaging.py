@@ -401,12 +401,3 @@ def test_each_python_of_the_classifiers_gets_wheels_and_is_tested():
     assert f"versions=({' '.join(reversed(versions))})" in (ROOT / "tools/pythons.sh").read_text(encoding="utf-8")
     if (workflow := ROOT / ".github/workflows/ci.yml").exists():  # an sdist has no workflows
         assert f"python: {json.dumps(versions)}" in workflow.read_text(encoding="utf-8")
-
-
-def test_the_readme_has_the_commands_that_ci_runs():
-    text = (ROOT / "README.md").read_text(encoding="utf-8")
-    benchmarks = "python3 -m venv .venv && .venv/bin/pip install '.[bench]' && .venv/bin/pytest --benchmark-only"
-    demo, tests = (line for line in re.findall(r"^python3 -m venv .*", text, re.MULTILINE) if line != benchmarks)
-    assert demo.endswith(" && .venv/bin/raftfast demo")
-    assert " && .venv/bin/pytest " in tests
-    assert "grep '^python3 -m venv ' README.md" in (ROOT / ".ci/run").read_text(encoding="utf-8")

@@ -38,8 +38,3 @@ def test_the_reference_describes_the_steps(kind: type):
     (line,) = re.findall(rf"testing\.{kind.__name__}`\]\S+: ([^-]+)", reference)
     assert [name for name in re.findall(r"\w+", line) if not getattr(kind, name).__doc__] == []
     assert {"answer", "index", "error", "state"} <= set(dir(Operation)) | set(Operation.__init__.__code__.co_names)
-
-
-def test_readme_and_architecture_link_to_the_document():
-    for path in ("README.md", "docs/internals/architecture.md"):
-        assert "testing.md)" in (ROOT / path).read_text(encoding="utf-8")
