@@ -9,21 +9,22 @@ from math import inf
 from typing import Any
 
 import pytest
+from broken_rules import delay_messages, detected_if, draw_nothing, leader_first, with_and_without_rule
 
 from raftfast.core.membership.roles import Roles
 from raftfast.core.replication.cluster_changes import PendingChanges
 from raftfast.errors import Expired, RaftError, Rejected
 from raftfast.node import cluster_calls
-from raftfast.testing import SimulationFailure
 from raftfast.testing.oracles import BrokenInvariant
-from raftfast.testing.scenarios.administrators import Administrators
+from raftfast.testing.scenarios import administrators
+from raftfast.testing.scenarios.administrators import Administrators, _SimulatedServer
 from raftfast.testing.scenarios.change_history import ChangeCall, Goal, Loss, check_history
 
 SLOTS, SHARDS, MEMBERS, ALL = range(4)
 
 
-def seeds_of(topic: int, first: int = 0) -> list[int]:
-    return [seed for seed in range(first, 400) if seed // 2 % 4 == topic]
+def seeds_of(topic: int) -> list[int]:
+    return [seed for seed in range(400) if seed // 2 % 4 == topic]
 
 
 @pytest.mark.slow
@@ -143,24 +144,102 @@ def add_without_basis(changes: PendingChanges, *args: Any, add: Callable[..., No
     add(changes, *args[:4])
 
 
-BROKEN = {
-    "no basis": (PendingChanges, "add", add_without_basis, SHARDS, 194, r"lost \d+ writes"),
-    "no barrier": (cluster_calls._Call, "_wait_for_commits", do_not_wait, SLOTS, 0, "never held then"),
-    "no second pause": (cluster_calls, "_wait_for_writes", pause_only_once, SHARDS, 0, r"lost \d+ writes"),
-    "no longer pause": (Roles, "_extend_pause", lambda roles, pause, now: None, SHARDS, 27, r"lost \d+ writes"),
+class Scripted(Administrators):
+    """A run in which the test makes the calls, the faults and the copies of replicas. It is judged as any other."""
+
+    def __init__(self, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+        draw_nothing(monkeypatch, administrators)
+        monkeypatch.setattr(_SimulatedServer, "_take_copy", lambda *_: None)
+        super().__init__(seed)
+        self._per_node = 0
+        self._rate = 1000.0
+
+    def _delay_a_link(self) -> None:
+        pass
+
+    def _change_timeouts(self) -> None:
+        pass
+
+    def play(self, steps: Callable[..., None]) -> None:
+        """Runs `steps` in place of the random faults. It gets the three servers, that of the leader first."""
+
+        def begin() -> None:
+            self.simulation.run_for(2.0)
+            steps(*(self.server_of(node.node_id) for node in leader_first(self.simulation)))
+
+        self.simulation.storm.begin = begin
+        self.run()
+
+    def wait(self, holds: Callable[[], bool]) -> None:
+        assert self.simulation.run_until(lambda: self._note_promotions() or holds(), 10.0)
+
+    def call(self, server: _SimulatedServer, goal: Goal, name: str, *args: object) -> ChangeCall:
+        """Begins one call of `server.valkey`, and returns its record."""
+
+        async def make() -> None:
+            try:
+                await getattr(server.valkey, name)(*args)
+            finally:
+                administrator.cancel()  # it records the answer before it waits again
+
+        position = len(self.calls)
+        self._planners = [lambda _: (name, (goal,), make)]
+        administrator = server.loop.create_task(self._administer(server))
+        self.wait(lambda: len(self.calls) > position)
+        return self.calls[position]
+
+
+@pytest.mark.medium
+@pytest.mark.raft_seeds(2)  # one run with a state machine, and one without
+@with_and_without_rule
+def test_member_that_lags_catches_up_before_it_judges_a_call(
+    monkeypatch: pytest.MonkeyPatch, raft_seed: int, is_broken: bool
+) -> None:
+    run = Scripted(raft_seed, monkeypatch)
+
+    def steps(leader: _SimulatedServer, lagging: _SimulatedServer, _: _SimulatedServer) -> None:
+        delay_messages(leader.node, lagging.node, 0.4)
+        adding = run.call(leader, Goal("owner", 0, leader.node_id), "add_slots", [0])
+        run.wait(lambda: adding.has_succeeded)
+        run.call(lagging, Goal("owner", 0, None), "del_slots", [0])
+        assert lagging.member.state.owner_of(0) is None
+
+    with detected_if(is_broken, cluster_calls._Call, "_wait_for_commits", do_not_wait, "never held then"):
+        run.play(steps)
+        assert run.calls[-1].has_succeeded
+
+
+BROKEN_FAILOVERS = {
+    "no basis": (PendingChanges, "add", add_without_basis),
+    "no second pause": (cluster_calls, "_wait_for_writes", pause_only_once),
+    "no longer pause": (Roles, "_extend_pause", lambda roles, pause, now: None),
 }
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("rule", BROKEN)
-def test_simulator_detects_a_broken_rule_of_changes(monkeypatch: pytest.MonkeyPatch, rule: str) -> None:
-    where, name, broken, topic, first, reason = BROKEN[rule]
+@pytest.mark.medium
+@pytest.mark.raft_seeds(2)
+@pytest.mark.parametrize("rule", [None, *BROKEN_FAILOVERS])
+def test_failover_loses_no_write_if_the_replica_catches_up_after_the_pause(
+    monkeypatch: pytest.MonkeyPatch, raft_seed: int, rule: str | None
+) -> None:
+    run = Scripted(raft_seed, monkeypatch)
 
-    def run_some() -> None:
-        for seed in seeds_of(topic, first):  # the runs before `first` have no such case
-            print(f"seed {seed}")
-            Administrators(seed).run()
+    def steps(_: _SimulatedServer, primary: _SimulatedServer, replica: _SimulatedServer) -> None:
+        roles = replica.member.roles
+        following = run.call(replica, Goal("primary", replica.node_id, primary.node_id), "replicate", primary.node_id)
+        run.wait(lambda: following.has_succeeded)
+        run.simulation.run_for(0.5)
+        replica.node.config.change_node_timeout(4.0)  # so it waits for longer than the primary pauses
+        call = run.call(replica, Goal("primary", replica.node_id, None), "failover")
+        run.wait(lambda: roles.paused_at == primary.offset())
+        at_first_pause = primary.data
+        run.wait(lambda: primary.data != at_first_pause)
+        replica.data = at_first_pause
+        run.wait(lambda: call.has_succeeded or roles.paused_at == primary.offset())
+        replica.data = primary.data
+        run.wait(lambda: call.has_succeeded)
+        replica.node.config.change_node_timeout(1.0)
 
-    monkeypatch.setattr(where, name, broken)
-    with pytest.raises(SimulationFailure, match=reason):
-        run_some()
+    with detected_if(True, *BROKEN_FAILOVERS[rule], r"lost \d+ writes") if rule else nullcontext():
+        run.play(steps)
+        assert run.failovers == {"judged": 1}
