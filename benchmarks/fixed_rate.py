@@ -1,12 +1,13 @@
 """Sends writes at a fixed rate, whether or not earlier ones have been answered. Prints Markdown tables.
 
-    python benchmarks/fixed_rate.py [--only overload,compaction]
+    python benchmarks/fixed_rate.py [--only overload,compaction,update]
 
 Three members have a secret and default settings, and each gets a third of the requests. A request is timed from the
 moment at which it was due, so a pause counts for every request that it delays.
 
     overload    `propose` of commands that take 0.5 ms, below and above the highest rate of 2,000 a second
     compaction  30 s of 6,000 writes a second, while an aged state of each kind grows to its size in docs/limits.md
+    update      the same rate, while each member gets a program that adds a field to the records of a `LargeDict`
 
 A state is *aged* if its records have been overwritten at random. They then lie all over the memory, as after months of
 writes, and each visit to all of them takes several times as long as after a bulk load.
@@ -22,17 +23,18 @@ import random
 import signal
 import sys
 import time
+import uuid
 from array import array
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pydantic
 
 import raftfast
 from cluster import Machine
-from large_state_process import BATCH, RECORD_BYTES, DictMember, Member, Setup, StateMember, batches
-from service_process import User
+from large_state_process import RECORD_BYTES, DictMember, LargeDictMember, Member, Order, Setup, StateMember, order
+from service_process import User, user
 from services import Group, markdown
 
 MEMBERS = range(3)
@@ -41,7 +43,7 @@ OVERLOAD_RATES = (1000, 1500, 4000, 20_000, 1000)
 """The last rate shows whether the cluster has recovered."""
 COMPACTION_TIMES = (0.2, 0.5, 0.8)
 """When each member compacts, as a share of the run."""
-PARTS = ("overload", "compaction")
+PARTS = ("overload", "compaction", "update")
 
 
 @dataclass
@@ -67,16 +69,14 @@ def mixed_keys(new_keys: range) -> Iterator[int]:
 class LoadedMember(Member):
     """A member that calls its own `put` at a fixed rate."""
 
-    async def age(self, records: int) -> None:
-        """Overwrites as many random records as there are."""
-        numbers = random.Random(records)
-        for batch in batches(range(records), BATCH):
-            await self.put_many([numbers.randrange(records) for _ in batch])
-
     async def begin_load(self, rate: float, seconds: float, new_keys: range) -> None:
         keys = itertools.islice(mixed_keys(new_keys), math.ceil(rate * seconds))
         self._outcomes = Outcomes()
+        self._is_sending = True
         self._load = asyncio.create_task(self._send_requests(rate, keys))
+
+    async def stop_sending(self) -> None:
+        self._is_sending = False
 
     async def end_load(self) -> None:
         """Waits until all requests have ended."""
@@ -93,6 +93,8 @@ class LoadedMember(Member):
         async with asyncio.TaskGroup() as requests:
             now = began
             for number, key in enumerate(keys):
+                if not self._is_sending:
+                    break
                 due = began + number / rate
                 while due > now:
                     await asyncio.sleep(0.001)
@@ -177,6 +179,31 @@ class LoadedStateMember(LoadedMember, StateMember):
     """Writes the records of a `State`."""
 
 
+class LoadedLargeDictMember(LoadedMember, LargeDictMember):
+    """Writes the records of a `LargeDict`."""
+
+    async def resign(self) -> None:
+        if await self.is_leader():
+            await self.node.transfer_leadership()
+
+    async def stop(self) -> None:
+        await self.node.close()
+
+    async def wait_for_agreement(self) -> None:
+        while (status := self.node.status()).agreed_program != status.program:
+            await asyncio.sleep(0.1)
+
+
+def user_by_uuid(number: int, kind: type) -> tuple[uuid.UUID, User]:
+    """The odd factor scatters the keys as if they were random."""
+    return uuid.UUID(int=number * 0x9E3779B97F4A7C15F39CC0605CEDC835 % 2**128), user(number, kind)[1]
+
+
+@dataclass
+class UpdatedUser(User):
+    city: str = ""
+
+
 @dataclass(slots=True)
 class SlotsUser:
     __annotations__ = User.__annotations__
@@ -201,27 +228,42 @@ class Kind(NamedTuple):
     record: type
     limit: int
     """The number of records for which docs/limits.md says to plan."""
+    make: Callable[[int, type], tuple[Any, Any]] = user
 
 
 KINDS = {
     "raw": Kind("a raw `StateMachine`", LoadedRawMember, bytes, 1_000_000),
     "dict": Kind("a shared dict", LoadedDictMember, User, 5_000_000),
-    "slots": Kind("a `State`, dataclasses with slots", LoadedStateMember, SlotsUser, 1_000_000),
-    "plain": Kind("a `State`, plain dataclasses", LoadedStateMember, User, 250_000),
-    "list": Kind("a `State`, dataclasses with a list", LoadedStateMember, TaggedUser, 100_000),
-    "pydantic": Kind("a `State`, pydantic models", LoadedStateMember, ModelUser, 50_000),
+    "large": Kind("a `LargeDict`, plain dataclasses", LoadedLargeDictMember, User, 1_000_000),
+    "large-order": Kind("a `LargeDict`, orders", LoadedLargeDictMember, Order, 1_000_000, order),
+    "large-pydantic": Kind("a `LargeDict`, pydantic models", LoadedLargeDictMember, ModelUser, 1_000_000),
+    "large-uuid": Kind("a `LargeDict`, `UUID` keys", LoadedLargeDictMember, User, 1_000_000, user_by_uuid),
+    "slots": Kind("a dict field, dataclasses with slots", LoadedStateMember, SlotsUser, 1_000_000),
+    "order": Kind("a dict field, orders", LoadedStateMember, Order, 250_000, order),
+    "plain": Kind("a dict field, plain dataclasses", LoadedStateMember, User, 250_000),
+    "list": Kind("a dict field, dataclasses with a list", LoadedStateMember, TaggedUser, 100_000),
+    "pydantic": Kind("a dict field, pydantic models", LoadedStateMember, ModelUser, 50_000),
 }
 
 
-def begin_load(group: Group, rate: int, seconds: float, new_keys: range = range(1, 4)) -> None:
-    size = len(MEMBERS)
-    group.ask_each({number: ("begin_load", rate / size, seconds, new_keys[number::size]) for number in MEMBERS})
+def fill_and_age(group: Group, records: int) -> None:
+    group.ask(group.leader(), "fill", 0, records)
+    group.ask(group.leader(), "age", records)
+    group.ask_all(MEMBERS, "catch_up", records)
+    group.ask_all(MEMBERS, "compact")
 
 
-def end_load(group: Group) -> list[Outcomes]:
+def begin_load(
+    group: Group, rate: int, seconds: float, new_keys: range = range(1, 4), members: Sequence[int] = MEMBERS
+) -> None:
+    share = rate / len(members)
+    group.ask_each({number: ("begin_load", share, seconds, new_keys[number :: len(MEMBERS)]) for number in members})
+
+
+def end_load(group: Group, members: Sequence[int] = MEMBERS) -> list[Outcomes]:
     # A long answer blocks its member until it is read. So ask for none while the calls of others need that member.
-    group.ask_all(MEMBERS, "end_load")
-    return group.ask_all(MEMBERS, "outcomes")
+    group.ask_all(members, "end_load")
+    return group.ask_all(members, "outcomes")
 
 
 def sleep_until(moment: float) -> None:
@@ -262,11 +304,8 @@ def compaction(kinds: Iterable[Kind], records: int | None, seconds: float, rate:
     for kind in kinds:
         size = records or kind.limit
         present = max(size - int(rate * seconds / 2), size // 2)
-        with Group("replica", None, kind.member, Setup(record=kind.record)) as group:
-            group.ask(group.leader(), "fill", 0, present)
-            group.ask(group.leader(), "age", present)
-            group.ask_all(MEMBERS, "catch_up", present)
-            group.ask_all(MEMBERS, "compact")
+        with Group("replica", None, kind.member, Setup(record=kind.record, make=kind.make)) as group:
+            fill_and_age(group, present)
             compactions = sum(group.ask_all(MEMBERS, "compactions"))
             term = max(group.ask_all(MEMBERS, "term"))
             began = time.monotonic()
@@ -286,13 +325,49 @@ def compaction(kinds: Iterable[Kind], records: int | None, seconds: float, rate:
         yield [kind.title, *(f"{figure:,.0f}" for figure in figures)]
 
 
+def update(records: int, rate: int) -> Iterator[list[str]]:
+    """Each member in turn stops, starts with the new program and compacts, while the other two take the writes.
+
+    A leader resigns before its step, so no step needs an election. The last step includes the agreement.
+    """
+    times = ["median, ms", "99th percentile, ms", "longest call, ms"]
+    yield [f"{records:,} records, update of", "seconds", *times, "failed calls", "elections"]
+    setup = Setup()
+    with Group("replica", None, LoadedLargeDictMember, setup) as group:
+        fill_and_age(group, records)
+        setup.record = UpdatedUser  # for the processes that start from now on
+        for number, title in enumerate(["the first member", "the second", "the third, and the agreement"]):
+            others = [each for each in MEMBERS if each != number]
+            group.ask(number, "resign")
+            group.ask_all(MEMBERS, "catch_up", records)
+            term = max(group.ask_all(MEMBERS, "term"))
+            began = time.monotonic()
+            begin_load(group, rate, 3600, range(records // 2, records), others)
+            group.ask(number, "stop")
+            group.kill(number)
+            group.start([number])
+            if number == MEMBERS[-1]:
+                group.ask_all(MEMBERS, "wait_for_agreement")
+            group.ask_all(MEMBERS, "catch_up", records)
+            group.ask(number, "compact")
+            group.ask_all(others, "stop_sending")
+            outcomes = end_load(group, others)
+            figures = (
+                time.monotonic() - began,
+                *(quantile_ms(outcomes, share) for share in (0.5, 0.99, 1)),
+                sum(each.refused + each.unknown for each in outcomes),
+                max(group.ask_all(MEMBERS, "term")) - term,
+            )
+            yield [title, *(f"{figure:,.0f}" for figure in figures)]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", type=lambda text: text.split(","), default=PARTS, help="parts, with commas")
     parser.add_argument("--seconds", type=float, default=8.0, help="the time of each rate in `overload` (8)")
     parser.add_argument("--kinds", type=lambda text: text.split(","), default=list(KINDS), help=",".join(KINDS))
-    parser.add_argument("--records", type=int, help="the final size of each state in `compaction` (its limit)")
-    parser.add_argument("--rate", type=int, default=6000, help="writes a second in `compaction` (6,000)")
+    parser.add_argument("--records", type=int, help="the final size of each state (its limit)")
+    parser.add_argument("--rate", type=int, default=6000, help="writes a second, except in `overload` (6,000)")
     options = parser.parse_args()
     if not set(options.only) <= set(PARTS):
         parser.error(f"the parts are {','.join(PARTS)}")
@@ -304,7 +379,10 @@ def main() -> None:
     if "overload" in options.only:
         print(markdown(overload(options.seconds)), flush=True)
     if "compaction" in options.only:
-        print(markdown(compaction([KINDS[name] for name in options.kinds], options.records, 30, options.rate)))
+        kinds = [KINDS[name] for name in options.kinds]
+        print(markdown(compaction(kinds, options.records, 30, options.rate)), flush=True)
+    if "update" in options.only:
+        print(markdown(update(options.records or KINDS["large"].limit, options.rate)))
 
 
 if __name__ == "__main__":

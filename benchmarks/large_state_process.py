@@ -6,17 +6,21 @@ import asyncio
 import contextlib
 import ctypes
 import dataclasses
+import enum
 import functools
 import gc
 import itertools
 import json
 import os
+import random
 import re
 import signal
 import socket
 import subprocess
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from datetime import UTC, datetime
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +46,25 @@ class FrozenUser:
     __annotations__ = User.__annotations__
 
 
+class Status(enum.Enum):
+    OPEN = "open"
+    PAID = "paid"
+
+
+@dataclasses.dataclass(slots=True)
+class Order:
+    name: str
+    items: int
+    total: Decimal
+    placed: datetime
+    status: Status
+
+
+def order(number: int, kind: type) -> tuple[str, Order]:
+    placed = datetime.fromtimestamp(1_700_000_000 + number, UTC)
+    return f"order:{number:07}", kind(f"Jane {number:07}", number % 9, Decimal(number) / 100, placed, Status.OPEN)
+
+
 @dataclasses.dataclass
 class Setup:
     """The settings that all processes of a run share."""
@@ -55,6 +78,8 @@ class Setup:
     """Whether that server was built with TLS."""
     padding: int = 0
     """Bytes by which each record of a raftfast node is longer than usual."""
+    make: Callable[[int, type], tuple[Any, Any]] = user
+    """Takes a number and the class `record`, and returns a key and a record."""
 
 
 def as_json(record: User) -> str:
@@ -86,7 +111,7 @@ class Replica(Process):
         await self.open()
 
     def records(self, numbers: Iterable[int]) -> Iterator[tuple[str, User]]:
-        records = (user(number, self.setup.record) for number in numbers)
+        records = (self.setup.make(number, self.setup.record) for number in numbers)
         if padding := "x" * self.setup.padding:
             return ((key, dataclasses.replace(record, name=record.name + padding)) for key, record in records)
         return records
@@ -94,6 +119,12 @@ class Replica(Process):
     async def fill(self, first: int, end: int) -> None:
         for numbers in batches(range(first, end), BATCH):
             await self.put_many(numbers)
+
+    async def age(self, records: int) -> None:
+        """Overwrites as many random records as there are."""
+        numbers = random.Random(records)
+        for batch in batches(range(records), BATCH):
+            await self.put_many([numbers.randrange(records) for _ in batch])
 
     async def catch_up(self, records: int) -> tuple[float, float]:
         """Waits until all records are here. Returns the seconds since the start, by the clock and in processor time."""
@@ -192,7 +223,7 @@ class DictMember(Member):
         self.users = self.node.dict("users", self.setup.record)
 
     async def put(self, number: int) -> None:
-        await self.users.set(*user(number, self.setup.record))
+        await self.users.set(*self.setup.make(number, self.setup.record))
 
     async def put_many(self, numbers: Sequence[int]) -> None:
         await self.users.set_many(self.records(numbers))
@@ -202,30 +233,37 @@ class DictMember(Member):
 
 
 class StateMember(Member):
+    container: Any = dict
+
     async def open(self) -> None:
         kind: Any = self.setup.record
+        key_kind: Any = type(self.setup.make(0, kind)[0])
 
         class Directory(raftfast.State):
-            users: dict[str, kind]
+            users: self.container[key_kind, kind]
 
             @raftfast.command
-            def put(self, key: str, record: kind) -> None:
+            def put(self, key: key_kind, record: kind) -> None:
                 self.users[key] = record
 
             @raftfast.command
-            def put_many(self, records: dict[str, kind]) -> None:
-                self.users |= records
+            def put_many(self, records: dict[key_kind, kind]) -> None:
+                self.users.update(records)
 
         await self._start_node(state=Directory())
 
     async def put(self, number: int) -> None:
-        await self.node.state.put(*user(number, self.setup.record))
+        await self.node.state.put(*self.setup.make(number, self.setup.record))
 
     async def put_many(self, numbers: Sequence[int]) -> None:
         await asyncio.gather(*[self.node.state.put_many(dict(self.records(part))) for part in batches(numbers, 1000)])
 
     def size(self) -> int:
         return len(self.node.state.users)
+
+
+class LargeDictMember(StateMember):
+    container = getattr(raftfast, "LargeDict", dict)
 
 
 class Pages(raftfast.StateMachine):
