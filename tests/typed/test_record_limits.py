@@ -350,10 +350,6 @@ def test_example_moves_a_field_into_a_dict_beside_writes(run, tmp_path: Path, re
             class Flags(State, version=2):
                 is_moving: bool = False
 
-                @command
-                def other(self) -> None:
-                    """A class without commands would need no agreement."""
-
             for release in new, SimpleNamespace(Flags=Flags):  # noqa: B007  (the first round cuts the logs)
                 for member in range(3):
                     await cluster.restart(nodes[member])

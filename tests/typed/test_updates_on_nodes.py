@@ -114,6 +114,7 @@ def test_rolling_updates_and_a_rollback_of_each_work_under_load(run, tmp_path: P
 class OldVersions:
     """Does what raftfast 0.1 has in place of `Versions`."""
 
+    is_needed = True
     is_published = True
 
     def __init__(self, tables: Tables, engine: Engine, state: Any) -> None:
@@ -139,6 +140,8 @@ class OldVersions:
     async def _keep_publishing(self) -> None:
         while not is_ready(self._engine.member) or len(self._engine.member.state.nodes) == 1:
             await asyncio.sleep(0.01)
+        links = self._engine.member.links
+        links.asked = lambda link, question: self._engine.links[link].close("it answers no questions")
         await self._tables.write("versions", {}, {self._engine.member.node_id: " ".join(self._shapes)}, 0.0)
 
 

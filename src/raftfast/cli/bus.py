@@ -17,9 +17,8 @@ from typing import Any
 import click
 
 from raftfast.config import Config
-from raftfast.core.replication.links import TOOLS
+from raftfast.core.replication.links import ANSWER, PIECE, QUESTION, TOOLS
 from raftfast.messages import Message, Module
-from raftfast.node.admin_requests import ANSWER, PIECE, QUESTION
 from raftfast.node.member_note import read_note
 from raftfast.node.settings.access import Access
 from raftfast.node.settings.environment import arguments_in_environment

@@ -10,7 +10,7 @@ import json
 from itertools import islice
 from typing import Any, Protocol
 
-from raftfast.core.replication.links import TOOLS
+from raftfast.core.replication.links import ANSWER, PIECE, REFUSAL, TOOLS
 from raftfast.errors import Conflict, NotLinearizable, RaftError, Rejected
 from raftfast.messages import Module
 from raftfast.runtime.engine import Engine
@@ -25,13 +25,7 @@ from raftfast.version import VERSION
 from .backup import Backup
 from .observe import folder_of, status_of
 
-__all__ = ["ANSWER", "PIECE", "QUESTION", "REFUSAL", "AdminRequests"]
-
-QUESTION = 0
-ANSWER = 1
-PIECE = 2
-REFUSAL = 3
-"""Types of the messages: JSON, JSON, a piece of a backup, and the text of an error."""
+__all__ = ["AdminRequests"]
 
 _PIECE_BYTES = 1 << 20
 

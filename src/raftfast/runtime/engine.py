@@ -28,6 +28,7 @@ from .driver import Driver
 from .facts import NodeFacts
 from .net import Dialer, Link, PeerAuth
 from .opening import Opened
+from .peer_status import ask_status
 from .procedures import Procedure
 from .pubsub import PubSub
 from .ready import is_ready, waits_for
@@ -124,6 +125,11 @@ class Engine(NodeFacts):
 
     def fail(self, error: BaseException) -> None:
         self.driver.fail(error)
+
+    async def ask_programs(self, node_ids: list[str]) -> dict[str, bool]:
+        reports = await ask_status(self.member, node_ids, self.auth, self.fail)
+        # The reports of release 0.3 and older name no program.
+        return {node_id: bool(report["program"]) for node_id, report in reports.items() if "program" in report}
 
     # ------------------------------------------------------------------ a client
 

@@ -9,11 +9,11 @@ import copy
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import chain
+from itertools import chain, islice
 
 from raftfast.core.calls.cost import SLOW_COMMAND
 from raftfast.errors import ConfigError, InvariantViolation, SnapshotError
-from raftfast.machine_calls import LiveSnapshot, attributes_of, pieces_of, take_snapshot, uses_yield
+from raftfast.machine_calls import LiveSnapshot, Pieces, attributes_of, pieces_of, take_snapshot, uses_yield
 from raftfast.runtime.collector_times import was_collecting
 from raftfast.statemachine import LeveledMachine, Replacement
 from raftfast.version import VERSION
@@ -61,6 +61,8 @@ class Router(dispatch.Dispatcher, LeveledMachine):
             self._own_records = RecordWatch(own._inner.plan)
         self._conversion: Conversion | None = None
         """The conversion of the state that the last agreement has left unfinished."""
+        self._is_own_absent = False
+        """Whether the user's own `restore` got nothing from the last snapshot, and the state is unused since."""
         self._own_size = SizeWatch("the State", MAX_STATE_BYTES)
         self._tables_size = SizeWatch("the shared dicts, sets and queues", MAX_TABLES_BYTES)
         self._plain_items = SizeWatch("the sets, queues and unpacked dicts", MAX_PLAIN_ITEMS, "million items")
@@ -98,6 +100,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         if self.own is None:
             raise InvariantViolation("other members have a state: start this node with the same state=")
         self._convert()
+        self._is_own_absent = False
         if self.own._inner.is_new:
             self.own._inner.forms.drop_arguments(vars(self.own))
         return self.own.apply(index, command[len(OWN) :])
@@ -154,14 +157,15 @@ class Router(dispatch.Dispatcher, LeveledMachine):
     def _set_conversion(self, conversion: Conversion | None) -> None:
         """Sends the user's commands through `_apply_other` during a conversion, or if the class overrides `apply`.
 
-        They also go there while the state has initial values that the cluster has not agreed on.
+        They also go there while the state is absent, or has initial values, and the cluster has not agreed on it.
         """
         own = self.own
         self._conversion = conversion
         self._own_executor = None
         if own is not None and conversion is None and type(own).apply is State.apply:
             forms = own._inner.forms
-            self._own_executor = None if forms.has_arguments and forms.agreed is None else own._inner
+            if forms.agreed is not None or not (forms.has_arguments or self._is_own_absent):
+                self._own_executor = own._inner
 
     def _convert(self) -> None:
         """Finishes the conversion, if there is one. Any thread may call it while no other applies commands."""
@@ -202,16 +206,24 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         return own._inner.forms.has_wrong_value(vars(own))
 
     def snapshot(self) -> Iterable[bytes]:
-        """Returns the size of the tables in bytes and LF, then the tables, then the user's own state."""
+        """Returns the size of the tables in bytes and LF, then the tables, then the user's own state.
+
+        An unused state is left out until the first agreement, so that members without a `State` can read the result.
+        """
         own = self.own
         self._plain_items.check(_plain_items(self.tables._tables))
         self._names.check(len(self.tables._tables))
         tables = self._tables_size.measured(_with_size(self.tables.snapshot()))
         if own is None:
             return tables
-        if type(own).snapshot is State.snapshot and self.needs_pause():
-            return LiveSnapshot(tables, self._live(own), self._finished)
-        return take_snapshot(own).prepend(tables)
+        is_agreed = own._inner.forms.agreed is not None
+        if self.has_user_snapshot():
+            pieces = Pieces([]) if self._is_own_absent and not is_agreed else take_snapshot(own)
+            return pieces.prepend(tables)
+        kept: Callable[[Iterable[bytes]], Iterator[bytes]] = iter if is_agreed else _unless_empty
+        if self.needs_pause():
+            return LiveSnapshot(tables, self._live(own), lambda parts: kept(self._finished(parts)))
+        return Pieces(list(kept(take_snapshot(own)))).prepend(tables)
 
     def _live(self, own: State) -> Iterator[Part]:
         self._convert()
@@ -246,12 +258,14 @@ class Router(dispatch.Dispatcher, LeveledMachine):
 
     def read_snapshot(self, pieces: Iterable[bytes]) -> Replacement:
         """Reads the tables and the user's own state. They replace the present ones together."""
-        of_tables, of_own = split_snapshot(iter(pieces))
+        first, pieces = _peek(pieces, 1)
+        of_tables, of_own = split_snapshot(pieces)
         rows = self.tables.read(self._tables_size.measured(of_tables))
         self._plain_items.check(_plain_items(rows.tables))
         self._names.check(len(rows.tables))
         own = self.own
         new_own = Replacement()
+        is_own_absent = False
         with freed_on_error(rows):
             if own is not None:
                 forms = copy.copy(own._inner.forms)
@@ -260,22 +274,26 @@ class Router(dispatch.Dispatcher, LeveledMachine):
                     new_own = NewFields(own, self._own_size.measured(of_own), forms)
                     self._own_records.check_fields(new_own.values)
                 else:
+                    first_of_own, of_own = _peek(of_own, 1)
+                    is_own_absent = bool(first) and not first_of_own  # no pieces at all are a reset
                     new_own = NewAttributes(own, of_own, forms)
             elif not self.skips_own and any(of_own):
                 raise SnapshotError("the snapshot holds a state, but this node has none: start it with state=")
-        return _NewState(self, new_own, self.tables.replacement(rows))
+        return _NewState(self, new_own, self.tables.replacement(rows), is_own_absent)
 
 
 class _NewState(Replacement):
     """Both parts of a typed state."""
 
-    def __init__(self, router: Router, own: Replacement, tables: Replacement) -> None:
+    def __init__(self, router: Router, own: Replacement, tables: Replacement, is_own_absent: bool) -> None:
         self._router = router
         self._own = own
         self._tables = tables
+        self._is_own_absent = is_own_absent
 
     def swap(self) -> None:
         self._own.swap()
+        self._router._is_own_absent = self._is_own_absent
         self._router._set_conversion(None)
         with stale.unguarded():
             self._tables.swap()  # last, because its listeners read both parts
@@ -283,6 +301,20 @@ class _NewState(Replacement):
     def free(self) -> None:
         self._own.free()
         self._tables.free()
+
+
+def _peek(pieces: Iterable[bytes], count: int) -> tuple[list[bytes], Iterator[bytes]]:
+    """Returns the first `count` pieces, and an iterator over all of them. Empty pieces are skipped."""
+    rest = filter(None, pieces)
+    first = list(islice(rest, count))
+    return first, chain(first, rest)
+
+
+def _unless_empty(fields: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the pieces of a JSON object if it has a key. A state reads no pieces as it reads `{}`."""
+    first, fields = _peek(fields, 2)
+    if b"".join(first) != b"{}":
+        yield from fields
 
 
 def _plain_items(tables: Mapping[str, object]) -> int:

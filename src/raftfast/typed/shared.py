@@ -335,7 +335,7 @@ class Machine:
         if self._router is None:
             return
         self._router.tables.begin(facts)
-        if self._router.own is not None and self._router.own._inner.plan.commands:
+        if self._router.own is not None:
             self._versions = Versions(self._router.tables, facts, self._router.own)
 
     async def hand_back_jobs(self, facts: NodeFacts, patience: float) -> None:
@@ -354,12 +354,12 @@ class Machine:
             await self._versions.publish()
 
     def programs(self) -> Programs | None:
-        """Returns the programs of the cluster, or None if the node has no `State` with commands."""
-        return None if self._versions is None else self._versions.programs()
+        """Returns the programs of the cluster, or None if this node has no program to agree on."""
+        return None if self._versions is None or not self._versions.is_needed else self._versions.programs()
 
     async def confirm_program(self) -> str:
         """Ends the delay of the agreement on a new program, and returns the program's name. Raises RaftError."""
-        if self._versions is None:
+        if self._versions is None or not self._versions.is_needed:
             raise Rejected("this node has no State with commands, so there is no program to agree on")
         await self._node.barrier()
         return await self._versions.confirm()

@@ -5,6 +5,9 @@ members can read them, and a call that uses something new raises Rejected. Once 
 program, one of them records it as the agreed one. Applying that record is the moment from which everything new may be
 used, and it is the same on all members. `agreement_delay` may hold the record back.
 
+A member without a `State` publishes nothing, and a command would end it. The table can't tell it from a member that is
+only slow. So a member asks the others before it records the first program.
+
 A client neither publishes nor records. Its member speaks for it: see `client_programs`.
 
 Members with raftfast 0.1 publish checksums instead (see `compat`), and read those of others.
@@ -44,6 +47,10 @@ _RETRY_SECONDS = 0.5
 _log = logging.getLogger("raftfast.node")
 
 
+def _lacks(place: str, what: str) -> Rejected:
+    return Rejected(f"{place} runs another version of the program that lacks {what}: update it first")
+
+
 class Versions:
     """The programs that the members of this node's cluster have published."""
 
@@ -59,6 +66,8 @@ class Versions:
         self._specs: dict[bytes, CommandSpec] | None = None
         """The commands as all members can read them. None if a published program has changed since."""
         self._has_tried = False
+        self._stateless_at: dict[str, int] = {}
+        """The members that last answered that they have no program, each with its revision in the table then."""
         self._failures = Failures("publish the program", facts.log)
         self._recording = asyncio.Lock()
         self._clients = ClientPrograms(tables, facts, digest_of(self._text))
@@ -74,14 +83,19 @@ class Versions:
         run_until(facts.closing, "publish the program", self._keep_publishing, facts.log)
 
     @property
+    def is_needed(self) -> bool:
+        """Whether there is anything to agree on: the state has commands, or an earlier program had some."""
+        return bool(self._commands) or self._forms.agreed is not None
+
+    @property
     def is_published(self) -> bool:
         """Whether this program is published, need not be, or could not be when this node tried."""
-        return self._has_tried or self._facts.is_client or self._is_alone or self._is_written
+        return not self.is_needed or self._has_tried or self._facts.is_client or self._is_alone or self._is_written
 
     @property
     def _is_written(self) -> bool:
         item = self._tables.table(_TABLE).get(self._facts.node_id)
-        return item is not None and item.text.endswith(f" {self._text}")
+        return item is not None and f" {item.text}".endswith(f" {self._text}")
 
     @property
     def _is_alone(self) -> bool:
@@ -108,6 +122,8 @@ class Versions:
             async with self._recording:
                 pass
         while self._forms.agreed is None:
+            if stateless := self._stateless():
+                raise _lacks(self._facts.members[stateless[0]].place, spec.verb)
             if not self._facts.is_client:
                 await self._record()
             elif self._facts.clock() < give_up_at:
@@ -165,7 +181,7 @@ class Versions:
             try:
                 self._encoded(self._specs_for(common(self._own, other).commands), spec, args, kwargs)
             except Lacking as error:
-                return Rejected(f"{place} runs another version of the program that lacks {error}: update it first")
+                return _lacks(place, str(error))
         if self._runs_one_program(self.programs()) and (end := self._delay.waits_for()):
             return Rejected(f"{lacking} can't be used until the cluster has agreed on this program: it waits for {end}")
         who = "members and clients" if self._facts.is_client or self._clients.are_delaying else "members"
@@ -188,6 +204,41 @@ class Versions:
             if node.id != self._facts.node_id and program is not None:
                 yield str(node.place), program
 
+    def _stateless(self) -> list[str]:
+        """Returns the ids of the members that hold the first agreement back, because they have no program."""
+        if self._forms.agreed is not None:
+            return []
+        return [each for each in self._facts.members if self._stateless_at.get(each) == self._tables.rev(_TABLE, each)]
+
+    async def _ask(self, node_ids: list[str]) -> set[str]:
+        """Asks members whether they have a program. Returns those that have neither answered nor published one."""
+        revs = {node_id: self._tables.rev(_TABLE, node_id) for node_id in node_ids}
+        answers = await self._facts.ask_programs(node_ids)
+        for node_id, has_program in answers.items():
+            if has_program:
+                self._stateless_at.pop(node_id, None)
+            else:
+                self._stateless_at[node_id] = revs[node_id]
+        return revs.keys() - answers.keys() - self._tables.table(_TABLE).keys()
+
+    async def _find_stateless(self) -> None:
+        """Brings `_stateless` up to date. Raises Dropped if most voters stay silent: a command might end them all.
+
+        A member that has published a program is asked too, because it may have gone back.
+        """
+        facts = self._facts
+        give_up_at = facts.clock() + facts.config.proposal_timeout
+        await self._ask(self._stateless()[:1])  # one is enough to go on waiting
+        while self._forms.agreed is None and not self._stateless():
+            silent = await self._ask([node_id for node_id in facts.members if node_id != facts.node_id])
+            voters = {node.id for node in facts.members.values() if node.voter}
+            if not silent or self._stateless() or 2 * len(voters - silent) > len(voters):
+                return
+            if facts.clock() > give_up_at:
+                raise Dropped("the command was not sent: too few members have said that they have the State")
+            await asyncio.sleep(_RETRY_SECONDS / 5)
+            facts.refuse_if_closed()
+
     def programs(self) -> Programs:
         """Returns which programs the members run, and how far the agreement is."""
         nodes = self._facts.members
@@ -196,9 +247,11 @@ class Versions:
             program = self._forms.agreed if key == AGREED else self._published(key)
             names[key] = None if program is None else name_of(program)
         names[self._facts.node_id] = self._name
+        stateless = self._stateless()
+        names = names | dict.fromkeys(stateless)  # a member that has gone back is still in the table
         members = {node.place or node.id: name for node in nodes.values() if (name := names[node.id])}
         programs = Programs(self._name, names[AGREED], dict(sorted(members.items())))
-        if programs.agreed is None or set(members.values()) <= {programs.agreed}:
+        if not stateless and (programs.agreed is None or set(members.values()) <= {programs.agreed}):
             return programs
         if not self._runs_one_program(programs):
             return programs._replace(waits_for="all members to run the same program")
@@ -220,9 +273,10 @@ class Versions:
         await repeat("publish the program", self._publish_if_due, _RETRY_SECONDS, self._facts.log)
 
     async def _publish_if_due(self) -> None:
-        if self._facts.is_ready:
-            self._log_programs()
-        if not self._facts.is_ready or self._facts.is_client:
+        if not (self.is_needed and self._facts.is_ready):
+            return
+        self._log_programs()
+        if self._facts.is_client:
             return
         try:
             await self._clients.list_own()
@@ -238,11 +292,18 @@ class Versions:
         """Publishes this program, and records it as the agreed one if all members have it.
 
         A node that is alone waits: once it has committed a command, no other cluster can meet it (PROTOCOL 8).
-        Raises InvariantViolation if the program adds a field that stored records can't get.
+        Raises InvariantViolation if a program with commands adds a field that stored records can't get.
         """
         if self._forms.agreed is not None and not self._is_done():
-            self._forms.check_additions(self._forms.agreed)
-        if self._facts.is_client:
+            try:
+                self._forms.check_additions(self._forms.agreed)
+            except InvariantViolation as error:
+                if self._commands:
+                    raise
+                self._failures.note(Rejected(str(error)))  # without commands, it can run without an agreement
+                self._has_tried = True
+                return
+        if self._facts.is_client or not self.is_needed:
             return
         self._log_programs()
         try:
@@ -305,7 +366,9 @@ class Versions:
     async def _record(self, *, is_confirmed: bool = False) -> None:
         """Records the program that the cluster agrees on, if it is another one than before."""
         async with self._recording:
-            program = None if self._facts.is_client else self._next()
+            if self._forms.agreed is None:
+                await self._find_stateless()
+            program = None if self._facts.is_client or self._stateless() else self._next()
             tables = self._tables
             published = {node_id: tables.rev(_TABLE, node_id) for node_id in self._facts.members}
             if (not is_confirmed and self._must_wait(program, published)) or program is None:

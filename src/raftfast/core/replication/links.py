@@ -23,7 +23,18 @@ from raftfast.version import LEVELS, VERSION
 
 from .message_table import TRAFFIC
 
-__all__ = ["MEET_TARGET", "NO_CLUSTER", "TOOLS", "LinkInfo", "Links", "LinksOwner"]
+__all__ = [
+    "ANSWER",
+    "MEET_TARGET",
+    "NO_CLUSTER",
+    "PIECE",
+    "QUESTION",
+    "REFUSAL",
+    "TOOLS",
+    "LinkInfo",
+    "Links",
+    "LinksOwner",
+]
 
 MEET_TARGET = "meet "
 """The prefix of the target of a link that a MEET opened. No node id begins with it."""
@@ -33,6 +44,12 @@ _MIN_EARLY_BYTES = 1024
 
 TOOLS = int.from_bytes(b"rafttool")
 """The id of the MODULE messages between tools and nodes (PROTOCOL 15)."""
+
+QUESTION = 0
+ANSWER = 1
+PIECE = 2
+REFUSAL = 3
+"""Types of these messages: JSON, JSON, a piece of a backup, and the text of an error."""
 
 _TOOL_SILENCE = 60.0
 """Seconds for which a tool may be silent between two questions."""
