@@ -56,6 +56,7 @@ from .typed.containers.locks import Lease
 from .typed.containers.queues.queues import FailedJob, Job, SharedQueue
 from .typed.containers.sets import SharedSet
 from .typed.containers.transactions import Transaction, TransactionDict
+from .typed.large_dict.mapping import LargeDict
 from .typed.state.state import State, command
 from .typed.values.encoding import store_as
 from .version import VERSION
@@ -99,6 +100,7 @@ __all__ = [
     "Forgotten",
     "InvariantViolation",
     "Job",
+    "LargeDict",
     "Lease",
     "LeaseLost",
     "LinkStatus",

@@ -18,6 +18,7 @@ from raftfast.typed.router import OWN, Router, state_command
 from raftfast.typed.state.own_errors import MARK
 from raftfast.typed.state.state import State
 
+from .restores import check_commands
 from .states import MachineFault, excerpt
 
 __all__ = ["Registers", "Watch", "WatchedMachine", "split_command"]
@@ -100,6 +101,7 @@ class WatchedMachine(LeveledMachine):
         self, new: Callable[[], StateMachine], watch: Watch, state_of: Callable[[StateMachine], bytes] | None = None
     ) -> None:
         self.inner = new()
+        check_commands(self.inner)
         if isinstance(self.inner, LeveledMachine):
             self.inner.cluster_level = lambda: self.cluster_level()
         self.index = 0

@@ -8,13 +8,21 @@ from raftfast.statemachine import StateMachine
 from raftfast.typed.router import Router
 from raftfast.typed.state.state import State
 
-__all__ = ["states_in", "warnings_of"]
+from .command_check import CommandCheck
+
+__all__ = ["check_commands", "states_in", "warnings_of"]
 
 
 def states_in(machines: Iterable[StateMachine | None]) -> list[State]:
     """Returns the typed states of these machines, except those with a `snapshot` of their own."""
     states = (machine.own if isinstance(machine, Router) else machine for machine in machines)
     return [state for state in states if isinstance(state, State) and type(state).snapshot is State.snapshot]
+
+
+def check_commands(machine: StateMachine) -> None:
+    """Lets a state with a `LargeDict` check every command. A node checks only a sample."""
+    for state in states_in([machine]):
+        state._inner.check_command = CommandCheck
 
 
 def warnings_of(machines: Iterable[StateMachine | None]) -> list[str]:

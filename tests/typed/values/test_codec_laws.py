@@ -8,11 +8,11 @@ from types import ModuleType
 from typing import Any
 
 import pytest
-from drawn_classes import Drawn, drawn_types, exact, hooks_running, mutable_ids, parts
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 import raftfast
+from drawn_classes import Drawn, drawn_types, exact, hooks_running, mutable_ids, parts
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
 from raftfast.typed.state.program import with_recorded_defaults

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from drawn_updates import Release, described, releases
 from hypothesis import HealthCheck, Phase, given, settings
 
 import raftfast
+from drawn_updates import Release, described, releases
 from raftfast import blocking
 from raftfast.typed.containers.tables.tables import Item, Tables
 from raftfast.typed.containers.texts import SetIndex, values_of

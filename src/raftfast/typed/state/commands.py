@@ -233,12 +233,17 @@ def _default_of(parameter: inspect.Parameter, form: Form) -> list[Any]:
 
 
 def form_in(
-    hints: dict[str, Any], name: str, what: str, known: Tree = None, unwritten: Unwritten = Unwritten.UNKNOWN
+    hints: dict[str, Any],
+    name: str,
+    what: str,
+    known: Tree = None,
+    unwritten: Unwritten = Unwritten.UNKNOWN,
+    build: Callable[..., Form] = form_of,
 ) -> Form:
     """Returns the form of an annotated name. Raises TypeError, which begins with `what`, if there is none."""
     if name not in hints:
         raise TypeError(f"{what} needs a type hint")
     try:
-        return form_of(hints[name], known, Dialect(unwritten))
+        return build(hints[name], known, Dialect(unwritten))
     except TypeError as error:
         raise TypeError(f"{what}: {error}") from None

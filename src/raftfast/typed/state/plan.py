@@ -12,6 +12,7 @@ from threading import Lock
 from typing import Any, TypeAlias
 
 from raftfast.errors import InvariantViolation, ProgramMismatch, SnapshotError
+from raftfast.typed.large_dict.form import form_of_field, is_large
 from raftfast.typed.values import codec
 from raftfast.typed.values.builtin_types import HOOKS
 from raftfast.typed.values.encoding import (
@@ -24,7 +25,6 @@ from raftfast.typed.values.encoding import (
     form_of,
     packed,
 )
-from raftfast.typed.values.freeing import free
 from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceReader, PieceWriter
 from raftfast.typed.values.retyped import Retyped, watched
 from raftfast.typed.values.shapes import Refused, TooLarge, shown
@@ -74,10 +74,12 @@ class Plan:
         self.fields: dict[str, Form] = {}
         self.values: dict[str, Any] = {}
         self.warnings: dict[object, str] = {}
-        """The warnings of snapshots in this process, by key."""
+        """The warnings about the class in this process, by key."""
         for field in hints:
-            self.fields[field] = form_in(hints, field, f"{name}.{field}")
+            self.fields[field] = form_in(hints, field, f"{name}.{field}", build=form_of_field)
             self.values[field] = self.fields[field].copy(initial(field), f"{name}.{field}")
+        self.large = tuple(field for field, hint in hints.items() if is_large(hint))
+        """The fields that are a `LargeDict`."""
         self._sharing = SharingSearch(self.fields)
 
     def specs(
@@ -91,7 +93,7 @@ class Plan:
         }
 
     def warn(self, key: object, text: str) -> None:
-        """Logs a warning of a snapshot, unless it has logged one with this key."""
+        """Logs a warning, unless it has logged one with this key."""
         if key not in self.warnings:
             self.warnings[key] = text
             _log.warning("%s", text)
@@ -158,7 +160,7 @@ class Conversion:
                 with suppress(TypeError, ValueError):  # a wrong value stays until a command replaces it
                     self._values[name] = _decoded(new, self._level, partial(old.at(self._level).pieces, held[0]))
                 del self._forms[name]
-                free(old.shape, held)
+                old.free(held)
 
 
 def _for_conversion(old: Form, before: Tree, after: Tree) -> Form:
@@ -166,7 +168,7 @@ def _for_conversion(old: Form, before: Tree, after: Tree) -> Form:
     with suppress(Changed):  # the type has changed in two steps, so the conversion will leave the value as it is
         renamed = common_tree(before, after, "", as_other=True)
         if renamed != common_tree(before, after, ""):
-            return form_of(old.hint, renamed)
+            return form_of_field(old.hint, renamed)
     return old
 
 
@@ -242,7 +244,9 @@ class ClusterSchema:
         if agreed is self._last_checked or agreed == self.program:
             return
         forms = [
-            form_of(hint, agreed.fields[name][0]) for name, hint in self._plan.hints.items() if name in agreed.fields
+            form_of_field(hint, agreed.fields[name][0])
+            for name, hint in self._plan.hints.items()
+            if name in agreed.fields
         ]
         forms += (form for spec in self._plan.specs(agreed).values() for form in spec.forms.values())
         for form in forms:
@@ -274,10 +278,10 @@ class ClusterSchema:
         for name, hint in self._plan.hints.items():
             tree, default = known.fields.get(name) or (None, self.program.fields[name][1])
             if known.is_first:
-                form = self._fields[name] = form_of(hint, tree, Dialect(Unwritten.ALL_DEFAULTS))
+                form = self._fields[name] = form_of_field(hint, tree, Dialect(Unwritten.ALL_DEFAULTS))
                 self._left_out[name] = form.read(default)
             else:
-                self._fields[name] = form_of(hint, tree)
+                self._fields[name] = form_of_field(hint, tree)
 
     def agree(self, agreed: Program, values: dict[str, Any], level: int, *, is_new: bool) -> Conversion | None:
         """Makes a program the agreed one. Every member calls this at the same command.
@@ -317,7 +321,7 @@ class ClusterSchema:
         bytes_left = _SMALL_BYTES
         for name, form in self._fields.items():
             try:
-                bytes_left -= len(form.codec.encode(values[name], MAX_STORED_DEPTH, bytes_left))
+                bytes_left -= len(form.encode(values[name], bytes_left))
             except (TooLarge, Refused):
                 return False
             if bytes_left <= 0:
@@ -328,7 +332,7 @@ class ClusterSchema:
         """Returns whether a field can't be written. The search is quick, and may miss it in a large field."""
         for name, form in self._fields.items():
             try:
-                form.codec.encode(values[name], MAX_STORED_DEPTH, _SMALL_BYTES)
+                form.encode(values[name], _SMALL_BYTES)
             except TooLarge:
                 continue
             except Refused:
@@ -407,7 +411,7 @@ class ClusterSchema:
                     continue
                 stored.add(name)
                 if name in self._fields:
-                    values[name] = reader.value(self._fields[name].shape, MAX_STORED_DEPTH)
+                    values[name] = self._fields[name].read_from(reader)
                 elif name not in defaults or reader.stored(MAX_STORED_DEPTH) != defaults[name]:
                     raise Unreadable("is a field that this version of the program lacks")
             reader.end()
@@ -423,7 +427,7 @@ class ClusterSchema:
 def _is_same(form: Form, value: Any, default: Any) -> bool:
     """Returns whether a value has the text of a default. Takes no longer if the value is large."""
     try:
-        text: bytes = form.codec.encode(default, MAX_STORED_DEPTH)
-        return text == form.codec.encode(value, MAX_STORED_DEPTH, len(text) + PIECE_BYTES)  # type: ignore[no-any-return]
+        text = form.encode(default)
+        return text == form.encode(value, len(text) + PIECE_BYTES)
     except (TooLarge, Refused):
         return False

@@ -7,7 +7,7 @@ from typing import Any
 
 from raftfast.machine_calls import call_restore
 from raftfast.statemachine import Replacement
-from raftfast.typed.values.freeing import free
+from raftfast.typed.large_dict.commands import adopt
 
 from . import stale
 from .collector import only_young_collections
@@ -38,6 +38,7 @@ class NewFields(Replacement):
         inner = self._state._inner
         fields = vars(self._state)
         old = {name: fields[name] for name in self.values if name in fields}
+        adopt(inner, self.values)
         fields.update(self.values)
         self.values = old
         vars(inner.forms).update(vars(self._forms))
@@ -45,7 +46,7 @@ class NewFields(Replacement):
 
     def free(self) -> None:
         for name, form in self._state._inner.plan.fields.items():
-            free(form.shape, [self.values.pop(name)] if name in self.values else [])
+            form.free([self.values.pop(name)] if name in self.values else [])
 
 
 class NewAttributes(Replacement):

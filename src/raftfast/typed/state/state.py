@@ -40,6 +40,8 @@ from raftfast.errors import (
 )
 from raftfast.hot import batch
 from raftfast.statemachine import StateMachine
+from raftfast.typed.large_dict.commands import adopt, assigned, called_in_test, set_fields, with_large_dicts
+from raftfast.typed.large_dict.form import is_large
 from raftfast.typed.values.annotations import class_hints
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH
 from raftfast.typed.values.resolving import stand_ins
@@ -67,6 +69,9 @@ SubmitMany: TypeAlias = Callable[[list[bytes]], Awaitable[list[bytes | CommandFa
 _MAX_PART_CALLS = 4096
 _MAX_PART_BYTES = 1 << 20
 """The size of the parts in which `call_many` encodes and proposes its commands. Other tasks run in between."""
+
+_WITH_LARGE_DICTS: set[type] = set()
+"""The classes that have such a field. The others pay only for this look-up."""
 
 _set = object.__setattr__
 
@@ -128,6 +133,9 @@ class Command(Generic[_S, _P, _R]):
         return _plan_of(self.owner).commands[self.verb].encode_any_size(args, kwargs)
 
     def __call__(self, state: _S, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+        if type(state) in _WITH_LARGE_DICTS and called_in_test(state):
+            run = with_large_dicts(self.verb.decode(), lambda state: self.function(state, *args, **kwargs))
+            return run(state)  # type: ignore[no-any-return]
         return self.function(state, *args, **kwargs)
 
     @overload
@@ -180,6 +188,7 @@ class StateInternals(dispatch.Executor):
     __slots__ = (
         "adapt",
         "calls",
+        "check_command",
         "made_with",
         "mistakes",
         "plan",
@@ -206,6 +215,8 @@ class StateInternals(dispatch.Executor):
         """Encodes a command while other members may have another program. None if all have the same."""
         self.writable: Container[str] = plan.fields
         """The fields that may be set between commands."""
+        self.check_command: Callable[[State, str], Callable[[], None]] | None = None
+        """A test's check of `LargeDict`s. It is called before each command, and its result after the command."""
         self.calls = {verb: functools.partial(self._propose, spec) for verb, spec in plan.commands.items()}
         """The functions that a caller gets as attributes of the state, by command name."""
 
@@ -382,7 +393,8 @@ class State(StateMachine):
 
     **Snapshots.** Above 50 kB, a thread reads the state, and the member applies no commands meanwhile. Local reads,
     heartbeats and the renewals of locks and jobs go on, and the members take turns. The pause is shortest for
-    dataclasses of strings and numbers that have slots or are frozen. docs/limits.md has the sizes.
+    dataclasses of strings and numbers that have slots or are frozen. A `LargeDict` adds nothing to it.
+    docs/limits.md has the sizes.
 
     To store the state in your own way, override both `snapshot` and `restore`. raftfast then no longer checks or copies
     your attributes. `restore` runs in a thread, on a shallow copy of the state, so assign new objects and don't change
@@ -433,6 +445,7 @@ class State(StateMachine):
         if cls.__init__ is object.__init__:
             vars(self).update(_given_fields(plan, args, kwargs))
             self._inner.forms.has_arguments = bool(kwargs)
+        adopt(self._inner, vars(self))
         return self
 
     def __setattr__(self, name: str, value: Any) -> None:
@@ -448,6 +461,8 @@ class State(StateMachine):
                 value = form.codec.copy(value, MAX_STORED_DEPTH)
             except Refused as refused:
                 raise form.error(refused, f"{inner.plan.name}.{name}") from None
+            if name in inner.plan.large:
+                value = assigned(self, name, value)
         _set(self, name, value)
 
     def __getstate__(self) -> dict[str, Any]:
@@ -464,6 +479,7 @@ class State(StateMachine):
         self._inner.submit_command = submit_command
         self._inner.submit_commands = submit_commands
         self._inner.writable = ()
+        adopt(self._inner, vars(self))
 
     def called_by(self, run: Callable[[Coroutine[Any, Any, Any]], Any]) -> None:
         """Makes commands blocking: `run` waits for the coroutine, and the caller gets the result."""
@@ -525,10 +541,21 @@ def _plan_of(kind: type[State]) -> Plan:
     mistakes = _mistakes_of(kind)
     without_hint = {name: each for name, each in attributes.items() if has_fields and name not in all_hints}
     unhinted = Unhinted(kind.__name__, without_hint, mistakes)
+    hints = {
+        name: hint
+        for name, hint in all_hints.items()
+        if name not in State.__annotations__ and get_origin(hint) is not ClassVar
+    }
+    if any(map(is_large, hints.values())):
+        if kind.apply is not State.apply:
+            raise TypeError(f"{kind.__name__} can't override apply(), because only commands may change its LargeDict")
+        _WITH_LARGE_DICTS.add(kind)
+        kind.__setstate__ = getattr(kind, "__setstate__", set_fields)  # type: ignore[attr-defined]
 
     def wrapped(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
         errors: OwnErrors = attributes[name].errors
-        return errors.caught_in(unhinted.watched(name, taking_positions(function)))
+        function = unhinted.watched(name, taking_positions(function))
+        return errors.caught_in(with_large_dicts(name, function) if kind in _WITH_LARGE_DICTS else function)
 
     methods = {}
     for name, found in attributes.items():
@@ -540,11 +567,6 @@ def _plan_of(kind: type[State]) -> Plan:
                 mistakes[name] = Mistake(text, is_refused=True)
             if max(found.earlier, default=1) > kind.__raftfast_version__:
                 raise TypeError(f"{kind.__name__}.{name}.before({max(found.earlier)}): the class has no such version")
-    hints = {
-        name: hint
-        for name, hint in all_hints.items()
-        if name not in State.__annotations__ and get_origin(hint) is not ClassVar
-    }
 
     def initial(name: str) -> Any:
         value = getattr(kind, name, MISSING)

@@ -116,6 +116,8 @@ cdef class _Node:
     cdef bint is_plain
     cdef Py_ssize_t keys_size
     cdef bint has_rules
+    cdef bint translates
+    """Whether the text of a record can be translated field by field."""
     cdef tuple types
     """See `field_types`."""
     cdef tuple visited
@@ -171,6 +173,7 @@ cdef _Node node_of(object shape, dict made):
         node.parts = tuple([field_of(field, at, made) for at, field in enumerate(shape.fields.values())])
         node.keys_size = sum([len(field.key) for field in shape.fields.values()])
         node.has_rules = any([field.rule for field in shape.fields.values()])
+        node.translates = not shape.constructs and all([field.rule <= OMIT for field in shape.fields.values()])
     node.is_flat = is_flat(node)
     return node
 
@@ -247,6 +250,7 @@ include "include/codec_draft.pxi"
 include "include/codec_fields.pxi"
 include "include/json_read.pxi"
 include "include/codec_read.pxi"
+include "include/codec_rows.pxi"
 
 
 cdef object copy_value(_Node node, object value, int depth):
@@ -351,6 +355,19 @@ cdef class Codec:
         except RETRIED:
             pass
         return self.root.shape.read(_shapes.parsed(data), depth)
+
+    def rows(self, bytes data not None, int depth, Codec other not None):
+        """Reads the text of a dict, and returns for each key the text that `other` writes for that key and its value.
+
+        `other` is a codec for the same type hint. Raises what `decode` and `encode` raise.
+        """
+        try:
+            if self.root.key is not None and other.root.key is not None and depth > 0:
+                return read_rows(self.root, data, other.root, min(depth, MAX_DEPTH) - 1)
+        except RETRIED:
+            pass
+        inside = slice(1, -1)  # this module has no negative indexes
+        return {key: other.encode({key: item}, depth)[inside] for key, item in self.decode(data, depth).items()}
 
     def copy(self, value, int depth):
         """Returns the value that writing and reading would give. Raises what they raise."""

@@ -72,6 +72,13 @@ class Codec:
         """Returns the value of a JSON text. Raises ValueError if it is no JSON, and Unreadable if it does not fit."""
         return self._shape.read(_shapes.parsed(data), depth)
 
+    def rows(self, data: bytes, depth: int, other: Codec) -> dict[Any, bytes]:
+        """Reads the text of a dict, and returns for each key the text that `other` writes for that key and its value.
+
+        `other` is a codec for the same type hint. Raises what `decode` and `encode` raise.
+        """
+        return {key: other.encode({key: item}, depth)[1:-1] for key, item in self.decode(data, depth).items()}
+
     def copy(self, value: Any, depth: int) -> Any:
         """Returns the value that writing and reading would give. Raises what they raise."""
         return self.decode(self.write(value, depth), depth)

@@ -28,6 +28,7 @@ from . import codec
 from .builtin_types import HOOKS, SHAPES, Hook
 from .cycles import expose
 from .fitting import read_fitted
+from .freeing import free
 from .hints import MAX_DEPTH, MAX_STORED_DEPTH, Builder, Dialect, Unwritten
 from .losses import Loss, LossCheck
 from .pieces import PIECE_BYTES, Part, PieceReader, PieceWriter
@@ -115,7 +116,7 @@ class Form:
             return self
         level = since.EXACT_VALUES if level >= since.EXACT_VALUES else 1
         if level not in self._earlier:
-            earlier = Form(self.hint, self._known, self._dialect._replace(level=level), self._twin)
+            earlier = type(self)(self.hint, self._known, self._dialect._replace(level=level), self._twin)
             earlier._check_losses = self._check_losses  # a call that works before and after an update works during it
             self._earlier[level] = earlier
         return self._earlier[level]
@@ -136,6 +137,10 @@ class Form:
         except Refused as refused:
             raise self.error(refused, name) from None
         return text
+
+    def encode(self, value: Any, limit: int = 0) -> bytes:
+        """Returns the text of a field. Raises Refused, and may raise TooLarge if it has more than `limit` bytes."""
+        return self.codec.encode(value, MAX_STORED_DEPTH, limit)  # type: ignore[no-any-return]
 
     def decode(self, text: bytes | str) -> Any:
         """Returns a new value for a JSON text."""
@@ -165,14 +170,25 @@ class Form:
     def parts(self, value: Any, name: str = "", size: int = PIECE_BYTES) -> Iterator[Part]:
         """Does the first stage of `pieces`, after which the value may change. `PieceWriter.joined` does the rest."""
         try:
-            yield from PieceWriter(self._twin, size).parts(self.shape, value, MAX_STORED_DEPTH)
+            yield from self._parts(value, size)
         except Refused as refused:
             raise self.error(refused, name, shows_keys=False) from None
+
+    def _parts(self, value: Any, size: int) -> Iterable[Part]:
+        return PieceWriter(self._twin, size).parts(self.shape, value, MAX_STORED_DEPTH)
+
+    def read_from(self, reader: PieceReader) -> Any:
+        """Returns the next value of a reader."""
+        return reader.value(self.shape, MAX_STORED_DEPTH)
+
+    def free(self, values: list[Any]) -> None:
+        """Empties a list of values in short steps."""
+        free(self.shape, values)
 
     def decode_pieces(self, pieces: Iterable[bytes], size: int = PIECE_BYTES) -> Any:
         """Returns the value of a text in pieces, which may be cut anywhere. Each step reads about `size` bytes."""
         reader = PieceReader(self._twin, size, pieces)
-        value = reader.value(self.shape, MAX_STORED_DEPTH)
+        value = self.read_from(reader)
         reader.end()
         return value
 

@@ -28,6 +28,7 @@ from .shapes import (
     ChoiceShape,
     CollectionShape,
     ConvertedShape,
+    DictLike,
     DictShape,
     JsonShape,
     Lacking,
@@ -127,6 +128,8 @@ def _unsupported(hint: Any, scope: Scope) -> TypeError:
         "TextIO",
     ):
         advice = "it is no data, so store a name or the content in its place"
+    elif issubclass(kind, DictLike):
+        advice = "a LargeDict must be the whole hint of a field of a State, so use a dict here"
     elif issubclass(kind, defaultdict):
         advice = (
             "a local read of a missing key would add it on one member only. Use a dict, as in "

@@ -32,7 +32,7 @@ from .shapes import (
 )
 from .unions import UnionShape
 
-__all__ = ["Loss", "LossCheck", "compared", "shapes_inside", "takes_more"]
+__all__ = ["Loss", "LossCheck", "compared", "differs", "other_attributes", "shapes_inside", "takes_more"]
 
 Loss: TypeAlias = Callable[[Any, Callable[[Any], Any]], str]
 """Gets a record, and a function that writes and reads one. Returns what would be lost and what helps, or nothing."""
@@ -52,20 +52,20 @@ def compared(fields: Container[str], *, is_strict: bool, only_warns: bool = Fals
     """
 
     def loss(record: Any, read_again: Callable[[Any], Any]) -> str:
-        attributes = _attributes(record, fields)
+        attributes = other_attributes(record, fields)
         content = _content(record)
         if not (attributes or content):
             return ""
         copy = read_again(record)
         if isinstance(record, BaseException):
-            if _differs(content, copy.args[: len(content)]):
+            if differs(content, copy.args[: len(content)]):
                 return "its args; pass it only its fields"
-        elif _differs(content, _content(copy)):
+        elif differs(content, _content(copy)):
             return "its items; keep them in a field"
-        again = _attributes(copy, fields)
+        again = other_attributes(copy, fields)
         for name, value in attributes.items():
             other = again.get(name, getattr(type(record), name, ABSENT))
-            if (name not in again or is_strict) and _differs(value, other):
+            if (name not in again or is_strict) and differs(value, other):
                 if not only_warns:
                     return f"its attribute {shown(name)}; make that a field"
                 warn_caller(
@@ -77,7 +77,7 @@ def compared(fields: Container[str], *, is_strict: bool, only_warns: bool = Fals
     return loss
 
 
-def _attributes(record: Any, fields: Container[str]) -> dict[str, Any]:
+def other_attributes(record: Any, fields: Container[str]) -> dict[str, Any]:
     """Returns the attributes that are neither fields, nor cached properties, nor those of Python or a library."""
     kind = type(record)
     found = {
@@ -100,7 +100,7 @@ def _content(record: Any) -> Any:
     return next((base(record) for base in (dict, list, set, deque) if isinstance(record, base)), None)
 
 
-def _differs(value: Any, other: Any) -> bool:
+def differs(value: Any, other: Any) -> bool:
     """Objects that are compared by their identity, such as locks, differ only by their class."""
     is_compared = any("__eq__" in vars(base) for base in type(value).__mro__[:-1])
     return type(value) is not type(other) or (is_compared and (value == other) is False and value == value)

@@ -36,7 +36,7 @@ from .shapes import (
 )
 from .unions import UnionShape
 
-__all__ = ["PIECE_BYTES", "Part", "PieceReader", "PieceWriter"]
+__all__ = ["PIECE_BYTES", "Part", "PieceReader", "PieceWriter", "keep_hashes"]
 
 PIECE_BYTES = 1 << 18
 
@@ -129,7 +129,7 @@ class PieceWriter(_Pass):
             case CollectionShape():
                 yield from _enclosed(b"[]", self._items(shape, value, depth))
             case DictShape():
-                yield from _enclosed(b"{}" if shape.is_object else b"[]", self._pairs(shape, value, depth))
+                yield from _enclosed(shape.brackets, self._pairs(shape, value, depth))
             case _:
                 yield self._codec(shape).encode(value, depth)
 
@@ -327,36 +327,38 @@ class PieceReader(_Pass):
     def _many(self, shape: CollectionShape, depth: int) -> Any:
         items: Any = set() if shape.is_set else []
         for _ in self._each(b"[]"):
-            group = self._group(shape, b"[]", 1, depth) or [self.value(shape.item, depth - 1)]
+            group = self._group(self._codec(shape).decode, b"[]", 1, depth) or [self.value(shape.item, depth - 1)]
             _add(items.update if shape.is_set else items.extend, group)
         return items if type(items) is shape.kind else shape.kind(items)
 
     def _mapping(self, shape: DictShape, depth: int) -> dict[Any, Any]:
         items: dict[Any, Any] = {}
-        groups = self._groups_of_pairs(shape, depth)
+        groups = self.groups(shape, depth, self._codec(shape).decode)
         while several := list(islice(groups, _GROUPS_IN_A_ROW)):
             while several:
                 _add(items.update, several.pop(0))
-                _keep_hashes(items)
+                keep_hashes(items)
         return items
 
-    def _groups_of_pairs(self, shape: DictShape, depth: int) -> Iterator[Any]:
-        brackets = b"{}" if shape.is_object else b"[]"
-        for _ in self._each(brackets):
-            group = self._group(shape, brackets, 1 if shape.is_object else 2, depth)
+    def groups(self, shape: DictShape, depth: int, decode: Callable[[bytes, int], Any]) -> Iterator[Any]:
+        """Reads a dict. Yields what `decode` gives for each group of items, and a list for each pair that fits none."""
+        if self._peek() != shape.brackets[:1]:
+            self.value(shape, depth)  # raises the error that names the type
+        for _ in self._each(shape.brackets):
+            group = self._group(decode, shape.brackets, 1 if shape.is_object else 2, depth)
             if not group:
                 key = self.value(shape.key, depth - 1)
                 self._expect(b":" if shape.is_object else b",")
                 group = [(key, self.value(shape.item, depth - 1))]
             yield group
 
-    def _group(self, shape: Shape, brackets: bytes, step: int, depth: int) -> Any:
+    def _group(self, decode: Callable[[bytes, int], Any], brackets: bytes, step: int, depth: int) -> Any:
         """Reads the items that fit into a piece, as a container of their own. Returns None if none fits."""
         end = self._cut(self._size, step)
         if end <= self._at:
             return None
         text = b"".join((brackets[:1], memoryview(self._data)[self._at : end], brackets[1:]))
-        group = self._codec(shape).decode(text, depth)
+        group = decode(text, depth)
         self._at = end
         return group
 
@@ -411,7 +413,7 @@ class PieceReader(_Pass):
         return ValueError("the text is not a single JSON value")
 
 
-def _keep_hashes(items: dict[Any, Any]) -> None:
+def keep_hashes(items: dict[Any, Any]) -> None:
     """Makes CPython keep the hashes in a dict of strings, as in any dict that once had another kind of key.
 
     That takes eight more bytes for each entry, and a full garbage collection visits the keys too. In return, collisions

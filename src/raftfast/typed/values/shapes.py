@@ -23,6 +23,7 @@ __all__ = [
     "ChoiceShape",
     "CollectionShape",
     "ConvertedShape",
+    "DictLike",
     "DictShape",
     "JsonShape",
     "Lacking",
@@ -423,6 +424,12 @@ class TupleShape(Shape):
         return lambda: tuple([item() for item in items])
 
 
+class DictLike:
+    """The base class of `LargeDict`, which every shape of a dict writes as that dict."""
+
+    __slots__ = ()
+
+
 class DictShape(Shape):
     """A dict: a JSON object if the keys are `str`, else an array that alternates keys and values.
 
@@ -435,10 +442,11 @@ class DictShape(Shape):
         self.key = key
         self.item = item
         self.is_object = is_object
+        self.brackets = b"{}" if is_object else b"[]"
         self.name = f"dict[{key.name},{item.name}]"
 
     def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
-        if type(value) is not dict:
+        if type(value) is not dict and not issubclass(type(value), DictLike):
             if not isinstance(value, dict):
                 raise Refused(must_be("dict", value))
             note(value, PLAIN[dict])
@@ -534,6 +542,8 @@ class JsonShape(Shape):
     def shape_of(self, value: Any) -> Shape:
         """Returns the shape for the class of a value."""
         if type(value) not in self.by_kind:
+            if isinstance(value, DictLike):
+                return self.by_kind[dict]
             raise Refused(must_be("a JSON value", value))
         return self.by_kind[type(value)]
 

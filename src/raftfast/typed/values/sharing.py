@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from .encoding import Form
 from .losses import shapes_inside
-from .shapes import ChoiceShape, OptionalShape, ScalarShape, Shape, TextShape
+from .shapes import ChoiceShape, DictLike, OptionalShape, ScalarShape, Shape, TextShape
 
 __all__ = ["Shared", "SharingSearch", "is_single", "items_of"]
 
@@ -48,6 +48,9 @@ class SharingSearch:
         self._is_mutable |= {tuple: False, frozenset: False}
         self._attributes: dict[type, dict[str, None]] = {}
         """For each class of records, the fields that may hold a mutable value. A generic class has several shapes."""
+        for large in DictLike.__subclasses__():  # its commands check its values
+            self._is_mutable[large] = True
+            self._attributes[large] = {}
         for record in chain.from_iterable(form.builder.records for form in forms.values()):
             kind = record.kind
             if kind is not dict:

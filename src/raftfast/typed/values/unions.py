@@ -8,6 +8,7 @@ from typing import Any
 from .retyped import NOTED
 from .shapes import (
     ConvertedShape,
+    DictLike,
     Lacking,
     Malformed,
     Refused,
@@ -67,6 +68,8 @@ class UnionShape(Shape):
     def candidates(self, value: Any) -> list[str]:
         """Returns the names of the alternatives that read values of this class."""
         if type(value) not in self._by_kind:
+            if isinstance(value, DictLike):
+                return self.candidates({})
             raise Refused(must_be(self._wanted(), value))
         return self._by_kind[type(value)]
 

@@ -15,8 +15,9 @@ from enum import Enum
 from functools import partial
 from typing import Any, Literal, NamedTuple, Union
 
-from drawn_classes import FIELDS, LIBRARIES, Field
 from hypothesis import strategies as st
+
+from drawn_classes import FIELDS, LIBRARIES, Field
 
 TYPED_DICT = len(LIBRARIES) - 1
 PLAIN = {

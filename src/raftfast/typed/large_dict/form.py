@@ -1,0 +1,132 @@
+"""Writes a `LargeDict` as the text of a dict, and reads it again. During an update, it translates each row."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+from types import GenericAlias
+from typing import Any, get_args, get_origin
+
+from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, Unwritten, form_of
+from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceReader
+from raftfast.typed.values.resolving import Scope, resolved
+from raftfast.typed.values.shapes import DictShape, Refused, TooLarge, Unreadable
+from raftfast.typed.values.trees import with_defaults_of
+
+from . import rows
+from .mapping import LargeDict
+from .pages import Page, Pages
+
+
+def is_large(hint: Any) -> bool:
+    """Returns whether a hint stands for a `LargeDict`."""
+    hint = resolved(hint, Scope())
+    return (get_origin(hint) or hint) is LargeDict
+
+
+def form_of_field(hint: Any, *options: Any) -> Form:
+    """Does what `form_of` does, but also takes a `LargeDict`."""
+    return LargeForm(hint, *options) if is_large(hint) else form_of(hint, *options)
+
+
+class LargeForm(Form):
+    """Has the shape and the codec of the dict. The calls for a whole field work on rows instead."""
+
+    shape: DictShape
+
+    def __init__(self, hint: Any, *options: Any) -> None:
+        super().__init__(GenericAlias(dict, get_args(resolved(hint, Scope())) or (str, Any)), *options)
+        self._own: Any = form_of(self.hint)
+        """The form of the rows."""
+        self.hint = hint
+        shape: Any = self._own.shape
+        self._codecs = (self._twin.Codec(shape.key), b":" if shape.is_object else b",", self._twin.Codec(shape.item))
+
+    @cached_property
+    def _translates(self) -> bool:
+        """Whether this form may write a value in another way than its row has it."""
+        if self._dialect.unwritten is not Unwritten.UNKNOWN or self._dialect.level < self._own.first_level:
+            return True
+        return self._known is not None and with_defaults_of(self._known, self._own.tree) != self._known
+
+    def of(self, items: Iterable[tuple[Any, Any]]) -> LargeDict[Any, Any]:
+        """Returns a `LargeDict` with these items, which only commands can change."""
+        large: LargeDict[Any, Any] = object.__new__(LargeDict)
+        large._pages = Pages(*self._codecs, MAX_STORED_DEPTH - 1)
+        large._pages.is_free = True
+        large.update(items)
+        large._pages.close()
+        large._pages.is_free = False
+        return large
+
+    def copy(self, value: Any, name: str = "") -> Any:
+        return self.of(super().copy(value, name))
+
+    def read(self, stored: Any) -> Any:
+        return self.of(super().read(stored))
+
+    def read_from(self, reader: PieceReader) -> Any:
+        own = self._own.codec
+        pages = []
+        size = 0
+        try:
+            for group in reader.groups(self.shape, MAX_STORED_DEPTH, lambda *text: self.codec.rows(*text, own)):
+                page = group
+                if type(group) is not dict:
+                    page = {key: own.encode({key: value}, MAX_STORED_DEPTH)[1:-1] for key, value in group}
+                rows.hide(page, page)
+                size += sum(map(len, page.values()))
+                pages.append(page)
+        except Refused as refused:
+            raise Unreadable(f"has a value that {refused}") from None
+        large = self.of(())
+        large._pages.load(pages, size)
+        return large if len(large) == sum(map(len, pages)) else self.of(large.items())  # two keys were read as one
+
+    def encode(self, value: Any, limit: int = 0) -> bytes:
+        if limit and value._pages.size > limit:
+            raise TooLarge
+        return b"".join(self._texts_of(value._pages, PIECE_BYTES))
+
+    def _parts(self, value: Any, size: int) -> Iterable[Part]:
+        return [self._texts_of(value._pages, size)]
+
+    def _texts_of(self, pages: Pages, size: int) -> Iterator[bytes]:
+        """Returns a draft of the present items. It writes the unsafe pages at once, because their values can change."""
+        if pages.is_open():
+            pages.store()
+        written = {}
+        for number in sorted(pages.unsafe):
+            present = [(key, row) for key, row in pages.pages[number].items() if row]
+            if all(type(row) is bytes for _, row in present):
+                pages.unsafe.discard(number)
+            else:
+                items = {key: pages.copy_of(row) if type(row) is bytes else row[1] for key, row in present}
+                written[number] = [self.codec.encode(items, MAX_STORED_DEPTH)[1:-1]]
+        return self._draft(pages.read(pages.moment), written, size)
+
+    def _draft(self, pages: Iterator[tuple[int, Page]], written: dict[int, list[bytes]], size: int) -> Iterator[bytes]:
+        yield self.shape.brackets[:1]
+        comma = b""
+        for number, page in pages:
+            for text in written.get(number) or self._joined(list(filter(None, page.values())), size):
+                yield from (comma, text)
+                comma = b","
+        yield self.shape.brackets[1:]
+
+    def _joined(self, texts: list[bytes], size: int) -> Iterator[bytes]:
+        """Yields rows in this form, in groups of at most `size` bytes. It never divides a row."""
+        if len(texts) > 1 and sum(map(len, texts)) > size:
+            yield from self._joined(texts[: len(texts) // 2], size)
+            yield from self._joined(texts[len(texts) // 2 :], size)
+        elif texts and self._translates:
+            whole = b"%c%b%c" % (self._own.shape.brackets[0], b",".join(texts), self._own.shape.brackets[1])
+            yield b",".join(self._own.codec.rows(whole, MAX_STORED_DEPTH, self.codec).values())
+        elif texts:
+            yield b",".join(texts)
+
+    def free(self, values: list[Any]) -> None:
+        pages = [page for value in values for page in value._pages.pages.values()]
+        values.clear()
+        while pages:
+            pages.pop()

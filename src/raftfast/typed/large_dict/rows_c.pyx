@@ -1,0 +1,148 @@
+# cython: language_level=3, auto_pickle=False, nonecheck=True
+"""Reads and writes single values of a `LargeDict`. The compiled twin of `rows_py`, which describes the calls."""
+
+from cpython.weakref cimport PyWeakref_NewRef
+
+import threading
+from copy import deepcopy
+from uuid import UUID
+
+from raftfast.errors import InvariantViolation
+from raftfast.typed.values.codec_c import cut
+
+cdef extern from "Python.h":
+    void PyObject_GC_UnTrack(void* value)
+
+
+cdef class Moment:
+    cdef readonly dict pages, rows
+    cdef object __weakref__
+
+    def __cinit__(self):
+        self.pages = {}
+        self.rows = {}
+
+
+def hide(dict container not None, keys=()):
+    PyObject_GC_UnTrack(<void*>container)
+    for key in keys:
+        if type(key) is UUID:  # the only usual key that the collector keeps visiting
+            PyObject_GC_UnTrack(<void*>key)
+
+
+cdef class Rows:
+    cdef object encode_key, separator, encode_value, decode_value, depth
+    cdef list refs
+    cdef readonly dict index, pages, live
+    cdef readonly set unsafe
+    cdef readonly Moment moment
+    cdef public object thread, on_live
+    cdef public bint is_free
+    cdef public Py_ssize_t size, decoded, decoded_bytes
+
+    def __init__(self, keys, separator, values, depth):
+        self.encode_key = keys.encode
+        self.separator = separator
+        self.encode_value = values.encode
+        self.decode_value = values.decode
+        self.depth = depth
+        self.index = {}
+        self.pages = {}
+        self.unsafe = set()
+        self.live = {}
+        self.moment = Moment()
+        self.refs = [PyWeakref_NewRef(self.moment, None)]
+
+    cpdef bint is_open(self) except -1:
+        return self.is_free or self.thread == threading.get_ident()
+
+    cpdef check_open(self):
+        if not Rows.is_open(self):  # a call through the class skips the search for an override
+            raise TypeError("a LargeDict can only be changed by a command")
+
+    cpdef row(self, key):
+        cdef dict page = self.pages.get(self.index.get(key))
+        return None if page is None else page.get(key)
+
+    cpdef copy_of(self, row):
+        if type(row) is not bytes:
+            return deepcopy(row[1])
+        try:
+            return self.decode_value(row[cut(row, 0, len(row), 0) + 1 :], self.depth)
+        except (TypeError, ValueError) as error:
+            raise InvariantViolation(f"a value of a LargeDict {error}") from error
+
+    def get(self, key):
+        cdef bint is_open = Rows.is_open(self)
+        if is_open and key in self.live:
+            return self.live[key]
+        row = Rows.row(self, key)
+        if not row:
+            raise KeyError(key)
+        if not is_open:
+            return Rows.copy_of(self, row)
+        value = Rows.copy_of(self, row) if type(row) is bytes else row[1]
+        self.decoded += 1
+        self.decoded_bytes += len(row)
+        if self.on_live is not None:
+            self.on_live(value)
+        return self.live.setdefault(key, value)
+
+    def put(self, key, value):
+        Rows.check_open(self)
+        if key not in self.index:
+            self.add(key)
+        if self.on_live is not None:
+            self.on_live(value)
+        self.live[key] = value
+
+    cpdef list moments(self):
+        return [moment for ref in self.refs if (moment := ref()) is not None]
+
+    cpdef set_row(self, number, key, row):
+        cdef dict page = <dict?>self.pages[number]
+        cdef Moment moment
+        old = page[key]
+        for moment in Rows.moments(self):
+            if number not in moment.pages:
+                (<dict?>moment.rows.setdefault(number, {})).setdefault(key, old)
+        page[key] = row
+        PyObject_GC_UnTrack(<void*>page)
+        self.size += len(row or b"") - len(old)
+
+    cpdef store(self):
+        for key, value in self.live.copy().items():
+            number = self.index[key]
+            old = self.pages[number][key]
+            row = self.encode(key, value, old)
+            if type(row) is not bytes:
+                self.unsafe.add(number)
+            elif row == old:
+                continue
+            Rows.set_row(self, number, key, row)
+        if self.moment.rows or self.moment.pages:
+            self.moment = Moment.__new__(Moment)
+            self.refs = [ref for ref in self.refs if ref() is not None]
+            self.refs.append(PyWeakref_NewRef(self.moment, None))
+
+    def open(self):
+        self.thread = threading.get_ident()
+        self.decoded = 0
+        self.decoded_bytes = 0
+
+    def close(self):
+        self.thread = None
+        self.on_live = None
+        Rows.store(self)
+        self.live.clear()
+
+    cdef encode(self, key, value, old):
+        head = old[: cut(old, 0, len(old), 0) + 1] if type(old) is bytes else old[0]
+        try:
+            if not old:
+                head = self.encode_key(key, self.depth) + self.separator
+            return head + self.encode_value(value, self.depth) if head else (head, value)
+        except (MemoryError, RecursionError):
+            raise
+        except Exception:  # the next snapshot reports it, as for a dict
+            return head, value
