@@ -147,6 +147,30 @@ def test_disk_stays_full_although_its_voter_deletes_a_snapshot() -> None:
     run.run(fill_disk_with_snapshot)
 
 
+def _moves_oldest_back(self: UnsentCalls, now: float) -> None:
+    if self.queue.calls and self.longest_wait(now) > 3:
+        call = next(iter(self.queue))
+        call.began_at = now
+        self.queue.calls.move_to_end(call)
+
+
+@pytest.mark.parametrize("is_broken", [False, True])
+@pytest.mark.parametrize("is_client", [False, True])
+def test_session_passes_only_if_its_commands_keep_their_place(
+    monkeypatch: pytest.MonkeyPatch, is_client: bool, is_broken: bool
+) -> None:
+    if is_broken:
+        monkeypatch.setattr(UnsentCalls, "_free_oldest", _moves_oldest_back)
+    run = with_clients()
+
+    def check() -> None:
+        follower = run._leader_first()[1]
+        run.check_session_order(feed_client(run, follower) if is_client else follower, 7.0)
+
+    with pytest.raises(SimulationFailure, match="lost its order") if is_broken else nullcontext():
+        run.run(check, run.check_restarts)
+
+
 def _counts_all_that_answer(self: Leadership, number: int, _: int, real: Any = Leadership.able_to_commit) -> set[str]:
     return real(self, number, 0)
 

@@ -57,7 +57,9 @@ class Script:
         self.waited: list[bool] = []
         self.sizes: list[int] = []
 
-    def admit(self, future: Any, count: int, nbytes: int, add: Callable[[float], Any], now: float, wait: bool) -> None:
+    def admit(
+        self, future: Any, count: int, nbytes: int, add: Callable[[float], Any], now: float, wait: bool, **_: Any
+    ) -> None:
         self.waited.append(wait)
         self.sizes.append(nbytes)
         if self.outcomes[0][0] == "at once":
@@ -76,13 +78,14 @@ class Script:
         pass
 
 
-def test_busy_is_raised_only_for_a_command_that_was_never_accepted() -> None:
+def test_dropped_opening_is_repeated_and_only_a_command_raises_busy() -> None:
     async def run() -> None:
-        engine = Script(("later", Dropped("late")), ("later", b"done"))
+        engine = Script(("later", Dropped("late")), ("later", None), ("later", b"done"))
         session = Session(lambda: engine, 8, "a" * 40)  # type: ignore[arg-type, return-value]
-        assert await session.propose(b"x") == b"done"
-        assert engine.sequences == [1, 1]
-        assert engine.waited == [False, True]  # the second time it waits for room
+        async with session:
+            assert await session.propose(b"x") == b"done"
+        assert engine.sequences == [0, 0, 1]
+        assert engine.waited == [True, True, False]
         engine = Script(("at once", Busy("full")))
         with pytest.raises(Busy):
             await session.propose(b"x")

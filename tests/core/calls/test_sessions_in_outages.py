@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import weakref
 from collections.abc import Coroutine
 from types import SimpleNamespace
 from typing import Any
@@ -13,9 +14,9 @@ import pytest
 
 from client_cluster import on_a_loop
 from client_wiring import cluster_with_client
-from raftfast import Session, UnknownOutcome
-from raftfast.messages import Propose
-from wiring import Host, Wiring
+from raftfast import NodeClosed, Session, UnknownOutcome
+from raftfast.messages import AppendEntries, Propose
+from wiring import Host, Token, Wiring
 
 pytestmark = pytest.mark.medium
 
@@ -23,10 +24,10 @@ LONG_LOG = {"trim_keep": 1000}
 SHORT_LOG = {"trim_keep": 1, "trim_keep_time": 0.0, "max_log_bytes": 400}
 
 
-def session_of(host: Host) -> Session:
+def session_of(host: Host, window: int = 8) -> Session:
     loop = SimpleNamespace(create_future=asyncio.get_running_loop().create_future, time=host.clock)
     engine: Any = SimpleNamespace(member=host.member, loop=loop, schedule=host.driver.schedule)
-    return Session(lambda: engine, 8, host.member.new_session_id())
+    return Session(lambda: engine, window, host.member.new_session_id())
 
 
 async def run(world: Wiring, seconds: float) -> None:
@@ -148,3 +149,121 @@ async def test_held_sessions_do_not_narrow_the_window() -> None:
     await run(world, 1)
     assert len(world["a"].member.sessions) >= len(held)
     assert world["a"].member.proposals.pace.proposers <= 4
+
+
+class Prices:
+    """A session that proposes rising numbers, and does not wait for the answers."""
+
+    def __init__(self, host: Host) -> None:
+        self.host = host
+        self.session = session_of(host, 1024)
+        self.calls: list[asyncio.Task[Any]] = []
+
+    async def propose_for(self, seconds: float) -> None:
+        for _ in range(round(seconds * 10)):
+            self.calls.append(asyncio.create_task(self.session.propose(b"%d" % len(self.calls), wait=True)))
+            await run(self.host.wiring, 0.1)
+
+    async def assert_order(self) -> None:
+        for call in self.calls:
+            assert await result_of(self.host.wiring, call)
+        assert [int(each) for each in self.host.machine.applied if each.isdigit()] == list(range(len(self.calls)))
+        assert self.host.member.proposals.intake.count == 0
+
+
+def lose_majority(world: Wiring) -> None:
+    world.part("a", "b")
+    world.isolate("c")
+
+
+@pytest.mark.parametrize("max_pending", [5, 1000])
+@pytest.mark.parametrize("name", "abx")
+@on_a_loop
+async def test_commands_keep_their_order_in_an_outage(name: str, max_pending: int) -> None:
+    world, _ = cluster_with_client("b", max_pending=max_pending, **LONG_LOG)
+    prices = Prices(world[name])
+    await prices.propose_for(0.3)
+    lose_majority(world)
+    await prices.propose_for(7)
+    world.heal()
+    await prices.propose_for(2)
+    await prices.assert_order()
+
+
+@pytest.mark.parametrize("later_seconds", [0, 0.3])
+@on_a_loop
+async def test_commands_keep_their_order_if_the_session_was_closed_meanwhile(later_seconds: float) -> None:
+    world, client = cluster_with_client("b", **LONG_LOG)
+    prices = Prices(client)
+    for _ in range(2):
+        await prices.propose_for(0.3)
+        closed_id = prices.session._opened.client_id
+        world.isolate("x")
+        await prices.propose_for(2)
+        world.until(lambda: closed_id not in world["a"].member.sessions)  # noqa: B023
+        world.held = lambda sender, to, message: isinstance(message, Propose)
+        world.heal()
+        await run(world, 0.5)
+        assert world.kept
+        await prices.propose_for(later_seconds)
+        world.release()
+        await prices.assert_order()
+
+
+@on_a_loop
+async def test_command_that_was_applied_before_the_closing_does_not_move_to_the_new_session() -> None:
+    world, _ = cluster_with_client("b", **LONG_LOG)
+    prices = Prices(world["c"])
+    await prices.propose_for(0.2)
+    world.held = lambda sender, to, message: to is prices.host and isinstance(message, AppendEntries)
+    await prices.propose_for(0.2)
+    world["a"].member.proposals.close_session(prices.session._opened.client_id, world.now)
+    world.settle()
+    await prices.propose_for(0.2)
+    world.release()
+    world.flow()
+    await prices.propose_for(0.2)
+    await prices.assert_order()
+
+
+@on_a_loop
+async def test_command_that_has_waited_for_long_is_not_repeated_at_once() -> None:
+    world, _ = cluster_with_client("b")
+    prices = Prices(world["c"])
+    await prices.propose_for(0.1)
+    world.isolate("c")
+    await prices.propose_for(0.1)
+    await run(world, 7)
+    world.held = lambda sender, to, message: isinstance(message, Propose)
+    world.heal()
+    await run(world, 1)
+    assert [each.sent_count for each in world["c"].member.proposals.pending] == [1]
+    world.release()
+    await prices.assert_order()
+
+
+@pytest.mark.parametrize("max_pending", [1, 1000])
+@on_a_loop
+async def test_calls_that_are_given_up_behind_a_waiting_command_are_freed(max_pending: int) -> None:
+    world, _ = cluster_with_client("b", max_pending=max_pending)
+    proposals = world["c"].member.proposals
+    prices = Prices(world["c"])
+    world.isolate("c")
+    await prices.propose_for(0.2)
+    tokens = weakref.WeakSet[Token]()
+    for _ in range(20):
+        token = Token()
+        tokens.add(token)
+        proposals.calls.enqueue(token, [b"late"], 10, world.now, as_list=False)
+        task = asyncio.create_task(prices.session.propose(b"late", wait=True))
+        await run(world, 0.1)
+        token.given_up = True
+        task.cancel()
+        del token
+        await run(world, 0.2)
+        assert not tokens
+        assert proposals.calls.queue.count + len(proposals.calls.waiting) == 2
+    proposals.fail_all(lambda was_sent: NodeClosed("closed"))
+    for call in prices.calls:
+        with pytest.raises(NodeClosed):
+            await result_of(world, call)

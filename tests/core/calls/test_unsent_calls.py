@@ -11,6 +11,7 @@ import pytest
 from raftfast.config import Config
 from raftfast.core.calls.call_queue import WITHDRAWN, Call
 from raftfast.core.calls.pace import Pace
+from raftfast.core.calls.pending import ClientSession
 from raftfast.core.calls.shedding import Shedding
 from raftfast.core.calls.unsent_calls import UnsentCalls
 from raftfast.errors import Busy, Dropped, NodeClosed, StorageError
@@ -74,10 +75,10 @@ def test_calls_share_entries_in_their_order() -> None:
 
 def test_command_of_a_session_has_an_entry_of_its_own() -> None:
     calls = Calls()
-    calls.wait(b"a").key = b"s:1"
+    calls.wait(b"a").session = ClientSession("s")
     assert calls.take_newest() is None
     calls.wait(b"b")
-    calls.wait(b"c").key = b"s:2"
+    calls.wait(b"c").session = ClientSession("s")
     assert calls.entries() == [b"a", b"b", b"c"]
 
 

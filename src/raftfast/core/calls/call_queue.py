@@ -16,6 +16,7 @@ from raftfast.errors import RaftError, partly_applied
 from raftfast.hot import batch as hot_batch
 
 from .capacity import free_capacity
+from .pending import ClientSession
 
 __all__ = ["WITHDRAWN", "Call", "CallQueue", "Deadlines", "Submitted", "error_of_many"]
 
@@ -37,8 +38,9 @@ def error_of_many(error: RaftError, errors: Iterable[BaseException | None]) -> R
 class Call:
     """The unsent commands of one caller. Their bytes fit into one entry."""
 
-    key = b""
-    """The identity of a command of a user's session, which is an entry of its own."""
+    session: ClientSession | None = None
+    """The user's session in which its command has the number `sequence`. Such a command is an entry of its own."""
+    sequence = 0
     began_at = math.inf
     gives_up_at = math.inf
     """When its caller's `timeout` ends. The caller then raises its own error, so the call may be dropped silently."""

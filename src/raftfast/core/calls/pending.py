@@ -34,6 +34,11 @@ class ClientSession:
         self._oldest = 1  # a lower bound of the outstanding numbers
         self._name = client_id.encode()
 
+    def rename(self, client_id: str) -> None:
+        """Goes on with the same numbers under another client id."""
+        self.client_id = client_id
+        self._name = client_id.encode()
+
     def has_window(self, window: int) -> bool:
         """Returns whether one more entry may be outstanding. The cost is constant on average."""
         if self.next_sequence - self._oldest < window:
@@ -79,6 +84,8 @@ class Proposal:
 
     caller: Any = None
     """The future of a command of a user's session; None for all other entries."""
+    session: ClientSession | None = None
+    """The session of `caller`."""
     counted_in: Forwarded | None = None
     """The sum that includes a client's entry while it is open; None for all other entries."""
 

@@ -27,16 +27,12 @@ from .pace import Pace
 from .pending import ClientSession, PendingProposals, Proposal
 from .unsent_calls import MAX_BATCH_BYTES, UnsentCalls, dropped
 
-__all__ = ["NO_LEADER", "NO_SPACE", "ClientSession", "Proposal", "Proposals", "SessionOver"]
+__all__ = ["NO_LEADER", "NO_SPACE", "ClientSession", "Proposal", "Proposals"]
 
 NO_LEADER = "no leader was found in time"
 
 NO_SPACE = "the leader refused the proposal: its disk is nearly full, or those of too many voters are"
 """The text of the error after a REJECT with the reason `full`."""
-
-
-class SessionOver(UnknownOutcome):
-    """The session of a command is closed for good. No copy that this proposal has sent was or will be applied."""
 
 
 class Proposals:
@@ -141,9 +137,8 @@ class Proposals:
         """Turns the next calls into a proposal, which freezes their bytes. Returns False if none may leave."""
         if (packed := self.calls.take_oldest(self.pending.answered_at, now)) is None:
             return False
-        if packed.key:
-            proposal = Proposal.of_batch(packed.key, packed.batch, now, packed.deadline)
-            proposal.caller = packed.batch.waiters[0]
+        if (session := packed.first.session) is not None:
+            proposal = self._session_proposal(session, packed.first.sequence, packed.batch, now)
             self.unsent += [each for each in self._openings_of(proposal) if each.deadline <= now]  # it may be lost
         else:
             proposal = self._client(now).propose(packed.batch, now, packed.deadline)
@@ -151,6 +146,12 @@ class Proposals:
         proposal.paced = packed.weight
         self._append(proposal)
         return True
+
+    def _session_proposal(self, session: ClientSession, sequence: int, batch: hot_batch.Batch, now: float) -> Proposal:
+        proposal = Proposal.of_batch(session.key(sequence), batch, now, now + self._config.proposal_timeout)
+        proposal.caller = batch.waiters[0]
+        proposal.session = session
+        return proposal
 
     def _client(self, now: float) -> ClientSession:
         """Returns a client of this process that can number one more entry, and opens a new one if necessary."""
@@ -208,7 +209,8 @@ class Proposals:
             self._count_and_append(self._opening(client, token, now))
             return None
         call = Call(token, [command], hot_batch.measure(command), False, True)
-        call.key = client.key(sequence)
+        call.session = client
+        call.sequence = sequence
         self.calls.add(call)
         return call
 
@@ -240,7 +242,7 @@ class Proposals:
     def used_sessions(self) -> set[bytes]:
         """Returns the ids of all sessions that have other outstanding entries than their opening."""
         keys = chain((each.key for each in self.pending), self.calls.session_keys())
-        return {key.partition(b":")[0] for key in keys if key and not key.endswith(b":0")}
+        return {key.partition(b":")[0] for key in keys if not key.endswith(b":0")}
 
     def _count_and_append(self, proposal: Proposal) -> None:
         take_capacity(self.intake, proposal.count, proposal.nbytes)
@@ -281,12 +283,16 @@ class Proposals:
         """Handles an entry that had no effect, because its session is closed for good (PROTOCOL 6.3).
 
         This node has seen each earlier entry, so no open proposal of that session was applied. Those of its own
-        sessions are proposed again in a new one, in their order.
+        sessions, and of those that the program holds, are proposed again in a new one, in their order.
         """
         for proposal in self.pending.with_key(key)[:1]:
             closed = proposal.client
             if closed is None:
-                self._fail(proposal, SessionOver("the session was closed meanwhile"))
+                session = proposal.session
+                if session is not None and session in self.held and not proposal.caller.done():
+                    self.reopen(session, self.now)
+                else:
+                    self._fail(proposal, UnknownOutcome("the session was closed meanwhile"))
                 return
             if closed in self.pending.clients:
                 self.pending.clients.remove(closed)
@@ -294,6 +300,19 @@ class Proposals:
                 self.pending.end(old)
                 if old.sequence:
                     self._count_and_append(_in_other_session(old, self._client(self.now)))
+
+    def reopen(self, session: ClientSession, now: float) -> None:
+        """Opens a user's session under a new id, because it is closed for good. Its commands keep their order."""
+        keys = {sequence: session.key(sequence) for sequence in sorted(session.outstanding)}
+        session.rename(self._new_id())
+        self._count_and_append(self._opening(session, None, now))
+        for sequence, key in keys.items():
+            for old in self.pending.with_key(key)[:1]:
+                self.pending.end(old)
+                proposal = self._session_proposal(session, sequence, _batch_again(old, old.caller), now)
+                proposal.is_patient = old.is_patient
+                proposal.paced = old.paced
+                self._count_and_append(proposal)
 
     def take_over(self, former: Proposals, now: float) -> None:
         """Continues the proposals of the client that this process was, in their sessions."""
@@ -402,12 +421,17 @@ def _key_of(entry: bytes) -> bytes:
     return entry.partition(b" ")[2].partition(b" ")[0]
 
 
-def _in_other_session(old: Proposal, client: ClientSession) -> Proposal:
-    """Returns a proposal with the same commands and callers in another session."""
+def _batch_again(old: Proposal, waiter: Any) -> hot_batch.Batch:
+    """Returns a new batch with the commands of a proposal."""
     *_, commands = hot_batch.unpack(b"0 " + old.entry) or ([],)
     batch = hot_batch.Batch()
-    batch.add((old.token, old.count), commands, old.nbytes)
-    proposal = client.propose(batch, old.taken_at, old.deadline)
+    batch.add(waiter, commands, old.nbytes)
+    return batch
+
+
+def _in_other_session(old: Proposal, client: ClientSession) -> Proposal:
+    """Returns a proposal with the same commands and callers in another session."""
+    proposal = client.propose(_batch_again(old, (old.token, old.count)), old.taken_at, old.deadline)
     proposal.is_patient = old.is_patient
     proposal.paced = old.paced
     return proposal

@@ -39,10 +39,10 @@ def dropped(reason: str) -> Dropped:
 
 
 class Packed(NamedTuple):
-    """The commands of the next entry. `key` is empty unless a user's session has numbered them."""
+    """The commands of the next entry. `first` is the call that had the first of them."""
 
     batch: hot_batch.Batch
-    key: bytes
+    first: Call
     deadline: float
     is_patient: bool
     weight: int
@@ -53,6 +53,7 @@ class _Waiting(NamedTuple):
     nbytes: int
     add: Callable[[float], object]
     since: float
+    in_session: bool = False
 
 
 class UnsentCalls:
@@ -123,7 +124,7 @@ class UnsentCalls:
         return self._pace.is_overloaded(intake.count)
 
     def session_keys(self) -> Iterator[bytes]:
-        return (call.key for call in chain(self.queue, self.new))
+        return (call.session.key(call.sequence) for call in chain(self.queue, self.new) if call.session)
 
     def longest_wait(self, now: float) -> float:
         """Returns for how many seconds the oldest unsent call has waited."""
@@ -213,13 +214,21 @@ class UnsentCalls:
         self._begin_wait(token, _Waiting(1, nbytes, add, now))
 
     def admit(
-        self, token: Any, count: int, nbytes: int, add: Callable[[float], object], now: float, *, wait: bool
+        self,
+        token: Any,
+        count: int,
+        nbytes: int,
+        add: Callable[[float], object],
+        now: float,
+        *,
+        wait: bool,
+        in_session: bool = False,
     ) -> None:
         """Calls `add(now)` if there is capacity for the commands, or later if `wait` is true.
 
         Waiting callers are served in the order of these calls. A `token` that is done by then is skipped. If commands
         are refused for another reason meanwhile, `token` is answered with that error. Raises the error that refuses
-        commands, and Busy if `wait` is false.
+        commands, and Busy if `wait` is false. A caller that is `in_session` keeps its place in an outage.
         """
         try:
             self._check_admission(count, nbytes)
@@ -227,7 +236,7 @@ class UnsentCalls:
             if not wait:
                 self._refused += count
                 raise
-            self._begin_wait(token, _Waiting(count, nbytes, add, now))
+            self._begin_wait(token, _Waiting(count, nbytes, add, now, in_session))
         else:
             add(now)
 
@@ -247,7 +256,7 @@ class UnsentCalls:
 
     def _admit_or_end(self, token: Any, now: float) -> bool:
         """Returns False if the caller must go on waiting."""
-        count, nbytes, add, since = self.waiting[token]
+        count, nbytes, add, since, _ = self.waiting[token]
         if not token.done():
             check = self._check_forwarded if token in self._waiting_entries else self.check_capacity
             try:
@@ -374,7 +383,7 @@ class UnsentCalls:
             return None
         if self.new:
             call = self.new[0]
-            if call.key or isinstance(call, Submitted) or call.token.done():
+            if call.session or isinstance(call, Submitted) or call.token.done():
                 return None
             if not (weight := self._weight_if_fitting(call.commands)):
                 return None
@@ -420,10 +429,10 @@ class UnsentCalls:
         is_patient = first.is_patient
         seconds = self._move(queue, first, batch, max_count, 0.0)
         call: Call | None = first
-        while not (call is None or call.key or call.commands or self.keeps_calls_apart) and batch.count < max_count:
+        while not (call is None or call.session or call.commands or self.keeps_calls_apart) and batch.count < max_count:
             if seconds >= self._pace.entry_seconds or (call := self._first(queue, now)) is None:
                 break
-            if call.key or batch.nbytes + call.nbytes > self.intake.max_entry_bytes:
+            if call.session or batch.nbytes + call.nbytes > self.intake.max_entry_bytes:
                 break
             if len(batch.waiters) + call.callers > hot_batch.MAX_ENTRY_CALLERS:
                 break
@@ -433,7 +442,7 @@ class UnsentCalls:
             seconds += self._move(queue, call, batch, max_count, seconds)
         # Renewals have no weight, or they could fill a narrow window for good.
         weight = 0 if queue is self.urgent else self._pace.weight(batch.commands) if seconds else batch.count
-        return Packed(batch, first.key, deadline, is_patient, weight)
+        return Packed(batch, first, deadline, is_patient, weight)
 
     def _move(self, queue: CallQueue, call: Call, batch: hot_batch.Batch, max_count: int, seconds: float) -> float:
         """Moves as much of a call as fits a batch whose slow commands take `seconds`. Returns the time that it adds."""
@@ -468,10 +477,10 @@ class UnsentCalls:
         self._sweep(now)
         began_by = now - config.proposal_timeout
         if answered_at <= began_by:
-            self._fail_older(partial(dropped, why_unsent), began_by)
+            self._fail_older(partial(dropped, why_unsent), began_by, keeps_sessions=True)
         is_answered = now < answered_at + config.node_timeout
         if not is_answered:  # in an outage nothing is sent, so nothing else frees the calls that were given up
-            self.queue.first(now)
+            self._free_oldest(now)
         is_overloaded = is_answered and self._has_long_wait
         self.overloaded_since = min(self.overloaded_since, now) if is_overloaded else math.inf
         if now >= self.overloaded_since + config.node_timeout:
@@ -495,15 +504,29 @@ class UnsentCalls:
     def fail_unsent(self, error: Callable[[], Exception]) -> None:
         """Fails all calls that are in no entry."""
         self._gather(self.queue, math.inf)
-        self._fail_older(error, math.inf)
+        self._fail_older(error, math.inf, keeps_sessions=False)
 
-    def _fail_older(self, error: Callable[[], Exception], began_by: float) -> None:
+    def _fail_older(self, error: Callable[[], Exception], began_by: float, *, keeps_sessions: bool) -> None:
         for queue in (self.urgent, self.queue):
             for call in list(takewhile(lambda call: call.began_at <= began_by, queue)):
-                queue.fail(call, error())
+                if not (keeps_sessions and call.session):
+                    queue.fail(call, error())
         for token in list(takewhile(lambda token: self.waiting[token].since <= began_by, self.waiting)):
-            self._end_wait(token)
-            self._answer((token, None, error()))
+            if not (keeps_sessions and self.waiting[token].in_session):
+                self._end_wait(token)
+                self._answer((token, None, error()))
+
+    def _free_oldest(self, now: float) -> None:
+        """Frees the oldest calls if they were given up. It looks past those of sessions, which outlast an outage."""
+        if (first := self.queue.first(now)) is not None and first.session:
+            for call in list(self.queue):
+                if not call.session or call.token.done():
+                    self.queue.drop_given_up(call, now)
+                    if call.commands:
+                        break
+        for token in list(takewhile(lambda token: token.done() or self.waiting[token].in_session, self.waiting)):
+            if token.done():
+                self._end_wait(token)
 
     def _sweep(self, now: float) -> None:
         """Frees the calls that were given up behind one that still waits. It looks at all, so it runs seldom."""

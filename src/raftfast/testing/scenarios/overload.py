@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
 from random import Random
+from types import SimpleNamespace
 from typing import cast
 from weakref import WeakSet
 
@@ -20,6 +21,8 @@ from raftfast.config import Config
 from raftfast.core.member import Member
 from raftfast.core.metadata.entries import DelVoter
 from raftfast.errors import LeaseLost, RaftError
+from raftfast.node.session import Session
+from raftfast.runtime.engine import Engine
 from raftfast.runtime.ready import is_ready, waits_for
 from raftfast.testing import disk_sizes
 from raftfast.testing.faults import Faults
@@ -30,6 +33,7 @@ from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES, Router
 
 from .client_runs import ClientSimulation
+from .loop import NodeLoop
 from .service import Service
 
 __all__ = ["Overload"]
@@ -106,6 +110,7 @@ class Overload:
         every = [self.check_peak, self.check_mixed_costs, self.check_restarts]
         if self.simulation.size >= 3:
             every += [self.check_change_in_peak, self.check_late_process, self.check_outage]
+            every += [self.check_session_order]
             every += [self.check_slow_voter, self.check_voter_far_behind, self.check_full_voter]
         self.simulation.form()
         try:
@@ -346,6 +351,44 @@ class Overload:
         with self._tasks(compete):
             is_stuck = self.simulation.run_until(lambda: self._timeline.now > entered_at + 2.0, 4.0)
             self._require(not is_stuck, f"node {lagging.number} does not keep up, and holds up a lock of the others")
+
+    # ------------------------------------------------------------------ the order of a session
+
+    def check_session_order(self, caller: SimulatedNode | None = None, seconds: float | None = None) -> None:
+        """The commands that a session gets before, in and after an outage succeed in their order (PROTOCOL 6.3).
+
+        The member or client of the session and the seconds of the outage are random unless they are given.
+        """
+        simulation = self.simulation
+        caller = caller or self._rng.choice(self._processes())
+        loop = NodeLoop(caller)
+        engine = cast(Engine, SimpleNamespace(member=caller.member, loop=loop, schedule=caller.driver.schedule))
+        session = Session(lambda: engine, simulation.config.session_window, _member(caller).new_session_id())
+        calls: dict[int, asyncio.Task[bytes | None]] = {}
+
+        def load(seconds: float) -> None:
+            for _ in range(round(seconds / 0.1)):
+                number = next(self._numbers)
+                calls[number] = loop.create_task(session.propose(b"%d %s" % (number, _command())))
+                simulation.run_for(0.1)
+
+        try:
+            load(0.5)
+            simulation.partition(*([node] for node in simulation.nodes))
+            if caller.is_client:  # its member may give up the first of the commands that it has got, and not the next
+                has_noticed = simulation.run_until(lambda: not _member(caller).raft.leader_id, 4)
+                self._require(has_noticed, f"client {caller.number} names a leader after 4 T without a majority")
+            load(seconds or self._rng.uniform(3.5, 7.0))
+            simulation.network.unblock()
+            self._cut_dead_links()
+            load(2)
+            simulation.run_until(lambda: all(call.done() for call in calls.values()), 20)
+            failed = [call for call in calls.values() if not call.done() or call.exception()]
+            self._require(not failed, f"{len(failed)} commands of a session have not succeeded: {failed[:1]}")
+            indexes = [simulation.workload.truth.commands[number].at for number in calls]
+            self._require(indexes == sorted(indexes), f"a session of node {caller.number} has lost its order")
+        finally:
+            loop.end()
 
     # ------------------------------------------------------------------ what has ended
 
