@@ -6,6 +6,7 @@ import pytest
 
 from client_wiring import ClientHost, cluster_with_client
 from raftfast.errors import Dropped
+from raftfast.messages import AppendEntries
 from wiring import Wiring
 
 
@@ -18,6 +19,15 @@ def without_leader(*, steady: bool = True) -> tuple[Wiring, ClientHost]:
     world.until(lambda: client.member.raft.leader_id is None)
     assert client.member.request_link is not None
     return world, client
+
+
+def deny_leader(client: ClientHost) -> None:
+    """Lets the client poll now, and answers that no leader is known."""
+    member = client.member
+    for source in list(member.upstreams.by_link.values()):
+        member._poll(source)
+        member.orders.sends.pop()
+        member.on_messages(source.info.link, [source.offer._replace(leader_id=None).encode()], client.clock())
 
 
 @pytest.mark.parametrize("steady", [False, True])
@@ -37,15 +47,21 @@ def test_calls_in_an_outage_have_no_effect(steady: bool) -> None:
 
 def test_command_does_not_wait_for_the_next_poll_after_an_election() -> None:
     world, client = without_leader()
-    call = client.propose(b"of the client")
-    client.member.upstreams.current.poll_at = float("inf")
-    client.member.upstreams.close_silent = lambda now: None
+    world.held = lambda sender, to, message: isinstance(message, AppendEntries)
     world.apart.remove(frozenset("bc"))
-    world.done(call)
+    world.until(lambda: bool(world.kept))
+    deny_leader(client)
+    call = client.propose(b"waits")
+    world.settle()
+    world.release()
+    world.done(world["b"].propose(b"of the member"))
+    world.run(0.02)  # the member collects entries for its clients
+    assert call.ok
 
 
 def test_client_asks_for_a_leader_at_its_next_heartbeat() -> None:
-    world, client = without_leader()
+    world, client = cluster_with_client("b")
+    deny_leader(client)
     assert client.member.upstreams.current.poll_at <= world.now + world.config.heartbeat_interval
 
 
