@@ -86,7 +86,8 @@ def test_the_python_of_a_page_runs(
     asyncio.run(run())
     for name, function in names.items():
         if name.startswith("test_"):
-            function(raft_sim)
+            fixtures = [raft_sim] if inspect.signature(function).parameters else []
+            function(*fixtures)
     assert "which a snapshot restores as" not in caplog.text
 
 
@@ -128,6 +129,23 @@ def test_periodic_task_adds_the_jobs_that_a_crash_has_left_out(folder: Path) -> 
             assert [await jobs.get() for _ in range(len(jobs))] == ["bob", "ann"]
 
     asyncio.run(run())
+
+
+def test_batches_clean_a_large_dict_beside_writes_without_a_warning(
+    folder: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    names = recipe("orders.py", folder)
+    orders = {str(number): names["Order"](paid=number % 12 != 0) for number in range(12_000)}
+
+    async def run() -> None:
+        async with raftfast.Node("shop", state=names["Shop"](orders=orders)) as node:
+            # The loop has begun before this payment, so it keeps that order.
+            await asyncio.gather(names["drop_all_paid"](node.state), node.state.pay("6000"))
+            assert list(node.state.orders) == [key for key, order in orders.items() if not order.paid]
+            assert node.state.orders["6000"].paid
+
+    asyncio.run(run())
+    assert "batches" not in caplog.text
 
 
 def test_each_node_with_peers_in_a_text_has_a_secret() -> None:
