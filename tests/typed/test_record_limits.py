@@ -4,30 +4,42 @@ import asyncio
 import importlib
 import re
 import sys
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
+from datetime import time, timedelta
+from decimal import Decimal
+from ipaddress import IPv4Address
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple, TypedDict
+from uuid import UUID
 
 import attrs
 import pydantic
 import pytest
 
 from node_cluster import CONFIG, error_of
-from raftfast import Rejected, State, command
+from raftfast import Rejected, State, command, store_as
 from raftfast.testing import Cluster
 from raftfast.typed import sizes
 from raftfast.typed.router import Router
-from raftfast.typed.values.counting import count_records
+from raftfast.typed.values.counting import count_values
 from raftfast.typed.values.encoding import form_of
+from raftfast.typed.values.records import RecordShape
 
 pytestmark = pytest.mark.medium
 
 DOCS = Path(__file__).parents[2] / "docs"
-LIMITS = ("MAX_FLAT_RECORDS", "MAX_RECORDS", "MAX_NESTED_RECORDS", "MAX_SLOW_RECORDS")
+LIMITS = (
+    "MAX_SCALARS",
+    "MAX_FLAT_RECORDS",
+    "MAX_RECORDS",
+    "MAX_NESTED_RECORDS",
+    "MAX_SLOW_RECORDS",
+    "MAX_HOOKED_VALUES",
+)
 SLOTS = "slots=True, or move the field into a shared dict"
 MOVE = "elections: move the field into a shared dict"
 
@@ -102,6 +114,29 @@ class Branch:
     right: "Branch | None"
 
 
+@dataclass(slots=True)
+class Priced:
+    name: str
+    price: Decimal = Decimal(1)
+
+
+@dataclass
+class PlainPriced(Priced):
+    pass
+
+
+class Cents(int):
+    pass
+
+
+store_as(Cents, int, encode=int, decode=Cents)
+
+
+def count_records(hint: Any, value: Any) -> dict[str, float]:
+    found = count_values(form_of(hint).shape, value)
+    return {shape.name: number for (shape, _), number in found.items() if isinstance(shape, RecordShape)}
+
+
 def tree(depth: int) -> Branch | None:
     return Branch(tree(depth - 1), tree(depth - 1)) if depth else None
 
@@ -111,7 +146,8 @@ def many(kind: Any, number: int) -> list[Any]:
 
 
 def router_of(**fields: tuple[Any, Any]) -> Router:
-    """Each field has a hint and a value."""
+    """Each field has a hint and a value. The padding is there because a tiny snapshot counts nothing."""
+    fields["padding"] = (str, "x" * 100_000)
     hints = {name: hint for name, (hint, _) in fields.items()}
     state = type("Bank", (State,), {"__annotations__": hints})()
     router = Router(state)
@@ -141,6 +177,8 @@ def warnings(monkeypatch, caplog) -> Callable[[Router], list[str]]:
         (Plain, Plain, "MAX_RECORDS", SLOTS),
         (Frozen, Frozen, "MAX_RECORDS", SLOTS),
         (OnPlainBase, OnPlainBase, "MAX_RECORDS", SLOTS),
+        (Priced, Priced, "MAX_RECORDS", MOVE),
+        (PlainPriced, PlainPriced, "MAX_NESTED_RECORDS", SLOTS),
         (Tagged, Tagged, "MAX_NESTED_RECORDS", MOVE),
         (Named, Named, "MAX_RECORDS", MOVE),
         (Model, Model, "MAX_SLOW_RECORDS", MOVE),
@@ -157,6 +195,50 @@ def test_warning_names_the_cure_of_a_class_at_three_quarters_of_its_limit(warnin
     assert re.match(rf"Bank\.accounts holds about [\d,]+ records of the class {kind.__name__}, .* at 76 % ", line)
     assert cure in line
     assert warnings(router) == []
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "limit"),
+    [
+        (int, 1, "MAX_SCALARS"),
+        (Flat | None, Flat(""), "MAX_FLAT_RECORDS"),
+        (Decimal, Decimal(1), "MAX_FLAT_RECORDS"),
+        (frozenset[str], frozenset(), "MAX_RECORDS"),
+        (Any, {}, "MAX_RECORDS"),
+        (time, time(1), "MAX_NESTED_RECORDS"),
+        (timedelta, timedelta(1), "MAX_NESTED_RECORDS"),
+        (int | str, 1, "MAX_NESTED_RECORDS"),
+        (deque[int], deque(), "MAX_SLOW_RECORDS"),
+        (IPv4Address, IPv4Address(1), "MAX_HOOKED_VALUES"),
+        (Cents | None, Cents(1), "MAX_HOOKED_VALUES"),
+    ],
+)
+def test_values_of_a_dict_are_warned_of_with_large_dict_as_the_cure(warnings, hint, value, limit) -> None:
+    router = router_of(accounts=(dict[int, hint], dict.fromkeys(range(getattr(sizes, limit) * 76 // 100), value)))
+    (line,) = [each for each in warnings(router) if "limits.md" in each]
+    assert "at 76 % " in line
+    assert "elections: declare the field as a raftfast.LargeDict;" in line
+
+
+@pytest.mark.parametrize(
+    ("hint", "make", "expected"),
+    [
+        (dict[IPv4Address, int], lambda: {IPv4Address(n): n for n in range(800)}, "800 .*IPv4Address.* 81 %.* as keys"),
+        (set[UUID], lambda: {UUID(int=n) for n in range(4000)}, "4,000 values of the type UUID.* 80 %.* shared dict"),
+        (Counter[int], lambda: Counter(range(10_000)), "10,000 values of the type int.* 80 %"),
+    ],
+)
+def test_keys_and_items_count(warnings, hint, make, expected) -> None:
+    (line,) = warnings(router_of(accounts=(hint, make())))
+    assert re.search(expected, line)
+
+
+@pytest.mark.parametrize(("value", "number"), [(IPv4Address(1), 400), (time(1), 2000), (timedelta(1), 2000)])
+def test_each_slow_field_of_a_record_counts_if_it_is_set(warnings, value, number) -> None:
+    login = make_dataclass("Login", [("first", type(value)), ("last", type(value) | None)], slots=True)
+    assert warnings(router_of(logins=(list[login], [login(value, None) for _ in range(number)]))) == []
+    (line,) = warnings(router_of(logins=(list[login], [login(value, value) for _ in range(number)])))
+    assert f"about {2 * number:,} values of the type {type(value).__name__}" in line
 
 
 def test_fields_share_the_limit_and_the_heaviest_is_named(warnings) -> None:
@@ -201,14 +283,19 @@ def test_restore_warns_too(warnings, caplog) -> None:
     ],
 )
 def test_estimate_finds_records_in_nested_containers(hint, make, expected) -> None:
-    found = count_records(form_of(hint).shape, make())
-    assert {record.name: number for record, number in found.items()} == pytest.approx(expected, rel=0.05)
+    assert count_records(hint, make()) == pytest.approx(expected, rel=0.05)
 
 
 def test_oldest_records_with_the_longest_lists_do_not_stand_for_all() -> None:
     teams = [Team([Plain("")] * (1000 // rank)) for rank in range(1, 20_000)]
-    found = count_records(form_of(list[Team]).shape, teams)
+    found = count_records(list[Team], teams)
     assert sum(found.values()) == pytest.approx(sum(1 + len(team.members) for team in teams), rel=0.5)
+
+
+def test_oldest_and_largest_sets_do_not_stand_for_all() -> None:
+    followers = {rank: set(range(1 + 5000 // rank)) for rank in range(1, 20_000)}
+    found = count_values(form_of(dict[int, set[int]]).shape, followers)
+    assert sum(found.values()) == pytest.approx(sum(1 + len(each) for each in followers.values()), rel=0.5)
 
 
 def test_error_of_a_property_fails_no_restore(caplog) -> None:
@@ -229,13 +316,13 @@ def test_estimate_reads_no_more_of_a_larger_value(monkeypatch) -> None:
     monkeypatch.setattr(Team, "__getattribute__", lambda *pair: reads.append(1) or object.__getattribute__(*pair))
     shape = form_of(list[Team]).shape
     reads.clear()
-    count_records(shape, [Team([])] * 100_000)
+    count_values(shape, [Team([])] * 100_000)
     assert 0 < len(reads) <= 1000
 
 
 def test_manual_has_the_limits_of_the_warning() -> None:
     section = (DOCS / "limits.md").read_text(encoding="utf-8").partition("### The size of a state")[2]
-    rows = re.findall(r"^\| a `State`.* \| ([\d,]+) \|", section, re.MULTILINE)
+    rows = re.findall(r"^\| ([\d,]+) \|", section, re.MULTILINE)
     assert rows == [f"{getattr(sizes, name):,}" for name in LIMITS]
 
 

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import logging
-from collections import deque
+import math
+from collections import Counter, OrderedDict, deque
 from collections.abc import Iterable, Iterator
 from dataclasses import is_dataclass
+from datetime import time, timedelta
 from typing import Any, NamedTuple
 
 from .state.plan import Plan
-from .values.counting import count_records
+from .values.builtin_types import Flags
+from .values.counting import count_values
 from .values.losses import shapes_inside
 from .values.records import RecordShape, only_slots
-from .values.shapes import Shape, shown
+from .values.shapes import CollectionShape, ConvertedShape, DictShape, OptionalShape, ScalarShape, Shape, shown
+from .values.sharing import is_single
 from .values.unions import UnionShape
 
 __all__ = ["MAX_PLAIN_ITEMS", "MAX_STATE_BYTES", "MAX_TABLES_BYTES", "NameWatch", "RecordWatch", "SizeWatch"]
@@ -27,13 +31,15 @@ MAX_NAMES = 100_000
 MAX_PLAIN_ITEMS = 1_000_000
 """The items in tables that are not packed. Python enlarges such a table in one step."""
 
+MAX_SCALARS = 2_000_000
 MAX_FLAT_RECORDS = 1_000_000
 MAX_RECORDS = 250_000
 MAX_NESTED_RECORDS = 100_000
 MAX_SLOW_RECORDS = 50_000
-"""The records in a `State`: flat ones with slots, other flat ones, those with a container, and slow ones.
+MAX_HOOKED_VALUES = 20_000
+"""The records or other values in a `State`, for each row of docs/limits.md. Each limit gives about the same pause.
 
-A snapshot writes the whole text of a slow record while calls wait.
+A snapshot writes the whole text of a slow record while calls wait. It also runs both functions of each hook then.
 """
 
 _FEW_RECORDS = 100
@@ -102,29 +108,29 @@ class NameWatch(SizeWatch):
 
 
 class _Records(NamedTuple):
-    """The records of one class in one field."""
+    """The records or other values of one class in one field."""
 
     field: str
     kind: str
     number: float
-    limit: int
+    limit: float
     cure: str
 
 
 class RecordWatch(SizeWatch):
-    """Estimates the records of a `State`. Each one takes a share of the limit that depends on its class."""
+    """Estimates the values of a `State`. Each one takes a share of the limit that depends on its class."""
 
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan.name, 1)
-        self._fields = {name: form.shape for name, form in plan.fields.items() if form.builder.records}
+        self._fields = {name: form.shape for name, form in plan.fields.items() if not is_single(form.shape)}
 
     def check_fields(self, values: dict[str, Any]) -> None:
         """Warns as `check` does, and names the largest part and its cure. The estimate never raises."""
         try:
             parts = [
-                _Records(name, record.adapter.kind.__name__, number, *_limit_and_cure(record, shape))
-                for name, shape in self._fields.items()
-                for record, number in count_records(shape, values[name]).items()
+                _Records(name, _plural(shape), number, *_limit_and_cure(shape, holder, field))
+                for name, field in self._fields.items()
+                for (shape, holder), number in count_values(field, values[name]).items()
                 if number >= _FEW_RECORDS
             ]
         except Exception as error:  # such as that of a property; a snapshot or restore is worth more than a warning
@@ -133,25 +139,63 @@ class RecordWatch(SizeWatch):
         share = sum(part.number / part.limit for part in parts)
         if self._is_due(share):
             largest = max(parts, key=lambda part: part.number / part.limit)
+            number = sum(part.number for part in parts if (part.field, part.kind) == (largest.field, largest.kind))
             _log.warning(
-                "%s.%s holds about %s records of the class %s, and the State is at %.0f %% of its limit. Beyond that, "
+                "%s.%s holds about %s %s, and the State is at %.0f %% of its limit. Beyond that, "
                 "its pauses can make calls fail and cause elections: %s; see docs/limits.md",
-                *(self._name, largest.field, f"{float(f'{largest.number:.2g}'):,.0f}", shown(largest.kind)),
+                *(self._name, largest.field, f"{float(f'{number:.2g}'):,.0f}", largest.kind),
                 *(100 * share, largest.cure),
             )
 
 
-def _limit_and_cure(record: RecordShape, field: Shape) -> tuple[int, str]:
-    """Returns how many such records a `State` can hold in a field of this shape, and how to hold more."""
-    move = "move the field into a shared dict"
+def _plural(shape: Shape) -> str:
+    if isinstance(shape, RecordShape):
+        return f"records of the class {shown(shape.adapter.kind.__name__)}"
+    return f"values of the type {shown(shape.name)}"
+
+
+def _limit_and_cure(shape: Shape, holder: Shape | None, field: Shape) -> tuple[float, str]:
+    """Returns how many such values a `State` can hold in a field of this shape, and how to hold more."""
+    if not isinstance(field, DictShape):
+        cure = "move the field into a shared dict"
+    elif isinstance(shape, ConvertedShape | RecordShape) and shape in (field.key, *shapes_inside(field.key)):
+        cure = "use strings or numbers as keys"
+    else:
+        cure = "declare the field as a raftfast.LargeDict"
+    if isinstance(shape, RecordShape):
+        return _record_limit_and_cure(shape, field, cure)
+    return _value_limit(shape, holder), cure
+
+
+def _record_limit_and_cure(record: RecordShape, field: Shape, cure: str) -> tuple[int, str]:
     inside = {record, *shapes_inside(record)}
     unions = [each for each in (field, *shapes_inside(field)) if isinstance(each, UnionShape)]
     if not record.adapter.has_attributes or any(each in inside or record in shapes_inside(each) for each in unions):
-        return MAX_SLOW_RECORDS, move
+        return MAX_SLOW_RECORDS, cure
     if any(kind in (list, dict, set, frozenset, deque) for each in inside for kind in each.kinds):
-        return MAX_NESTED_RECORDS, move
+        return MAX_NESTED_RECORDS, cure
+    has_only_scalars = all(isinstance(each, ScalarShape | OptionalShape) for each in shapes_inside(record))
     if only_slots(record.kind, list(record.fields)):
-        return MAX_FLAT_RECORDS, move
+        return MAX_FLAT_RECORDS if has_only_scalars else MAX_RECORDS, cure
     if record.kind.__dictoffset__ and (is_dataclass(record.kind) or hasattr(record.kind, "__attrs_attrs__")):
-        return MAX_RECORDS, f"declare the class and its bases with slots=True, or {move}"
-    return MAX_RECORDS, move
+        cure = f"declare the class and its bases with slots=True, or {cure}"
+    return MAX_RECORDS if has_only_scalars else MAX_NESTED_RECORDS, cure
+
+
+def _value_limit(shape: Shape, holder: Shape | None) -> float:
+    """Returns the limit for values that are no records. `holder` is their container or union, or None in a field."""
+    kind = shape.kinds[0]
+    if kind in (time, timedelta) or isinstance(shape, Flags):
+        return MAX_NESTED_RECORDS
+    if isinstance(shape, ConvertedShape):
+        return MAX_SLOW_RECORDS if kind in (deque, OrderedDict, Counter) else MAX_HOOKED_VALUES
+    if holder is None:
+        return math.inf  # the limit of its record includes it
+    is_sorted_in_pause = isinstance(holder, CollectionShape) and holder.is_set and shape.as_is not in (str, int)
+    if is_sorted_in_pause or isinstance(holder, UnionShape):
+        return MAX_NESTED_RECORDS
+    if kind in (list, dict, set, frozenset) or holder.kinds[0] in (OrderedDict, Counter):
+        return MAX_RECORDS
+    if not isinstance(shape, ScalarShape):
+        return MAX_FLAT_RECORDS
+    return math.inf if holder.kinds[0] in (list, tuple, deque) else MAX_SCALARS  # a sequence is quick to read

@@ -1,101 +1,182 @@
-"""Estimates how many records a value holds. It reads only a sample, so its time is bounded however large a value is."""
+"""Estimates how many records and other values a value holds.
+
+It reads only a sample, so its time is bounded however large a value is. It looks at each value once, also if several
+types of a union fit it. Its contents may then have the shapes that any of these types allows.
+"""
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Iterator
+from datetime import time
 from itertools import chain, islice
 from math import log2
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 from .hints import MAX_STORED_DEPTH
 from .losses import shapes_inside
 from .records import RecordShape
-from .shapes import CollectionShape, ConvertedShape, DictShape, OptionalShape, Shape, TupleShape
+from .shapes import CollectionShape, ConvertedShape, DictShape, JsonShape, OptionalShape, ScalarShape, Shape, TupleShape
 from .sharing import is_single, items_of
 from .unions import UnionShape
 
-__all__ = ["count_records"]
+__all__ = ["count_values"]
 
 _MAX_VALUES = 50_000
-"""The most values of one shape whose class and length it looks at. Of more, it takes the first and the last ones."""
+"""The most values of one place whose class and length it looks at. Of more, it takes the first and the last ones."""
 
 _MAX_OPENED = 1000
 """The records and tuples among these whose fields it reads."""
 
+_MAX_OTHERS = 200
+"""The sample of values without records. A snapshot is so quick for them that a larger sample would slow it down."""
 
-def count_records(shape: Shape, value: Any) -> dict[RecordShape, float]:
-    """Returns the approximate number of records of each shape in a value. Raises what a property of a record raises."""
-    found: dict[RecordShape, float] = {}
-    level: dict[tuple[Shape, int], tuple[list[Any], float]] = {(shape, 0): ([value], 1)}
-    """For each shape at one depth, a sample and the number of values that it stands for.
+_MAX_JSON_DEPTH = 4
+"""The depth in a value from which the contents of `Any` are left out, for the same reason."""
+
+
+class _Place(NamedTuple):
+    """The shapes that some values may have, and the container or its union that holds them. That of a field is None."""
+
+    shapes: tuple[Shape, ...]
+    holder: Shape | None
+
+
+def count_values(shape: Shape, value: Any) -> dict[tuple[Shape, Shape | None], float]:
+    """Returns the approximate number of values in a value, by their shape and by the container or union they are in.
+
+    The latter is None for records and fields. The result leaves out what the limit of a record includes: its simple
+    fields, and keys that are strings or numbers. Raises what a property of a record raises.
+    """
+    found: dict[tuple[Shape, Shape | None], float] = defaultdict(float)
+    level: dict[tuple[_Place, int], tuple[list[Any], float]] = {(_place([shape], None), 0): ([value], 1)}
+    """For each place at one depth, a sample and the number of values that it stands for.
 
     Samples are joined only if their values stand for about equally many. The `int` is the logarithm of that weight.
     """
-    for _ in range(2 * MAX_STORED_DEPTH):
-        deeper: dict[tuple[Shape, int], tuple[list[Any], float]] = {}
-        for (outer, _), (sample, count) in level.items():
-            is_choice = isinstance(outer, OptionalShape | UnionShape)
-            values = sample if is_choice else [each for each in sample if type(each) in outer.kinds]
+    for depth in range(MAX_STORED_DEPTH + 1):
+        deeper: dict[tuple[_Place, int], tuple[list[Any], float]] = {}
+        for (place, _), (sample, count) in level.items():
             weight = count / len(sample)
-            if values and isinstance(outer, RecordShape):
-                found[outer] = found.get(outer, 0) + weight * len(values)
-            for inner, held, total in _contents(outer, values, weight) if values else ():
-                if held and not is_single(inner):
-                    key = (inner, round(log2(total / len(held))))
-                    known, known_total = deeper.get(key, ([], 0))
-                    deeper[key] = (items_of([known, held], _MAX_VALUES) if known else held, known_total + total)
+            for shapes, values in _by_shapes(place.shapes, sample):
+                found[shapes[0], None if isinstance(shapes[0], RecordShape) else place.holder] += weight * len(values)
+                if depth >= _MAX_JSON_DEPTH and all(map(_holds_json, shapes)):
+                    continue
+                for inner, held, total in _contents(shapes, values, weight):
+                    if held:
+                        key = (inner, round(log2(total / len(held))))
+                        known, known_total = deeper.get(key, ([], 0))
+                        deeper[key] = (items_of([known, held], _MAX_VALUES) if known else held, known_total + total)
         if not deeper:
             break
         level = deeper
     return found
 
 
-def _contents(shape: Shape, values: list[Any], weight: float) -> Iterator[tuple[Shape, list[Any], float]]:
-    """Yields each shape directly inside these values, a sample of it, and the number of its values.
+def _place(shapes: list[Shape], holder: Shape | None) -> _Place:
+    """Replaces each union by its types."""
+    found: dict[Shape, None] = {}
+    left = list(shapes)
+    while left:
+        match shape := left.pop(0):
+            case OptionalShape():
+                left.append(shape.inner)
+            case JsonShape():
+                left += shape.by_kind.values()
+            case UnionShape():
+                left += shape.alternatives.values()
+                holder = None if holder is None else shape
+            case _:
+                found[shape] = None
+    return _Place(tuple(found), holder)
+
+
+def _by_shapes(shapes: tuple[Shape, ...], sample: list[Any]) -> Iterator[tuple[tuple[Shape, ...], list[Any]]]:
+    """Divides a sample into groups, and yields each with the shapes that fit it. Records and tuples come first."""
+    kinds = dict.fromkeys(map(type, sample))
+    for kind in kinds:
+        fitting = [each for each in shapes if kind in each.kinds or kind in each.other_kinds]
+        values = sample if len(kinds) == 1 else [each for each in sample if type(each) is kind]
+        if len(fitting) > 1 and kind in (dict, tuple):
+            fitting.sort(key=lambda each: not isinstance(each, RecordShape | TupleShape))
+            groups = defaultdict(list)
+            for value in values:
+                groups[tuple([each for each in fitting if _has_fields_of(each, value)])].append(value)
+            groups.pop((), None)
+            yield from groups.items()
+        elif fitting:
+            yield tuple(fitting), values
+
+
+def _has_fields_of(shape: Shape, value: Any) -> bool:
+    """Returns whether a dict has the keys of a `TypedDict`, or a tuple the right length. Other shapes take any."""
+    if isinstance(shape, RecordShape):
+        fields = shape.fields
+        return value.keys() <= fields.keys() and all(fields[name].is_optional for name in fields.keys() - value.keys())
+    return not isinstance(shape, TupleShape) or len(value) == len(shape.items)
+
+
+def _contents(shapes: tuple[Shape, ...], values: list[Any], weight: float) -> Iterator[tuple[_Place, list[Any], float]]:
+    """Yields each place directly inside these values, a sample of it, and the number of its values.
 
     Each of these values stands for `weight` values.
     """
+    first = shapes[0]
     count = weight * len(values)
+    containers = list(filter(None, map(_container_of, shapes)))
+    items = [each.item for each in containers]
+    if isinstance(first, RecordShape):
+        records: list[dict[str, Any]] = []
+        rivals = [each.fields for each in shapes if isinstance(each, RecordShape)]
+        for name in first.fields:
+            inner = [fields[name].shape for fields in rivals if name in fields] + items
+            if any(not is_single(each) or time in each.kinds for each in inner):
+                records = records or list(map(first.adapter.values, _some_of(values)))
+                yield _place(inner, None), [each.get(name) for each in records], count
+    elif isinstance(first, TupleShape):
+        columns = zip(*_some_of(values), strict=False)
+        for at, column in enumerate(islice(columns, len(first.items))):
+            inner = [each.items[at] for each in shapes if isinstance(each, TupleShape)] + items
+            yield _place(inner, first), list(column), count
+    elif containers and (total := _count_items(values, weight)):
+        keys = [
+            each.key for each in containers if isinstance(each, DictShape) and not isinstance(each.key, ScalarShape)
+        ]
+        if keys:
+            yield _place(keys, first), list(islice(chain.from_iterable(values), _MAX_OPENED)), total
+        yield _place(items, first), _sample_of(values, items, total), total
+
+
+def _container_of(shape: Shape) -> CollectionShape | DictShape | None:
+    """Returns the shape that describes the items, or None if there are none that can be read without a hook."""
     match shape:
-        case OptionalShape():
-            yield shape.inner, values, count
-        case UnionShape():
-            # The class of a value does not tell which `TypedDict` it is, so these share their values.
-            dicts = [
-                each for each in shape.alternatives.values() if isinstance(each, RecordShape) and each.kind is dict
-            ]
-            for each in shape.alternatives.values():
-                yield each, values, count / (len(dicts) if each in dicts else 1)
-        case DictShape(key=key, item=item) | ConvertedShape(inner=DictShape(key=key, item=item)):
-            if shape.kinds[0] in (dict, OrderedDict, Counter):
-                total = _count_items(values, weight)
-                yield key, list(islice(chain.from_iterable(values), _sample_size(key, total))), total
-                yield item, items_of(values, _sample_size(item, total)), total
-        case (
-            CollectionShape(item=item)
-            | ConvertedShape(head="deque", inner=TupleShape(items=[_, CollectionShape(item=item)]))
-        ):
-            total = _count_items(values, weight)
-            yield item, items_of(values, _sample_size(item, total)), total
-        case TupleShape():
-            rows = [each if len(each) == len(shape.items) else [None] * len(shape.items) for each in _some_of(values)]
-            yield from ((inner, [row[at] for row in rows], count) for at, inner in enumerate(shape.items))
-        case RecordShape():
-            fields = [field for field in shape.fields.values() if not is_single(field.shape)]
-            records = list(map(shape.adapter.values, _some_of(values))) if fields else []
-            yield from ((field.shape, [each.get(field.name) for each in records], count) for field in fields)
+        case CollectionShape() | DictShape():
+            return shape
+        case ConvertedShape(inner=DictShape() as pairs) if shape.kinds[0] in (dict, OrderedDict, Counter):
+            return pairs
+        case ConvertedShape(head="deque", inner=TupleShape(items=[_, CollectionShape() as items])):
+            return items
+    return None
 
 
-def _sample_size(shape: Shape, total: float) -> int:
-    """A large sample is of use only if the values contain records, of which some may have many more than others."""
-    is_large = total > _MAX_OPENED and any(isinstance(each, RecordShape) for each in shapes_inside(shape))
-    return _MAX_VALUES if is_large else _MAX_OPENED
+def _holds_json(shape: Shape) -> bool:
+    return isinstance(shape, CollectionShape | DictShape) and isinstance(shape.item, JsonShape)
 
 
-def _some_of(values: list[Any]) -> list[Any]:
-    return values if len(values) <= _MAX_OPENED else Random(0).sample(values, _MAX_OPENED)
+def _sample_of(containers: list[Any], shapes: list[Shape], total: float) -> list[Any]:
+    """Returns some items of these containers, which may have these shapes."""
+    if total <= _MAX_OTHERS or all(map(is_single, shapes)):
+        return items_of(containers, _MAX_OTHERS)
+    if any(isinstance(each, RecordShape) for shape in shapes for each in shapes_inside(shape)):
+        return items_of(containers, _MAX_VALUES)  # some items may have many more records than others
+    if any(isinstance(shape, RecordShape) for shape in shapes):
+        return items_of(containers, _MAX_OPENED)
+    return _some_of(items_of(containers, _MAX_VALUES), _MAX_OTHERS)  # the oldest items are often the largest
+
+
+def _some_of(values: list[Any], count: int = _MAX_OPENED) -> list[Any]:
+    return values if len(values) <= count else Random(0).sample(values, count)
 
 
 def _count_items(containers: list[Any], weight: float) -> float:
