@@ -263,7 +263,7 @@ class StateMember(Member):
 
 
 class LargeDictMember(StateMember):
-    container = getattr(raftfast, "LargeDict", dict)
+    container = raftfast.LargeDict
 
 
 class Pages(raftfast.StateMachine):
