@@ -58,7 +58,8 @@ def with_large_dicts(verb: str, function: Callable[..., Any]) -> Callable[..., A
         runs += 1
         inner = state._inner
         fields = state.__dict__
-        for name in inner.plan.large:
+        names = inner.plan.large
+        for name in names:
             fields[name]._pages.open()
         check = inner.check_command and inner.check_command(state, verb)
         try:
@@ -71,7 +72,7 @@ def with_large_dicts(verb: str, function: Callable[..., Any]) -> Callable[..., A
                 report_losses(inner.plan, fields, _SAMPLE)
             count = 0
             size = 0
-            for name in inner.plan.large:
+            for name in names:
                 pages = fields[name]._pages
                 count += pages.decoded
                 size += pages.decoded_bytes

@@ -1,6 +1,7 @@
 # cython: language_level=3, auto_pickle=False, nonecheck=True
 """Reads and writes single values of a `LargeDict`. The compiled twin of `rows_py`, which describes the calls."""
 
+from cpython.object cimport PyObject
 from cpython.weakref cimport PyWeakref_NewRef
 
 import threading
@@ -12,6 +13,7 @@ from raftfast.typed.values.codec_c import cut
 
 cdef extern from "Python.h":
     void PyObject_GC_UnTrack(void* value)
+    Py_ssize_t Py_REFCNT(PyObject* value)
 
 
 cdef class Moment:
@@ -28,6 +30,10 @@ def hide(dict container not None, keys=()):
     for key in keys:
         if type(key) is UUID:  # the only usual key that the collector keeps visiting
             PyObject_GC_UnTrack(<void*>key)
+
+
+cdef Py_ssize_t head_size(bytes row) except -1:
+    return <Py_ssize_t>cut(row, 0, len(row), 0) + 1
 
 
 cdef class Rows:
@@ -68,7 +74,7 @@ cdef class Rows:
         if type(row) is not bytes:
             return deepcopy(row[1])
         try:
-            return self.decode_value(row[cut(row, 0, len(row), 0) + 1 :], self.depth)
+            return self.decode_value((<char*>row)[head_size(row) : len(row)], self.depth)
         except (TypeError, ValueError) as error:
             raise InvariantViolation(f"a value of a LargeDict {error}") from error
 
@@ -99,11 +105,13 @@ cdef class Rows:
     cpdef list moments(self):
         return [moment for ref in self.refs if (moment := ref()) is not None]
 
-    cpdef set_row(self, number, key, row):
-        cdef dict page = <dict?>self.pages[number]
+    def set_row(self, number, key, row):
+        page = self.pages[number]
+        self.replace(page, number, key, page[key], row, Rows.moments(self))
+
+    cdef replace(self, dict page, number, key, old, row, moments):
         cdef Moment moment
-        old = page[key]
-        for moment in Rows.moments(self):
+        for moment in moments:
             if number not in moment.pages:
                 (<dict?>moment.rows.setdefault(number, {})).setdefault(key, old)
         page[key] = row
@@ -111,15 +119,19 @@ cdef class Rows:
         self.size += len(row or b"") - len(old)
 
     cpdef store(self):
-        for key, value in self.live.copy().items():
+        # If a command makes one change that no reader waits for, each later reader sees all of it or nothing.
+        cdef bint is_unseen = len(self.live) == len(self.refs) == Py_REFCNT(<PyObject*>self.moment) == 1
+        is_unseen = is_unseen and not (self.moment.rows or self.moment.pages)
+        for key, value in (self.live.copy() if self.is_free else self.live).items():
             number = self.index[key]
-            old = self.pages[number][key]
+            page = self.pages[number]
+            old = page[key]
             row = self.encode(key, value, old)
             if type(row) is not bytes:
                 self.unsafe.add(number)
             elif row == old:
                 continue
-            Rows.set_row(self, number, key, row)
+            self.replace(page, number, key, old, row, () if is_unseen else Rows.moments(self))
         if self.moment.rows or self.moment.pages:
             self.moment = Moment.__new__(Moment)
             self.refs = [ref for ref in self.refs if ref() is not None]
@@ -137,7 +149,7 @@ cdef class Rows:
         self.live.clear()
 
     cdef encode(self, key, value, old):
-        head = old[: cut(old, 0, len(old), 0) + 1] if type(old) is bytes else old[0]
+        head = (<char*>old)[: head_size(old)] if type(old) is bytes else old[0]
         try:
             if not old:
                 head = self.encode_key(key, self.depth) + self.separator
