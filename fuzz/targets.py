@@ -10,6 +10,7 @@ import json
 import math
 import sys
 from collections.abc import Callable, Iterator
+from functools import cache
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -28,6 +29,8 @@ from raftfast.records import NodeRecord, NodesConf  # noqa: E402
 from raftfast.typed.containers.tables.expiry import Lifetimes  # noqa: E402
 from raftfast.typed.containers.tables.fifo import Fifo  # noqa: E402
 from raftfast.typed.containers.tables.job_tables import JobTables  # noqa: E402
+from raftfast.typed.large_dict.form import LargeForm  # noqa: E402
+from raftfast.typed.large_dict.mapping import LargeDict  # noqa: E402
 from raftfast.typed.router import Router  # noqa: E402
 from raftfast.typed.state import dispatch_c, dispatch_py  # noqa: E402
 from raftfast.typed.values import codec_c, codec_py  # noqa: E402
@@ -287,6 +290,7 @@ def _file(data: bytes) -> None:
 
 FORMS = [(Form(hint, twin=codec_c), Form(hint, twin=codec_py)) for hint, _ in CASES]
 MANY = [[Form(dict[str, hint], twin=twin) for twin in (codec_c, codec_py)] for hint, _ in CASES]
+LARGE = [[LargeForm(LargeDict[key, hint]) for key in (str, float)] for hint, _ in CASES]
 
 
 def codec(data: bytes) -> None:
@@ -301,12 +305,45 @@ def codec(data: bytes) -> None:
     equal(results[2], results[3])
     in_pieces = [_written_again(form, form.decode_pieces, [text], size) for form in forms]
     equal(*in_pieces)
+    for large, outline in zip(LARGE[sum(data[:1]) % len(LARGE)], (b'{"a":%b,"b":%b}', b"[1,%b,2.5,%b]"), strict=True):
+        _as_rows(large, text, size**2)
+        _as_rows(large, outline % (text, text), size**2)
     if isinstance(results[0], bytes):  # what was read can be stored, and stays the same
         for form in forms:
             value = form.decode_pieces([results[0]], size)
             equal(b"".join(form.pieces(form.copy(value), size=size)), results[0])
         for many in MANY[sum(data[:1]) % len(MANY)]:
             _drafted(many, results[0], size)
+
+
+def _as_rows(large: LargeForm, text: bytes, size: int) -> None:
+    """Checks that a compiled `LargeDict` reads, changes and writes a text as the pure codec and a dict do."""
+    plain = _plain_form(large)
+    try:
+        wanted = plain.decode_pieces([text], size)
+    except (ValueError, Unreadable):
+        wanted = None
+    try:
+        found = large.decode_pieces([text], size)
+    except (ValueError, Unreadable):
+        found = None
+    equal(found is None, wanted is None)
+    if wanted:
+        before = plain.encode(wanted)
+        parts = list(large.parts(found, size=size))
+        found._pages.open()
+        key = list(wanted)[size % len(wanted)]
+        for each in (found, wanted):
+            each[key] = each.pop(key)
+        found.copy()
+        found._pages.close()
+        equal(large.encode(found), plain.encode(wanted))
+        equal(b"".join(PieceWriter(codec_py, size).joined(parts)), before)
+
+
+@cache
+def _plain_form(large: LargeForm) -> Form:
+    return Form(dict[large.hint.__args__], twin=codec_py)
 
 
 def _drafted(many: Form, text: bytes, size: int) -> None:

@@ -362,6 +362,9 @@ def codec() -> Iterable[tuple[str, list[Call], int]]:
     yield "decode", [lambda form=form, text=form.write(value): form.decode(text) for form, value in cases], SLOW_CALLS  # noqa: B008
     yield "decode, refused", calling(Form(Any, twin=codec_c).decode, ODD_TEXTS[:-1]), SLOW_CALLS
     yield "copy", calling(lambda case: case[0].copy(case[1]), cases), SLOW_CALLS
+    dicts = [(Form(dict[str, form.hint], twin=codec_c).codec, form.encode(value)) for form, value in cases]
+    texts = [(each, b'{"%b":%b%b' % (b"k" * 600, text, end)) for each, text in dicts for end in (b"}", b",")]
+    yield "rows", calling(lambda case: case[0].rows(case[1], 99, case[0]), texts), SLOW_CALLS
     many = [(Form(list[form.hint], twin=codec_c), [value] * 3) for form, value in cases]
     many.append((large, ["x" * 50, "y" * 500, 1]))
     yield "draft", calling(lambda case: list(case[0].pieces(case[1], size=100)), many), SLOW_CALLS // 4

@@ -59,7 +59,12 @@ def test_each_contract_can_be_broken(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("folder", "below", "usual"),
-    [("hot", (), "errors"), ("typed/values", (), None), ("typed/state", ("typed.values",), "typed.values.shapes")],
+    [
+        ("hot", (), "errors"),
+        ("typed/values", (), None),
+        ("typed/state", ("typed.values",), "typed.values.shapes"),
+        ("typed/large_dict", ("typed.values",), "errors"),
+    ],
 )
 def test_compiled_modules_import_only_their_folder_and_what_is_below(
     folder: str, below: tuple[str, ...], usual: str | None
