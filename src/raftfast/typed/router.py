@@ -21,7 +21,15 @@ from raftfast.version import VERSION
 from .containers.reserve import may_use_reserve
 from .containers.tables.job_tables import JobTables
 from .containers.tables.tables import Item, Lines, freed_on_error
-from .sizes import MAX_PLAIN_ITEMS, MAX_STATE_BYTES, MAX_TABLES_BYTES, NameWatch, RecordWatch, SizeWatch
+from .sizes import (
+    MAX_LARGE_STATE_BYTES,
+    MAX_PLAIN_ITEMS,
+    MAX_STATE_BYTES,
+    MAX_TABLES_BYTES,
+    NameWatch,
+    RecordWatch,
+    SizeWatch,
+)
 from .state import dispatch, stale
 from .state.plan import ClusterSchema, Conversion
 from .state.program import Program, is_same
@@ -63,7 +71,8 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         """The conversion of the state that the last agreement has left unfinished."""
         self._is_own_absent = False
         """Whether the user's own `restore` got nothing from the last snapshot, and the state is unused since."""
-        self._own_size = SizeWatch("the State", MAX_STATE_BYTES)
+        has_large_dict = own is not None and own._inner.plan.large
+        self._own_size = SizeWatch("the State", MAX_LARGE_STATE_BYTES if has_large_dict else MAX_STATE_BYTES)
         self._tables_size = SizeWatch("the shared dicts, sets and queues", MAX_TABLES_BYTES)
         self._plain_items = SizeWatch("the sets, queues and unpacked dicts", MAX_PLAIN_ITEMS, "million items")
         self._names = NameWatch()

@@ -19,11 +19,23 @@ from .values.shapes import CollectionShape, ConvertedShape, DictShape, OptionalS
 from .values.sharing import is_single
 from .values.unions import UnionShape
 
-__all__ = ["MAX_PLAIN_ITEMS", "MAX_STATE_BYTES", "MAX_TABLES_BYTES", "NameWatch", "RecordWatch", "SizeWatch"]
+__all__ = [
+    "MAX_LARGE_STATE_BYTES",
+    "MAX_PLAIN_ITEMS",
+    "MAX_STATE_BYTES",
+    "MAX_TABLES_BYTES",
+    "NameWatch",
+    "RecordWatch",
+    "SizeWatch",
+]
 
 MAX_STATE_BYTES = 120_000_000
 MAX_TABLES_BYTES = 800_000_000
 """The size in a snapshot of a million small records in a `State`, and of five million in shared dicts."""
+
+MAX_LARGE_KEYS = 1_000_000
+MAX_LARGE_STATE_BYTES = 200_000_000
+"""The keys in all `LargeDict`s of a `State`, and the size of such a `State` in a snapshot."""
 
 MAX_NAMES = 100_000
 """The tables. A snapshot visits each of them on the event loop."""
@@ -123,9 +135,14 @@ class RecordWatch(SizeWatch):
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan.name, 1)
         self._fields = {name: form.shape for name, form in plan.fields.items() if not is_single(form.shape)}
+        self._large = plan.large
+        self._large_keys = SizeWatch(
+            " and ".join(f"{plan.name}.{name}" for name in plan.large), MAX_LARGE_KEYS, "million keys"
+        )
 
     def check_fields(self, values: dict[str, Any]) -> None:
         """Warns as `check` does, and names the largest part and its cure. The estimate never raises."""
+        self._large_keys.check(sum(len(values[name]) for name in self._large))
         try:
             parts = [
                 _Records(name, _plural(shape), number, *_limit_and_cure(shape, holder, field))

@@ -15,6 +15,7 @@ import pytest
 from raftfast import LargeDict, State, command
 from raftfast.testing import CALM, BlockingCluster, Simulation
 from raftfast.testing.restores import check_commands, warnings_of
+from raftfast.typed import router, sizes
 
 
 @dataclass
@@ -148,3 +149,20 @@ def test_costly_command_is_named_once(
     """The command also decodes one order."""
     warnings_after(shop(f"self.steps = 0\n{line}", at=1)(texts=dict.fromkeys(range(count), "x" * size)))
     assert ["Shop.step has decoded" in each and "in batches" in each for each in caplog.messages] == [True] * warnings
+
+
+@pytest.mark.parametrize(
+    ("count", "size", "said"),
+    [(748, 100, ""), (749, 100, "the size of Shop.orders and Shop.texts is"), (150, 1000, "the size of the State is")],
+)
+def test_node_warns_at_three_quarters_of_its_own_limits(
+    count: int, size: int, said: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(sizes, "MAX_LARGE_KEYS", 1000)
+    monkeypatch.setattr(sizes, "MAX_SCALARS", 1)
+    monkeypatch.setattr(router, "MAX_LARGE_STATE_BYTES", 200_000)
+    monkeypatch.setattr(router, "MAX_STATE_BYTES", 1)
+    writer, reader = (router.Router(shop("")()) for _ in range(2))
+    writer.own.texts = dict.fromkeys(range(count), "x" * size)
+    reader.restore(list(writer.snapshot()))
+    assert [each.startswith(said) for each in caplog.messages] == [True, True] * bool(said)
