@@ -66,8 +66,9 @@ def test_lone_node_may_begin_its_log_again_only_if_it_has_committed_nothing(was_
     simulation = Simulation(1, 1, faults=CALM)
     (node,) = simulation.nodes
     node.start()
-    while node.disk.stored is None or (was_committed and not node.member.raft.commit_index):
-        simulation.run_for(0.00001)
+    assert simulation.run_until(lambda: node.disk.stored is not None, 5.0)
+    if was_committed:
+        simulation.run_for(1.0)
     assert bool(simulation.checks.cluster_truth_of(node).committed[1:]) == was_committed
     node.crash(power=True)
     node.disk.rewrite(node.disk.stored, None, reset=True)  # the head of the file, without entries
@@ -81,8 +82,7 @@ def test_first_entry_of_a_lone_node_is_remembered_once_it_is_stored() -> None:
     simulation = Simulation(1, 1, faults=CALM)
     (node,) = simulation.nodes
     node.start()
-    while not node.disk.last_index:
-        simulation.run_for(0.00001)
+    assert simulation.run_until(lambda: node.disk.last_index > 0, 5.0)
     truth = simulation.checks.cluster_truth_of(node)
     assert not truth.committed[1:]
     node.crash(power=True)

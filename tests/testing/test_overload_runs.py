@@ -7,6 +7,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from broken_rules import detected_if, with_and_without_rule
 
 from raftfast import Config
 from raftfast.core.calls.catch_up import CatchUp
@@ -130,6 +131,30 @@ def test_late_client_passes_only_if_the_others_slow_down_when_it_asks(
         run.run(stall_client_of_follower)
 
 
+@pytest.mark.raft_seeds(1)
+@with_and_without_rule
+def test_stalled_follower_keeps_its_lock_by_renewals_that_it_has_not_applied(raft_seed: int, is_broken: bool) -> None:
+    run = Overload(raft_seed)
+    slow_down = run._slow_down
+
+    def stall_before_a_renewal() -> None:
+        follower = run._leader_first()[1]
+
+        def slow_down_and_wait() -> None:
+            slow_down()
+            leases = next(each.young_leases for each in run._services if each.node is follower)
+            (lease,) = {*leases.sent, *leases.older}
+            until = lease._until
+            assert run.simulation.run_until(lambda: lease._until > until, 5.0)
+            run.simulation.run_for(0.6)  # the stall begins 0.5 s later, and renewals are 1.33 s apart
+
+        run._slow_down = slow_down_and_wait
+        run.check_late_process(follower, 1.5)
+
+    with detected_if(is_broken, NodeFacts, "applies_late", False, "a stall has cost a service its lock"):
+        run.run(stall_before_a_renewal)
+
+
 def test_disk_stays_full_although_its_voter_deletes_a_snapshot() -> None:
     run = with_clients()
 
@@ -190,7 +215,6 @@ BROKEN = {
     "no window before a change": (Pace, "next_entry", lambda _: 1, "change_in_peak", "a change under load"),
     "forgets slow commands": (Cost, "_add", lambda *_: None, "mixed_costs", "load"),
     "never asks for time": (CatchUp, "tick", lambda *_, **__: None, "late_process", "stays behind"),
-    "renewals count when applied": (NodeFacts, "applies_late", False, "late_process", "its lock"),
     "no timing": (Cost, "on_sample", lambda *_: None, "peak", "load"),
     "renewals queue": (UnsentCalls, "overtaking", lambda *_: nullcontext(), "peak", "its lock"),
     "takes all": (FollowerRules, "_can_take", lambda raft, lines: raft.has_space(lines), "slow_voter", "bytes of log"),
@@ -207,7 +231,7 @@ def test_simulator_detects_a_broken_rule(monkeypatch: pytest.MonkeyPatch, rule: 
     where, name, broken, check, reason = BROKEN[rule]
 
     def run_some() -> None:
-        for seed in range(5):
+        for seed in range(20):  # a check draws its situation, and some rules matter in only half of them
             run = Overload(seed)
             run.run(getattr(run, f"check_{check}"))
 

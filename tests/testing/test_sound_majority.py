@@ -32,15 +32,28 @@ def formed(nodes: int) -> tuple[SoundMajority, SimulatedNode, list[SimulatedNode
     return run, leader, [node for node in run.simulation.nodes if node is not leader]
 
 
+def leave_behind_unstored_state(leader: SimulatedNode, behind: SimulatedNode) -> None:
+    """Kills a member. It will need a snapshot, and the one on the leader's disk is too old for that."""
+    simulation = leader.simulation
+    behind.crash()
+    simulation.workload.begin(10.0)
+    simulation.run_for(2.0)
+
+    def has_old_state() -> bool:
+        return leader.disk.stored_index < leader.member.raft.last_applied and not leader.driver.compaction.is_busy
+
+    assert simulation.run_until(has_old_state, 5.0)
+    simulation.workload.end()
+    for node in simulation.nodes:
+        node.now(node.trim)
+
+
 def with_hung_leader_whose_snapshot_is_needed() -> SoundMajority:
     run, leader, others = formed(3)
-    run.simulation.workload.begin(10.0)
-    run.leave_behind(others[0])
-    run.simulation.workload.end()
+    leave_behind_unstored_state(leader, others[0])
     LastingFaults(leader, others).give_hung_disk()
     run.heal_all_but([leader])
-    run.simulation.run_for(1.0)
-    assert others[0].member.raft.awaits_snapshot
+    assert run.simulation.run_until(lambda: others[0].member.raft.awaits_snapshot, 5.0)
     return run
 
 
@@ -196,14 +209,11 @@ def test_law_fails_if_a_deaf_member_begins_one_term_after_another(monkeypatch: p
 def test_law_waits_only_so_long_for_a_state_that_could_not_be_written(is_broken: bool) -> None:
     run, leader, (behind, dead) = formed(3)
     simulation = run.simulation
-    simulation.workload.begin(10.0)
-    run.leave_behind(behind)
-    simulation.workload.end()
+    leave_behind_unstored_state(leader, behind)
     run.heal_all_but([dead])
     LastingFaults(dead, []).give_death()
     with patch.object(backoff, "delay_after", lambda _: 1000.0 if is_broken else 20.0):
         leader.driver.compaction.backoff.on_failure(StorageError("the disk was full"), leader.clock())
-    simulation.run_for(1.0)
-    assert behind.member.raft.awaits_snapshot
+    assert simulation.run_until(lambda: behind.member.raft.awaits_snapshot, 5.0)
     with pytest.raises(SimulationFailure, match="is sound, but answers") if is_broken else nullcontext():
         run.check()

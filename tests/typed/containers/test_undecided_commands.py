@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from raftfast import Config, NodeClosed, RaftError
-from raftfast.testing import Simulation
+from raftfast.testing import CALM, Simulation
 from raftfast.testing.scenarios.service import Service
 from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.locks import Lease, Lock
@@ -39,6 +39,7 @@ class World:
             state_machine=_router,
             command=lambda _: TABLES + Tables.write.encode("other", {}, {"": ""}, 0.0),
             config=Config(node_timeout=1.0, **settings),
+            faults=CALM,
         )
         simulation.form()
         simulation.run_for(2.0)
