@@ -2,60 +2,20 @@
 
 from __future__ import annotations
 
-import json
-import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
-import pytest
 from real_cluster import PATIENCE
 
 from raftfast.cli.node_process import HOST, poll, unused_ports
+from service_process import Process
 
 SCRIPT = Path(__file__).with_name("ledger_service.py")
 RESERVE = 4 << 20
 SETTINGS = {"RAFTFAST_DISK_RESERVE_BYTES": str(RESERVE), "RAFTFAST_MAX_LOG_BYTES": "256KiB"}
-
-
-class Process:
-    """A member or a client. Its output is kept over all restarts."""
-
-    def __init__(self, output: Path, environment: dict[str, str]) -> None:
-        self.output = output
-        self.log = output.with_suffix(".log")
-        self.environment = {**os.environ, **SETTINGS, **environment}
-        self.start()
-
-    def start(self) -> None:
-        with self.output.open("ab") as output, self.log.open("ab") as log:
-            self.process = subprocess.Popen(
-                [sys.executable, str(SCRIPT)], stdin=subprocess.PIPE, stdout=output, stderr=log, env=self.environment
-            )
-
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
-        assert self.process.stdin is not None
-        self.process.stdin.close()
-
-    def said(self, word: str) -> list[Any]:
-        lines = [json.loads(line) for line in self.output.read_text().splitlines(keepends=True) if line.endswith("\n")]
-        return [line[1:] for line in lines if line[0] == word]
-
-    def until_it_says(self, word: str, total: int) -> None:
-        poll(lambda: len(self.said(word)) >= total, within=PATIENCE, what=f"{self.output.name} says {word}")
-
-    def status(self) -> dict[str, Any]:
-        before = len(self.said("status"))
-        assert self.process.stdin is not None
-        self.process.stdin.write(b"status\n")
-        self.process.stdin.flush()
-        self.until_it_says("status", before + 1)
-        return dict(self.said("status")[-1][0])
 
 
 def all_write(processes: list[Process], count: int = 10) -> None:
@@ -67,15 +27,6 @@ def raftfast(*arguments: object) -> None:
     subprocess.run([sys.executable, "-m", "raftfast", *map(str, arguments)], check=True, capture_output=True)
 
 
-@pytest.fixture
-def started() -> Iterator[list[Process]]:
-    processes: list[Process] = []
-    yield processes
-    for process in processes:
-        process.kill()
-        print(process.log.name, process.log.read_text()[-3000:])
-
-
 def test_no_write_fails_and_no_client_returns_a_wrong_value(
     tmp_path: Path, mount_disk: Callable[[str, int], Path], started: list[Process]
 ) -> None:
@@ -83,12 +34,12 @@ def test_no_write_fails_and_no_client_returns_a_wrong_value(
     backup = tmp_path / "backup"
     raftfast("secret", secret)
     peers = [f"{HOST}:{port}" for port in unused_ports(3)]
-    common = {"RAFTFAST_PEERS": ",".join(peers), "RAFTFAST_SECRET_FILE": str(secret)}
+    common = SETTINGS | {"RAFTFAST_PEERS": ",".join(peers), "RAFTFAST_SECRET_FILE": str(secret)}
     disks = [mount_disk(f"disk-{number}", 24 << 20) for number in range(3)]
     for disk, peer in zip(disks, peers, strict=True):
         place = {"RAFTFAST_DIR": str(disk / "data"), "RAFTFAST_LISTEN": peer}
-        started.append(Process(tmp_path / f"member-{disk.name}.out", common | place))
-    started += [Process(tmp_path / f"client-{n}.out", common | {"RAFTFAST_MODE": "client"}) for n in range(2)]
+        started.append(Process(SCRIPT, tmp_path / f"member-{disk.name}.out", common | place))
+    started += [Process(SCRIPT, tmp_path / f"client-{n}.out", common | {"RAFTFAST_MODE": "client"}) for n in range(2)]
     members = started[:3]
     clients = started[3:]
     all_write(started)
