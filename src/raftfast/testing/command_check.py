@@ -58,12 +58,13 @@ class CommandCheck:
         for attribute, value in own.items():
             default = getattr(type(record), attribute, ABSENT)
             before, after, other = (each.get(attribute, default) for each in (first, restored, again))
-            if differs(value, before) and differs(value, after) and not differs(after, other):  # a clock always differs
+            is_changed = after is ABSENT or differs(value, before)  # `__post_init__` may now raise before it is set
+            if is_changed and differs(value, after) and not differs(after, other):  # a clock always differs
                 self._plan.warn(
                     (self._plan, name, type(record), attribute),
-                    f"the command {self._verb} has changed {shown(type(record).__name__)}.{shown(attribute)} in "
-                    f"{self._plan.name}.{name}. That attribute is no field, so a LargeDict loses it when the command "
-                    "ends: make it a field",
+                    f"the command {self._verb} loses {shown(type(record).__name__)}.{shown(attribute)} in "
+                    f"{self._plan.name}.{name}. That attribute is no field, and a LargeDict keeps only fields when a "
+                    "command ends: make it a field",
                 )
 
 

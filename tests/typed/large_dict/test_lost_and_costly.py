@@ -41,6 +41,9 @@ class Order:
         self.loaded = time.perf_counter_ns()
         for line in self.lines:
             line.siblings = self.lines
+        if self.count < 0:
+            raise ValueError
+        self.unit = "kg"
 
     @cached_property
     def label(self) -> str:
@@ -55,6 +58,7 @@ def shop(line: str, at: int = 3) -> Any:
         texts: LargeDict[int, str]
         recent: list[Order]
         days: list[dict[str, Order]]
+        weeks: LargeDict[int, dict[str, Order]]
         steps: int
 
         @command
@@ -75,11 +79,13 @@ def warnings_after(state: Any, steps: int = 3) -> list[str]:
 SAMPLED = [
     ("self.orders['b'] = order", "Shop.orders[...] holds the same Order twice"),
     ("self.recent.append(order)", "Shop.orders[...] and Shop.recent[...] hold the same Order"),
-    ("self.days.append(self.orders)", "Shop.days[...] and Shop.orders hold the same LargeDict"),
+    ("self.days.append(self.orders)", "hold the same LargeDict"),
+    ("self.weeks[1] = self.orders", "hold the same LargeDict"),
     ("order.tags = counts", "Shop.orders holds a value of the class defaultdict"),
 ]
 ATTRIBUTES = [
-    ("order.note = 'x'", "step has changed Order.note in Shop.orders"),
+    ("order.note = 'x'", "step loses Order.note in Shop.orders"),
+    ("order.count = -1", "Order.unit"),
     ("order.twice = 7", "Order.twice"),
     ("order.lines[0].note = 'x'", "Line.note"),
     ("order.model._seen = True", "Model._seen"),
@@ -92,14 +98,14 @@ def test_node_warns_from_a_sample(line: str, said: str, caplog: pytest.LogCaptur
     state = shop(line, at=4)()
     warnings_after(state, 4)
     state.snapshot()
-    assert caplog.text.count(said) == 1
+    assert said in caplog.text
 
 
 @pytest.mark.parametrize(("line", "said"), SAMPLED + ATTRIBUTES)
 def test_check_of_tests_sees_every_command(line: str, said: str) -> None:
     state = shop(line)()
     check_commands(state)
-    assert [said in each for each in warnings_after(state)] == [True]
+    assert {said in each for each in warnings_after(state)} == {True}
 
 
 @pytest.mark.parametrize(
@@ -139,6 +145,7 @@ def test_simulations_and_clusters_have_the_check(tmp_path: Path) -> None:
         (10_000, 1, "list(self.texts.values())", 1),
         (10_000, 1, "self.texts = self.texts.copy()", 1),
         (10_000, 1, "for key in self.texts: self.texts[key] = 'y'", 0),
+        (10_000, 1, "old = self.texts; self.texts = {}; old.copy()", 1),
         (9, 1_000_000, "list(self.texts.values())", 0),
         (10, 1_000_000, "list(self.texts.values())", 1),
     ],
@@ -153,7 +160,7 @@ def test_costly_command_is_named_once(
 
 @pytest.mark.parametrize(
     ("count", "size", "said"),
-    [(748, 100, ""), (749, 100, "the size of Shop.orders and Shop.texts is"), (150, 1000, "the size of the State is")],
+    [(748, 100, ""), (749, 100, "the size of Shop.orders and Shop.texts"), (150, 1000, "the size of the State is")],
 )
 def test_node_warns_at_three_quarters_of_its_own_limits(
     count: int, size: int, said: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture

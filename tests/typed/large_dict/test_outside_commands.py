@@ -203,6 +203,17 @@ def test_it_is_the_whole_hint(hint: Any) -> None:
         type("Wrong", (State,), {"__annotations__": {"x": hint}})()
 
 
+def test_deletion_while_a_reader_decodes(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    absent = Order(Decimal(1))
+    lines = ["del self.orders['b']"]
+    monkeypatch.setattr(Order, "__post_init__", lambda _: lines and run(shop, lines.pop()))
+    assert absent not in shop.orders.values()
+    run(shop, "self.anything.append(self.orders); self.orders = {}")
+    lines.append("del self.anything[0]['a']")
+    shop.anything[0].get("a")
+    run(shop, "assert self.anything[0].get('a') is None")
+
+
 def test_own_apply_is_refused() -> None:
     with pytest.raises(TypeError, match="can't override apply"):
         type("Wrong", (Shop,), {"apply": lambda *_: None})()

@@ -36,7 +36,7 @@ def assigned(state: Any, name: str, items: dict[Any, Any]) -> Any:
     """Returns the new value of a field. The old one acts as a dict from now on, because another field may hold it."""
     old = vars(state)[name]
     new = state._inner.plan.fields[name].of(items)
-    for each in ("thread", "is_free", "on_live", "decoded", "decoded_bytes"):
+    for each in ("thread", "is_free", "on_live", "decoded"):
         setattr(new._pages, each, getattr(old._pages, each))
     old._pages.is_free = True
     old._pages.on_live = None
@@ -74,8 +74,8 @@ def with_large_dicts(verb: str, function: Callable[..., Any]) -> Callable[..., A
             size = 0
             for name in names:
                 pages = fields[name]._pages
-                count += pages.decoded
-                size += pages.decoded_bytes
+                count += pages.decoded[0]
+                size += pages.decoded[1]
                 pages.close()
             if count > MAX_DECODED or size > MAX_DECODED_BYTES:
                 inner.plan.warn(
@@ -92,11 +92,12 @@ def report_losses(plan: Any, fields: dict[str, Any], count: int | None) -> None:
     """Gives the warnings of a snapshot for `count` live values of each field. No snapshot will see these objects."""
 
     def warn(key: object, text: str) -> None:
-        plan.warn(key, f"{text}. A LargeDict restores its values after each command")
+        is_about_one = any(f"{plan.name}.{name}" in text for name in plan.large)
+        plan.warn(key, text + ". A LargeDict restores its values after each command" * is_about_one)
 
     live = {name: fields[name]._pages.live for name in plan.large}
     if any(live.values()):
-        plan.report_shared(warn, fields | live)
+        plan.report_shared(warn, fields)
     for name, values in live.items():
         for key, value in list(islice(values.items(), count)):
             texts = map(plan.fields[name].write, [{key: value}])

@@ -27,7 +27,11 @@ class LargeDict(DictLike, MutableMapping[_K, _V]):
     moment between two commands, so they may `await`. If the state belongs to no node, all code may change it.
 
     It is no instance of `dict`. `copy()` returns one, and decodes all values. Calling the class also returns a dict,
-    which becomes a `LargeDict` when it is assigned to the field.
+    which becomes a `LargeDict` when it is assigned to the field. If a command keeps the replaced one in another field,
+    that one acts and costs as a dict does. `dict(...)` looks up each key, so it can raise KeyError in a thread while
+    commands delete.
+
+    The checks of tests miss a change inside a `cached_property`, or inside an attribute whose class has no `__eq__`.
     """
 
     __slots__ = ("_pages",)
@@ -63,6 +67,9 @@ class LargeDict(DictLike, MutableMapping[_K, _V]):
 
     def __reversed__(self) -> Iterator[_K]:
         return self._keys(reversed)
+
+    def _live(self) -> dict[Any, Any]:
+        return self._pages.live
 
     def _rows(self, order: Any) -> Iterator[tuple[_K, Any]]:
         pages = self._pages.read(self._pages.moment, reverse=order is reversed)
@@ -144,6 +151,9 @@ class _Items(ItemsView[_K, _V]):
 
 class _Values(ValuesView[_V]):
     _mapping: LargeDict[Any, _V]
+
+    def __contains__(self, value: object) -> bool:
+        return value in iter(self)
 
     def __iter__(self) -> Iterator[_V]:
         return (value for _, value in self._mapping._items(iter))

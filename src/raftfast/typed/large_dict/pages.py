@@ -9,6 +9,8 @@ A *page* is a dict of rows. `pages` has them by number, and `index` has the numb
 A command runs in `thread`, and keeps the values that it has seen in `live`. Before it replaces a row or a page, it puts
 the old one into each `Moment` that still exists. So a reader only holds on to `moment`, and needs no lock. If a dict
 `is_free`, it is no field of a node's state, and all code gets live values.
+
+`size` is the bytes of all rows. `decoded` has the number and the bytes of the rows that the command has decoded.
 """
 
 from __future__ import annotations

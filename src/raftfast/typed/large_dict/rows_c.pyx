@@ -44,7 +44,8 @@ cdef class Rows:
     cdef readonly Moment moment
     cdef public object thread, on_live
     cdef public bint is_free
-    cdef public Py_ssize_t size, decoded, decoded_bytes
+    cdef public Py_ssize_t size
+    cdef public list decoded
 
     def __init__(self, keys, separator, values, depth):
         self.encode_key = keys.encode
@@ -56,6 +57,7 @@ cdef class Rows:
         self.pages = {}
         self.unsafe = set()
         self.live = {}
+        self.decoded = [0, 0]
         self.moment = Moment()
         self.refs = [PyWeakref_NewRef(self.moment, None)]
 
@@ -80,7 +82,7 @@ cdef class Rows:
 
     def get(self, key):
         cdef bint is_open = Rows.is_open(self)
-        if is_open and key in self.live:
+        if is_open and key in self.live and key in self.index:
             return self.live[key]
         row = Rows.row(self, key)
         if not row:
@@ -88,8 +90,8 @@ cdef class Rows:
         if not is_open:
             return Rows.copy_of(self, row)
         value = Rows.copy_of(self, row) if type(row) is bytes else row[1]
-        self.decoded += 1
-        self.decoded_bytes += len(row)
+        self.decoded[0] += 1
+        self.decoded[1] += len(row)
         if self.on_live is not None:
             self.on_live(value)
         return self.live.setdefault(key, value)
@@ -139,8 +141,7 @@ cdef class Rows:
 
     def open(self):
         self.thread = threading.get_ident()
-        self.decoded = 0
-        self.decoded_bytes = 0
+        self.decoded = [0, 0]
 
     def close(self):
         self.thread = None

@@ -43,8 +43,7 @@ class Rows:
         self.thread: int | None = None
         self.is_free = False
         self.size = 0
-        self.decoded = 0
-        self.decoded_bytes = 0
+        self.decoded = [0, 0]
         self.on_live: Callable[[Any], None] | None = None
 
     def is_open(self) -> bool:
@@ -71,7 +70,7 @@ class Rows:
 
     def get(self, key: Any) -> Any:
         is_open = self.is_open()
-        if is_open and key in self.live:
+        if is_open and key in self.live and key in self.index:  # a reader of a free dict may add a deleted key
             return self.live[key]
         row = self.row(key)
         if not row:
@@ -79,8 +78,8 @@ class Rows:
         if not is_open:
             return self.copy_of(row)
         value = self.copy_of(row) if type(row) is bytes else row[1]
-        self.decoded += 1
-        self.decoded_bytes += len(row)
+        self.decoded[0] += 1
+        self.decoded[1] += len(row)
         if self.on_live is not None:
             self.on_live(value)
         return self.live.setdefault(key, value)
@@ -124,8 +123,7 @@ class Rows:
     def open(self) -> None:
         """Begins a command."""
         self.thread = threading.get_ident()  # looked up late, because gevent replaces it
-        self.decoded = 0
-        self.decoded_bytes = 0
+        self.decoded = [0, 0]
 
     def close(self) -> None:
         """Ends a command."""

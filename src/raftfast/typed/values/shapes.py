@@ -429,6 +429,10 @@ class DictLike:
 
     __slots__ = ()
 
+    def _live(self) -> dict[Any, Any]:
+        """Returns the items whose values exist as objects."""
+        raise NotImplementedError
+
 
 class DictShape(Shape):
     """A dict: a JSON object if the keys are `str`, else an array that alternates keys and values.

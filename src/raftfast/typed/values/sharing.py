@@ -45,12 +45,9 @@ class SharingSearch:
         self._flat_fields = {name for name, form in forms.items() if _holds_only_singles(form.shape)}
         self._is_mutable: dict[type, bool] = dict.fromkeys((*_DICTS, list, deque, set), True)
         """Has each class that the search looks at."""
-        self._is_mutable |= {tuple: False, frozenset: False}
+        self._is_mutable |= {tuple: False, frozenset: False} | dict.fromkeys(DictLike.__subclasses__(), True)
         self._attributes: dict[type, dict[str, None]] = {}
         """For each class of records, the fields that may hold a mutable value. A generic class has several shapes."""
-        for large in DictLike.__subclasses__():  # its commands check its values
-            self._is_mutable[large] = True
-            self._attributes[large] = {}
         for record in chain.from_iterable(form.builder.records for form in forms.values()):
             kind = record.kind
             if kind is not dict:
@@ -81,6 +78,8 @@ class SharingSearch:
                 if self._is_mutable[kind] and (others := _other_places(values, place, seen)):
                     yield from (Shared(other, place, kind) for other in others)
                     continue
+                if issubclass(kind, DictLike):
+                    values = [each._live() for each in values]
                 for inner in islice(self._attributes.get(kind, [""]), places_left):
                     waiting.append((f"{place}.{inner}" if inner else f"{place}[...]", values, inner))
                     places_left -= 1
