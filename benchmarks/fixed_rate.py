@@ -34,6 +34,7 @@ import pydantic
 import raftfast
 from cluster import Machine
 from large_state_process import RECORD_BYTES, DictMember, LargeDictMember, Member, Order, Setup, StateMember, order
+from raftfast.node.internals import tables_of
 from service_process import User, user
 from services import Group, markdown
 
@@ -175,6 +176,30 @@ class LoadedDictMember(LoadedMember, DictMember):
     """Writes the records of a shared dict."""
 
 
+class LoadedCounterMember(LoadedMember):
+    """Has a shared counter for each record, and so as many names."""
+
+    async def open(self) -> None:
+        await self._start_node()
+
+    async def put(self, number: int) -> None:
+        await self.node.counter(f"views:{number}").add()
+
+    async def put_many(self, numbers: Sequence[int]) -> None:
+        for at in range(0, len(numbers), 500):
+            await asyncio.gather(*map(self.put, numbers[at : at + 500]))
+
+    def size(self) -> int:
+        return sum(name.startswith(("counter:", "queue:")) for name in tables_of(self.node).names())
+
+
+class LoadedQueueMember(LoadedCounterMember):
+    """Has a shared queue for each record, which is the most costly kind of name. Each write adds a job."""
+
+    async def put(self, number: int) -> None:
+        await self.node.queue(f"inbox:{number}", int).put(number)
+
+
 class LoadedStateMember(LoadedMember, StateMember):
     """Writes the records of a `State`."""
 
@@ -234,6 +259,8 @@ class Kind(NamedTuple):
 KINDS = {
     "raw": Kind("a raw `StateMachine`", LoadedRawMember, bytes, 1_000_000),
     "dict": Kind("a shared dict", LoadedDictMember, User, 5_000_000),
+    "counters": Kind("a shared counter each", LoadedCounterMember, int, 100_000),
+    "queues": Kind("a shared queue each", LoadedQueueMember, int, 100_000),
     "large": Kind("a `LargeDict`, plain dataclasses", LoadedLargeDictMember, User, 1_000_000),
     "large-order": Kind("a `LargeDict`, orders", LoadedLargeDictMember, Order, 1_000_000, order),
     "large-pydantic": Kind("a `LargeDict`, pydantic models", LoadedLargeDictMember, ModelUser, 1_000_000),
