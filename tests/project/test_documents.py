@@ -169,6 +169,7 @@ def test_the_rules_of_compaction_name_code_and_tests_that_exist() -> None:
 
 def test_the_tables_of_settings_have_the_fields_of_config() -> None:
     tables = (ROOT / "docs" / "limits.md").read_text(encoding="utf-8").split("| setting |")[1]
+    tables += (ROOT / "docs" / "reference" / "config.md").read_text(encoding="utf-8")
     first_cells = re.findall(r"^\| (`.*?) \|", tables, re.MULTILINE)
     named = re.findall(r"`(\w+)`", " ".join(first_cells))
     assert sorted(named) == sorted(field.name for field in fields(raftfast.Config))
