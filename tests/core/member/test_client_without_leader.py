@@ -67,6 +67,8 @@ def test_client_asks_for_a_leader_at_its_next_heartbeat() -> None:
 
 def test_client_that_stops_during_an_election_leaves_its_commands_with_its_member() -> None:
     world, client = without_leader()
+    for _ in range(4):  # more than a turn sends
+        client.propose(b"x" * 600_000)
     client.propose(b"not awaited")
     world.settle()
     client.member.say_goodbye()
