@@ -10,7 +10,6 @@ import json
 import math
 import sys
 from collections.abc import Callable, Iterator
-from functools import cache
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -34,7 +33,7 @@ from raftfast.typed.large_dict.mapping import LargeDict  # noqa: E402
 from raftfast.typed.router import Router  # noqa: E402
 from raftfast.typed.state import dispatch_c, dispatch_py  # noqa: E402
 from raftfast.typed.values import codec_c, codec_py  # noqa: E402
-from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, Unreadable, packed  # noqa: E402
+from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, Unreadable, form_of, packed  # noqa: E402
 from raftfast.typed.values.pieces import PieceWriter  # noqa: E402
 
 TOP = (1 << 64) - 1
@@ -317,8 +316,8 @@ def codec(data: bytes) -> None:
 
 
 def _as_rows(large: LargeForm, text: bytes, size: int) -> None:
-    """Checks that a compiled `LargeDict` reads, changes and writes a text as the pure codec and a dict do."""
-    plain = _plain_form(large)
+    """Checks that a `LargeDict` reads, changes and writes a text as a dict does."""
+    plain = form_of(dict[large.hint.__args__])
     try:
         wanted = plain.decode_pieces([text], size)
     except (ValueError, Unreadable):
@@ -339,11 +338,6 @@ def _as_rows(large: LargeForm, text: bytes, size: int) -> None:
         found._pages.close()
         equal(large.encode(found), plain.encode(wanted))
         equal(b"".join(PieceWriter(codec_py, size).joined(parts)), before)
-
-
-@cache
-def _plain_form(large: LargeForm) -> Form:
-    return Form(dict[large.hint.__args__], twin=codec_py)
 
 
 def _drafted(many: Form, text: bytes, size: int) -> None:
