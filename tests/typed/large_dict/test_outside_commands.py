@@ -214,6 +214,15 @@ def test_deletion_while_a_reader_decodes(shop: Shop, monkeypatch: pytest.MonkeyP
     run(shop, "assert self.anything[0].get('a') is None")
 
 
+def test_it_needs_two_types() -> None:
+    with pytest.raises(TypeError, match=r"Wrong\.x: .* keys and values"):
+        type("Wrong", (State,), {"__annotations__": {"x": LargeDict[int]}})()
+
+
+def test_views_have_no_attributes_that_an_encoder_could_take_for_their_content(shop: Shop) -> None:
+    assert not any(hasattr(view(), "__dict__") for view in (shop.orders.keys, shop.orders.values, shop.orders.items))
+
+
 def test_own_apply_is_refused() -> None:
     with pytest.raises(TypeError, match="can't override apply"):
         type("Wrong", (Shop,), {"apply": lambda *_: None})()

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections import deque
 from collections.abc import Callable
+from dataclasses import make_dataclass
 from random import Random
 from typing import Any
 
@@ -19,6 +20,7 @@ from drawn_classes import Drawn, drawn_types, exact, hooks_running, keys, parts
 from drawn_updates import Release, described, releases
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.large_dict import pages
+from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
 from raftfast.typed.state import plan
 from raftfast.typed.state.program import with_recorded_defaults
@@ -128,7 +130,7 @@ class Pair:
 
 def use_size(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
     monkeypatch.setattr(plan, "PIECE_BYTES", size)
-    monkeypatch.setattr(Form.parts, "__defaults__", ("", size))
+    monkeypatch.setattr(LargeForm, "parts", lambda form, value, name, _=0: Form.parts(form, value, name, size))
     monkeypatch.setattr(pages, "_PAGE_ROWS", 1 + size % 7)
 
 
@@ -180,6 +182,32 @@ def test_drawn_updates_and_going_back(monkeypatch: pytest.MonkeyPatch, drawn: li
         assert described(pair.large.own.a.copy()) == described(pair.plain.own.a)
         stored = pair.snapshot()
         assert stored
+
+
+def record_with(**defaults: Any) -> Any:
+    return make_dataclass("Record", [("n", int), *((name, type(value), value) for name, value in defaults.items())])
+
+
+@pytest.mark.parametrize(("agreed_default", "converted"), [(0, range(1, 30)), (5, [100])])
+def test_agreement_converts_only_what_commands_have_written(
+    monkeypatch: pytest.MonkeyPatch, agreed_default: int, converted: Any
+) -> None:
+    """If the cluster agrees on the default of another member, it converts all."""
+    use_size(monkeypatch, 101)
+    old = record_with()
+    first = Pair(int, old)
+    first.agree()
+    first.apply(OWN + first.encode("for n in range(100): s.a[n] = type(v)(n)", 0, old(0)))
+    pair = Pair(int, record_with(new=0), stored=first.snapshot())
+    for line in ("s.a[50].new = 1", "s.a[8].new = 1", "for n in range(8): s.a[-1 - n] = r = s.a.pop(n); r.new = 1"):
+        pair.apply(OWN + first.encode(f"{line}; r = []", 0, old(0)))
+    sizes = []
+    convert = plan.Conversion._convert
+    monkeypatch.setattr(plan.Conversion, "_convert", lambda *args: sizes.append(len(args[3])) or convert(*args))
+    program = Pair(int, record_with(new=agreed_default)).forms.program
+    pair.apply(TABLES + Tables.write.encode(PROGRAM, {}, {AGREED: program.text()}, 0.0))
+    assert pair.snapshot().count(b'"new":%d' % agreed_default) == 100
+    assert sizes[0] in converted
 
 
 @pytest.mark.slow

@@ -93,7 +93,7 @@ def report_losses(plan: Any, fields: dict[str, Any], count: int | None) -> None:
 
     def warn(key: object, text: str) -> None:
         is_about_one = any(f"{plan.name}.{name}" in text for name in plan.large)
-        plan.warn(key, text + ". A LargeDict restores its values after each command" * is_about_one)
+        plan.warn(key, text + ". In a LargeDict, this happens as soon as the command ends" * is_about_one)
 
     live = {name: fields[name]._pages.live for name in plan.large}
     if any(live.values()):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from types import GenericAlias
 from typing import Any, get_args, get_origin
@@ -11,6 +11,7 @@ from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, Unwritten, fo
 from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceReader
 from raftfast.typed.values.resolving import Scope, resolved
 from raftfast.typed.values.shapes import DictShape, Refused, TooLarge, Unreadable
+from raftfast.typed.values.sharing import is_single
 from raftfast.typed.values.trees import with_defaults_of
 
 from . import rows
@@ -35,7 +36,10 @@ class LargeForm(Form):
     shape: DictShape
 
     def __init__(self, hint: Any, *options: Any) -> None:
-        super().__init__(GenericAlias(dict, get_args(resolved(hint, Scope())) or (str, Any)), *options)
+        arguments = get_args(resolved(hint, Scope())) or (str, Any)
+        if len(arguments) != 2:
+            raise TypeError("a LargeDict needs the types of its keys and values, as in LargeDict[str, int]")
+        super().__init__(GenericAlias(dict, arguments), *options)
         self._own: Any = form_of(self.hint)
         """The form of the rows."""
         self.hint = hint
@@ -81,7 +85,24 @@ class LargeForm(Form):
             raise Unreadable(f"has a value that {refused}") from None
         large = self.of(())
         large._pages.load(pages, size)
+        if self._known is not None and self._dialect.unwritten is Unwritten.UNKNOWN and self._translates:
+            large._pages.restored = (with_defaults_of(self._known, self._own.tree), large._pages.moment)
         return large if len(large) == sum(map(len, pages)) else self.of(large.items())  # two keys were read as one
+
+    def converted(self, value: Any, convert: Callable[[Any], Any]) -> Any:
+        """Converts only the rows that commands have written, if the restore gave the others the agreed defaults."""
+        pages = value._pages
+        pages.close()
+        tree, moment = pages.restored or (None, None)
+        pages.restored = None
+        if tree != (self._known or self.tree) or self._translates or pages.unsafe or not is_single(self.shape.key):
+            return convert(value)
+        written = self.of(())
+        written._pages.load(list(pages.written_since(moment)), 0)
+        for key, (_, row) in zip(written, convert(written)._rows(iter), strict=True):  # a NaN equals no copy of it
+            pages.set_row(pages.index[key], key, row)
+        pages.store()
+        return value
 
     def encode(self, value: Any, limit: int = 0) -> bytes:
         if limit and value._pages.size > limit:

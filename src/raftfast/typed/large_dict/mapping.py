@@ -24,7 +24,8 @@ class LargeDict(DictLike, MutableMapping[_K, _V]):
     warns of a command that decodes over 10,000 values or 10 MB. Loops over keys, `len` and `in` decode nothing.
 
     **Other code** gets copies of the values, and a TypeError if it assigns or deletes. Its loops see the items of one
-    moment between two commands, so they may `await`. If the state belongs to no node, all code may change it.
+    moment between two commands, so they may `await`. If the state belongs to no node, all code may change it. A
+    test must then look a value up again after each command.
 
     It is no instance of `dict`. `copy()` returns one, and decodes all values. Calling the class also returns a dict,
     which becomes a `LargeDict` when it is assigned to the field. If a command keeps the replaced one in another field,
@@ -130,6 +131,7 @@ class LargeDict(DictLike, MutableMapping[_K, _V]):
 
 
 class _Keys(KeysView[_K]):
+    __slots__ = ()
     _mapping: LargeDict[_K, Any]
 
     def __reversed__(self) -> Iterator[_K]:
@@ -137,6 +139,7 @@ class _Keys(KeysView[_K]):
 
 
 class _Items(ItemsView[_K, _V]):
+    __slots__ = ()
     _mapping: LargeDict[_K, _V]
 
     def __iter__(self) -> Iterator[tuple[_K, _V]]:
@@ -150,10 +153,11 @@ class _Items(ItemsView[_K, _V]):
 
 
 class _Values(ValuesView[_V]):
+    __slots__ = ()
     _mapping: LargeDict[Any, _V]
 
     def __contains__(self, value: object) -> bool:
-        return value in iter(self)
+        return any(each is value or each == value for each in self)
 
     def __iter__(self) -> Iterator[_V]:
         return (value for _, value in self._mapping._items(iter))

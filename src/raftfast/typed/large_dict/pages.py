@@ -36,6 +36,8 @@ class Pages(rows.Rows):
         super().__init__(*codecs)
         self._last = 0
         self._deleted = Counter[int]()
+        self.restored: tuple[Any, rows.Moment] | None = None
+        """During an update, the type that the restored rows already have, and the moment of that restore."""
         keep_hashes(self.index)
 
     def load(self, pages: list[Page], size: int) -> None:
@@ -89,6 +91,12 @@ class Pages(rows.Rows):
             del self.pages[number]
             self.unsafe.discard(number)
         return page
+
+    def written_since(self, moment: rows.Moment) -> Iterator[Page]:
+        """Yields at least the rows that are newer than a moment. No command may run meanwhile."""
+        for number, page in self.pages.items():
+            keys = page if number in moment.pages else moment.rows.get(number, ())
+            yield {key: page[key] for key in keys if page[key]}
 
     def read(self, moment: rows.Moment, *, reverse: bool = False) -> Iterator[tuple[int, Page]]:
         """Yields the number and a copy of each page as it was at a moment. The caller skips the false rows."""

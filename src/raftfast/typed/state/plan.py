@@ -158,9 +158,12 @@ class Conversion:
             for name, (old, new) in list(self._forms.items()):
                 held = [self._values[name]]
                 with suppress(TypeError, ValueError):  # a wrong value stays until a command replaces it
-                    self._values[name] = _decoded(new, self._level, partial(old.at(self._level).pieces, held[0]))
+                    self._values[name] = new.at(self._level).converted(held[0], partial(self._convert, old, new))
                 del self._forms[name]
                 old.free(held)
+
+    def _convert(self, old: Form, new: Form, value: Any) -> Any:
+        return _decoded(new, self._level, partial(old.at(self._level).pieces, value))
 
 
 def _for_conversion(old: Form, before: Tree, after: Tree) -> Form:

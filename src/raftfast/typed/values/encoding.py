@@ -181,6 +181,10 @@ class Form:
         """Returns the next value of a reader."""
         return reader.value(self.shape, MAX_STORED_DEPTH)
 
+    def converted(self, value: Any, convert: Callable[[Any], Any]) -> Any:
+        """Returns a field with this form's type. `convert` does that for a whole value."""
+        return convert(value)
+
     def free(self, values: list[Any]) -> None:
         """Empties a list of values in short steps."""
         free(self.shape, values)

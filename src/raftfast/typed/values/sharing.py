@@ -74,7 +74,7 @@ class SharingSearch:
             values_left -= len(sample)
             kinds = dict.fromkeys(map(type, sample))
             for kind in filter(self._is_mutable.__contains__, kinds):
-                values = sample if len(kinds) == 1 else [each for each in sample if type(each) is kind]
+                values: list[Any] = sample if len(kinds) == 1 else [each for each in sample if type(each) is kind]
                 if self._is_mutable[kind] and (others := _other_places(values, place, seen)):
                     yield from (Shared(other, place, kind) for other in others)
                     continue
