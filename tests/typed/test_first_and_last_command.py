@@ -242,3 +242,7 @@ def test_state_without_commands_runs_even_if_it_can_not_be_agreed_on(run, tmp_pa
             assert "default_factory gives varying values" in caplog.text
 
     run(main())
+
+
+def test_state_without_commands_has_the_snapshot_of_earlier_releases() -> None:
+    assert b"".join(Router(State()).snapshot()) == b"0\n{}"

@@ -225,11 +225,12 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         tables = self._tables_size.measured(_with_size(self.tables.snapshot()))
         if own is None:
             return tables
-        is_agreed = own._inner.forms.agreed is not None
+        # A state without commands may never be agreed on, and its digest must equal that of earlier releases.
+        is_always_written = own._inner.forms.agreed is not None or not own._inner.plan.commands
         if self.has_user_snapshot():
-            pieces = Pieces([]) if self._is_own_absent and not is_agreed else take_snapshot(own)
+            pieces = Pieces([]) if self._is_own_absent and not is_always_written else take_snapshot(own)
             return pieces.prepend(tables)
-        kept: Callable[[Iterable[bytes]], Iterator[bytes]] = iter if is_agreed else _unless_empty
+        kept: Callable[[Iterable[bytes]], Iterator[bytes]] = iter if is_always_written else _unless_empty
         if self.needs_pause():
             return LiveSnapshot(tables, self._live(own), lambda parts: kept(self._finished(parts)))
         return Pieces(list(kept(take_snapshot(own)))).prepend(tables)
