@@ -7,7 +7,7 @@ moment at which it was due, so a pause counts for every request that it delays.
 
     overload    `propose` of commands that take 0.5 ms, below and above the highest rate of 2,000 a second
     compaction  30 s of 6,000 writes a second, while an aged state of each kind grows to its size in docs/limits.md
-    update      the same rate, while each member gets a program that adds a field to the records of a `LargeDict`
+    update      the same rate, while each member gets a program that adds a field to the orders in a `LargeDict`
 
 A state is *aged* if its records have been overwritten at random. They then lie all over the memory, as after months of
 writes, and each visit to all of them takes several times as long as after a bulk load.
@@ -224,8 +224,8 @@ def user_by_uuid(number: int, kind: type) -> tuple[uuid.UUID, User]:
     return uuid.UUID(int=number * 0x9E3779B97F4A7C15F39CC0605CEDC835 % 2**128), user(number, kind)[1]
 
 
-@dataclass
-class UpdatedUser(User):
+@dataclass(slots=True)
+class UpdatedOrder(Order):
     city: str = ""
 
 
@@ -358,11 +358,11 @@ def update(records: int, rate: int) -> Iterator[list[str]]:
     A leader resigns before its step, so no step needs an election. The last step includes the agreement.
     """
     times = ["median, ms", "99th percentile, ms", "longest call, ms"]
-    yield [f"{records:,} records, update of", "seconds", *times, "failed calls", "elections"]
-    setup = Setup()
+    yield [f"{records:,} orders, update of", "seconds", *times, "failed calls", "elections"]
+    setup = Setup(record=Order, make=order)
     with Group("replica", None, LoadedLargeDictMember, setup) as group:
         fill_and_age(group, records)
-        setup.record = UpdatedUser  # for the processes that start from now on
+        setup.record = UpdatedOrder  # for the processes that start from now on
         for number, title in enumerate(["the first member", "the second", "the third, and the agreement"]):
             others = [each for each in MEMBERS if each != number]
             group.ask(number, "resign")
