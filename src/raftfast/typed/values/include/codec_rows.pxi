@@ -28,6 +28,31 @@ cdef dict read_rows(_Node old, bytes data, _Node new, int depth):
     return rows
 
 
+cdef bint skip_layout(Input* source, const char* layout) noexcept:
+    """Goes past a text with this layout, or part of it. `9` stands for a digit, and `f` for a hexadecimal one."""
+    cdef char byte
+    while layout[0]:
+        byte = peek(source)
+        if not (byte == layout[0] or (b"0" <= byte <= b"9" and layout[0] in b"9f") or b"a" <= byte < layout[0] == b"f"):
+            return False
+        source.at += 1
+        layout += 1
+    return True
+
+
+cdef bint skip_usual_text(Input* source, object cls) except -1:
+    """Goes past the content of a string, if writing its value would give it again. Creating values takes far longer."""
+    cdef Py_ssize_t start = source.at
+    if cls is datetime and skip_layout(source, "9999-99-99T99:99:99") and memcmp(source.data + start + 11, b"24", 2):
+        datetime.fromisoformat(source.data[start : source.at].decode())  # raises for a day that does not exist
+        if skip(source, ".000000", 7) or (peek(source) == b"." and not skip_layout(source, ".999999")):
+            return False
+        return peek(source) == b'"' or skip(source, "+00:00", 6)
+    if cls is _decimal.Decimal and read_number(source, True) is not None:
+        return source.at - start <= 8 or b"1" <= source.data[start] <= b"9"  # a tiny number gets an exponent
+    return cls is UUID and skip_layout(source, "ffffffff-ffff-ffff-ffff-ffffffffffff")
+
+
 cdef int translate(Input* source, _Node old, Output* out, _Node new, int depth) except -1:
     """Reads a value with `old`, and writes it with `new`. It creates no usual string, list or record for that."""
     cdef Kind kind = old.kind if old.kind == new.kind and depth > 0 else OTHER
@@ -45,6 +70,8 @@ cdef int translate(Input* source, _Node old, Output* out, _Node new, int depth) 
             source.at += count
         if not seen & (0x80 * EACH_BYTE) and skip_char(source, b'"'):
             return put(out, source.data + start, source.at - start)
+    elif kind == TEXT and skip_char(source, b'"') and skip_usual_text(source, old.cls) and skip_char(source, b'"'):
+        return put(out, source.data + start, source.at - start)
     elif kind == LIST and skip_char(source, b"[") and peek(source) != b"]":
         put_char(out, b"[")
         translate(source, old.item, out, new.item, depth - 1)
