@@ -232,6 +232,17 @@ def test_agreement_converts_only_what_commands_have_written(
     assert sizes[0] in converted
 
 
+def test_rows_get_the_agreed_default_even_if_the_own_one_is_equal() -> None:
+    old = record_with(x=0)
+    first = Pair(int, old)
+    first.agree()
+    first.apply(OWN + first.encode("s.a[k] = v", 0, old(0)))
+    pair = Pair(int, record_with(x=1, new=0.0), stored=first.snapshot())
+    program = Pair(int, record_with(x=0, new=-0.0)).forms.program
+    pair.apply(TABLES + Tables.write.encode(PROGRAM, {}, {AGREED: program.text()}, 0.0))
+    assert b'"new":-0.0' in pair.snapshot()
+
+
 @pytest.mark.slow
 def test_pure_twins_pass_the_tests_of_this_folder() -> None:
     command = [sys.executable, "-m", "pytest", "-q", "-pno:cacheprovider", os.path.dirname(__file__)]

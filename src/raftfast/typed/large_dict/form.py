@@ -95,7 +95,8 @@ class LargeForm(Form):
         pages.close()
         tree, moment = pages.restored or (None, None)
         pages.restored = None
-        if tree != (self._known or self.tree) or self._translates or pages.unsafe or not is_single(self.shape.key):
+        is_as_restored = repr(tree) == repr(self._known or self.tree)  # equal defaults can differ, as 1 and 1.0 do
+        if not is_as_restored or self._translates or pages.unsafe or not is_single(self.shape.key):
             return convert(value)
         written = self.of(())
         written._pages.load(list(pages.written_since(moment)), 0)
