@@ -7,7 +7,6 @@ import gc
 import subprocess
 import sys
 import tracemalloc
-from array import array
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ import pytest
 from test_updates import agree
 
 import raftfast
+from allocations import blocks_at_each_line
 from raftfast.typed import router as routers
 from raftfast.typed.containers.tables.fifo import keys_now
 from raftfast.typed.containers.tables.tables import Tables
@@ -69,23 +69,10 @@ def test_replaced_table_is_freed_in_steps(has_reader: bool) -> None:
     reader = keys_now(tables.table("dict:a") if has_reader and raftfast.COMPILED else {})
     replacement = tables.replacement(tables.read([]))
     replacement.swap()
-    gc.collect()  # or the garbage of earlier tests may be freed within one of the steps
-    blocks = array("q", [sys.getallocatedblocks()])
-
-    def count(*_: object) -> Callable[..., object]:
-        blocks.append(sys.getallocatedblocks())
-        return count
-
-    tracer = sys.gettrace()
-    sys.settrace(count)
-    try:
-        replacement.free()
-    finally:
-        sys.settrace(tracer)
-    for _ in islice(reader, 0, None, 500):
-        count()
+    blocks = blocks_at_each_line(replacement.free)
+    blocks.extend(sys.getallocatedblocks() for _ in islice(reader, 0, None, 500))
     del reader
-    count()
+    blocks.append(sys.getallocatedblocks())
     assert blocks[0] - blocks[-1] > 19_000
     assert max(before - after for before, after in pairwise(blocks)) < 5000
 

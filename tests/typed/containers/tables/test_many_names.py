@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import gc
 import json
-import sys
 import tracemalloc
-from array import array
 from collections.abc import Callable
 from itertools import pairwise
 from random import Random
@@ -14,6 +11,7 @@ from random import Random
 import pytest
 
 import raftfast
+from allocations import blocks_at_each_line
 from raftfast.typed import sizes
 from raftfast.typed.containers.tables import fifo, tables
 from raftfast.typed.router import Router
@@ -26,25 +24,6 @@ def with_names(kind: str, count: int) -> Router:
     for number in range(count):
         router.tables._rows.write(f"{kind}:{number}", {"": "1"}, 1, 0.0, 0.0)
     return router
-
-
-def blocks_at_each_line(work: Callable[[], object]) -> array[int]:
-    """Returns the allocated blocks at the points of `work` at which another thread could run."""
-    gc.collect()
-    blocks = array("q", [sys.getallocatedblocks()])
-
-    def count(*_: object) -> Callable[..., object]:
-        blocks.append(sys.getallocatedblocks())
-        return count
-
-    tracer = sys.gettrace()
-    sys.settrace(count)
-    try:
-        work()
-    finally:
-        sys.settrace(tracer)
-    count()
-    return blocks
 
 
 @pytest.mark.parametrize("seed", range(5))
