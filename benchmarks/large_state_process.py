@@ -263,7 +263,9 @@ class StateMember(Member):
 
 
 class LargeDictMember(StateMember):
-    container = raftfast.LargeDict
+    @property
+    def container(self) -> Any:
+        return raftfast.LargeDict  # looked up late, because the build of `responses.py --against` may lack it
 
 
 class Pages(raftfast.StateMachine):
