@@ -1,7 +1,7 @@
 """Measures the peak memory of members and clients in each step of their life. Prints a Markdown table, in MB.
 
-    MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py [--only dict,state,raw] [--values short,long] [--scales 1,10]
-    MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py --outage [--only dict,state,raw]
+    MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py [--only large,raw] [--values short,long] [--scales 1,10]
+    MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py --outage [--only large,raw]
 
 Three members have a secret and default settings. One caller replaces their records at up to 20 MB a second. The log
 grows until it is almost due for a compaction by its size. "Large states" in README.md describes the columns.
@@ -25,7 +25,17 @@ from pathlib import Path
 
 import raftfast
 from large_state import FOURTH, MEMBERS, TITLES
-from large_state_process import RECORD_BYTES, DictMember, Member, RawMember, Setup, StateMember, batches, memory_mb
+from large_state_process import (
+    RECORD_BYTES,
+    DictMember,
+    LargeDictMember,
+    Member,
+    RawMember,
+    Setup,
+    StateMember,
+    batches,
+    memory_mb,
+)
 from raftfast.runtime.snapshots import compaction
 from services import Group, markdown
 
@@ -100,6 +110,10 @@ class Measured(Member):
         return self.node.status()
 
 
+class MeasuredLargeDict(Measured, LargeDictMember):
+    pass
+
+
 class MeasuredDict(Measured, DictMember):
     pass
 
@@ -113,7 +127,7 @@ class MeasuredRaw(Measured, RawMember):
         await self.node.propose(self._command(0), timeout=UPLOAD_TIMEOUT, wait=True)
 
 
-SYSTEMS = {"dict": MeasuredDict, "state": MeasuredState, "raw": MeasuredRaw}
+SYSTEMS = {"large": MeasuredLargeDict, "dict": MeasuredDict, "state": MeasuredState, "raw": MeasuredRaw}
 
 
 class Trial:
