@@ -167,7 +167,7 @@ def test_ways_has_a_row_for_each_way() -> None:
 
 
 def test_programs_that_compare_builds_need_no_large_dict() -> None:
-    """The processes of the other build import them too, and that may be an earlier release."""
+    """The other build also imports these programs, and it may be an earlier release."""
     program = "import raftfast; del raftfast.LargeDict; import builds, responses, ways"
     subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parent, check=True)
 

@@ -265,7 +265,7 @@ class StateMember(Member):
 class LargeDictMember(StateMember):
     @property
     def container(self) -> Any:
-        return raftfast.LargeDict  # looked up late, because the build of `responses.py --against` may lack it
+        return raftfast.LargeDict  # looked up late, because `responses.py --against` may run an earlier release
 
 
 class Pages(raftfast.StateMachine):

@@ -1,7 +1,9 @@
 """Measures the peak memory of members and clients in each step of their life. Prints a Markdown table, in MB.
 
-    MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py [--only large,raw] [--values short,long] [--scales 1,10]
-    MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py --outage [--only large,raw]
+    MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py [--only ROWS] [--values short,long] [--scales 1,10]
+    MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py --outage [--only ROWS]
+
+ROWS is a part of `large,dict,state,raw`.
 
 Three members have a secret and default settings. One caller replaces their records at up to 20 MB a second. The log
 grows until it is almost due for a compaction by its size. "Large states" in README.md describes the columns.
