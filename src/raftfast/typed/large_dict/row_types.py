@@ -1,0 +1,42 @@
+"""The types that both twins of `rows` use."""
+
+from __future__ import annotations
+
+from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
+
+from raftfast.typed.values import codec
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Unwritable(NamedTuple, Generic[V]):
+    """Takes the place of a text if the key or the value has a wrong type. The next snapshot reports that."""
+
+    head: bytes
+    """The text of the key, and the separator. It is empty if the key can't be written."""
+    value: V
+
+
+Row: TypeAlias = bytes | Unwritable[V]
+"""The text of a key and its value, as this process's own class writes them at the newest level."""
+
+ADDED: Final = b""
+"""Holds the place of a new key until its command ends."""
+
+DELETED: Final = None
+"""Holds the place of a deleted key, so that an earlier reader still gets that key in its order."""
+
+Page: TypeAlias = dict[K, Row[V] | None]
+"""The rows of consecutive keys. Only `ADDED` and `DELETED` are false, and readers skip both."""
+
+
+class RowFormat(NamedTuple):
+    """Describes the rows of one `LargeDict`."""
+
+    keys: codec.Codec
+    separator: bytes
+    """Stands between a key and its value. It is a colon if the dict is stored as a JSON object, and else a comma."""
+    values: codec.Codec
+    depth: int
+    """The deepest nesting of a key or a value."""
