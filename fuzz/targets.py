@@ -307,12 +307,20 @@ def codec(data: bytes) -> None:
     for large, outline in zip(LARGE[sum(data[:1]) % len(LARGE)], (b'{"a":%b,"b":%b}', b"[1,%b,2.5,%b]"), strict=True):
         _as_rows(large, text, size**2)
         _as_rows(large, outline % (text, text), size**2)
+    _as_canonical(MANY[sum(data[:1]) % len(MANY)], b'"a":%b}' % text)
     if isinstance(results[0], bytes):  # what was read can be stored, and stays the same
         for form in forms:
             value = form.decode_pieces([results[0]], size)
             equal(b"".join(form.pieces(form.copy(value), size=size)), results[0])
         for many in MANY[sum(data[:1]) % len(MANY)]:
             _drafted(many, results[0], size)
+
+
+def _as_canonical(forms: list[Form], text: bytes) -> None:
+    """Checks that the pure twin reads and writes the rows unchanged that the compiled one keeps."""
+    compiled, pure = forms
+    rows, end = compiled.codec.canonical_rows(text, 0, len(text), MAX_STORED_DEPTH)
+    equal(rows, pure.codec.rows(b"{%b}" % text[:end], MAX_STORED_DEPTH, pure.codec))
 
 
 def _as_rows(large: LargeForm, text: bytes, size: int) -> None:

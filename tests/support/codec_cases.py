@@ -79,6 +79,12 @@ CASES: list[tuple[Any, Any]] = [
     (deque[Right], deque([Right.READ, Right(0), Right(7)], 5)),
     (tuple[frozenset[Literal["a", 1]], ...], (frozenset({"a", 1}), frozenset())),
     (list[Spot], [Spot("a name of more than eight bytes"), Spot("", None), Spot('12345678"', 3)]),
+    (
+        tuple[date, Decimal, UUID, float, Colour],
+        (date(2024, 2, 29), Decimal("0.010"), UUID(int=7**45), 2 / 3, Colour.RED),
+    ),
+    (dict[int, datetime], {1: datetime.fromisoformat("2024-02-29T20:50:50.000010-03:30"), 12: datetime.max}),
+    (dict[str, float], {"a": 1798761600.1234567, "ab": 0.00012345678901234567}),
 ]
 
 ODD_TEXTS = [

@@ -8,11 +8,8 @@ import sys
 from collections import deque
 from collections.abc import Callable
 from dataclasses import make_dataclass
-from datetime import datetime
-from decimal import Decimal
 from random import Random
 from typing import Any
-from uuid import UUID
 
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
@@ -185,25 +182,6 @@ def test_drawn_updates_and_going_back(monkeypatch: pytest.MonkeyPatch, drawn: li
         assert described(pair.large.own.a.copy()) == described(pair.plain.own.a)
         stored = pair.snapshot()
         assert stored
-
-
-@pytest.mark.parametrize(
-    ("kind", "text"),
-    [
-        (Decimal, "-10.000001"),
-        (Decimal, "0.000000"),
-        (UUID, str(UUID(int=7**45))),
-        (datetime, "2000-10-10T10:00:00.000001+00:00"),
-        (datetime, "2023-02-28T23:59:59"),
-    ],
-)
-def test_each_text_near_a_usual_one_is_restored_as_in_a_dict(kind: Any, text: str) -> None:
-    forms = [Form(dict[str, kind]), LargeForm(raftfast.LargeDict[str, kind])]
-    for at in range(len(text)):
-        for other in ("", "00", *"0123456789-+.eA\u0663"):
-            stored = f'{{"a":"{text[:at]}{other}{text[at + 1 :]}"}}'.encode()
-            wanted, found = (outcome(lambda f, s: f.encode(f.decode_pieces([s])), form, stored) for form in forms)
-            assert found == wanted
 
 
 def record_with(**defaults: Any) -> Any:

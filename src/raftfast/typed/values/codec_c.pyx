@@ -23,12 +23,14 @@ from cpython.ref cimport Py_INCREF, Py_XDECREF, Py_XINCREF
 from cpython.sequence cimport PySequence_Fast_ITEMS
 from cpython.type cimport PyType_Check
 from cpython.unicode cimport PyUnicode_DecodeUTF8
-from libc.math cimport fabs, isfinite, llround
+from libc.math cimport fabs, frexp, isfinite, ldexp, llround
+from libc.stdint cimport int64_t
 from libc.string cimport memcmp, memcpy, strlen
 
 import datetime as _datetime
 import decimal as _decimal
 import gc as _gc
+import inspect as _inspect
 import uuid as _uuid
 import zoneinfo as _zoneinfo
 
@@ -68,7 +70,9 @@ cdef set EXPOSED = _cycles.EXPOSED
 cdef object datetime = _datetime.datetime
 cdef object UTC = _datetime.UTC
 cdef object UUID = _uuid.UUID
-cdef set FIXED_TEXTS = {_datetime.date, _decimal.Decimal, UUID}
+cdef object date = _datetime.date
+cdef object Decimal = _decimal.Decimal
+cdef set FIXED_TEXTS = {date, Decimal, UUID}
 cdef set FIXED_ZONES = {type(None), _datetime.timezone, _zoneinfo.ZoneInfo}
 
 
@@ -106,7 +110,7 @@ cdef class _Node:
     cdef _Node item
     cdef _Node key
     cdef tuple parts
-    """The `_Field`s of a record, the nodes of a fixed tuple, or those for the list and the dict of JSON."""
+    """A record's `_Field`s, a choice's texts, a fixed tuple's nodes, or those for the list and the dict of JSON."""
     cdef object down
     """Gives the string of a text, or the fields of a record that are no attributes."""
     cdef object up
@@ -118,6 +122,8 @@ cdef class _Node:
     cdef bint has_rules
     cdef bint translates
     """Whether the text of a record can be translated field by field."""
+    cdef bint keeps_fields
+    """Whether a record that was read is written with just the fields that it got."""
     cdef tuple types
     """See `field_types`."""
     cdef tuple visited
@@ -145,6 +151,7 @@ cdef _Node node_of(object shape, dict made):
     elif isinstance(shape, _shapes.ChoiceShape) and shape.known is None:
         node.kind = CHOICE
         node.texts = {id(value): packed(shape.write(value, 0, _shapes.SizeBudget())) for value, _ in shape.choices}
+        node.parts = tuple(node.texts.values())
         node.choices = {stored: value for value, stored in shape.choices if type(stored) is str}
     elif isinstance(shape, _shapes.OptionalShape):
         node.kind = OPTIONAL
@@ -174,8 +181,21 @@ cdef _Node node_of(object shape, dict made):
         node.keys_size = sum([len(field.key) for field in shape.fields.values()])
         node.has_rules = any([field.rule for field in shape.fields.values()])
         node.translates = not shape.constructs and all([field.rule <= OMIT for field in shape.fields.values()])
+        node.keeps_fields = not (shape.constructs or node.has_rules or has_setter(shape))
     node.is_flat = is_flat(node)
     return node
+
+
+cdef bint has_setter(object shape) except -1:
+    """Returns whether a field of a record is a property or the like, which could change or refuse a value."""
+    if issubclass(shape.kind, tuple):
+        return False
+    for base in shape.kind.__mro__:
+        for name in shape.fields.keys() & vars(base).keys():
+            attribute = vars(base)[name]
+            if _inspect.isdatadescriptor(attribute) and not _inspect.ismemberdescriptor(attribute):
+                return True
+    return False
 
 
 cdef bint is_flat(_Node node) except -1:
@@ -249,7 +269,10 @@ include "include/codec_write.pxi"
 include "include/codec_draft.pxi"
 include "include/codec_fields.pxi"
 include "include/json_read.pxi"
+include "include/uuid_read.pxi"
 include "include/codec_read.pxi"
+include "include/canonical_scalars.pxi"
+include "include/codec_canonical.pxi"
 include "include/codec_rows.pxi"
 
 
@@ -368,6 +391,20 @@ cdef class Codec:
             pass
         inside = slice(1, -1)  # this module has no negative indexes
         return {key: other.encode({key: item}, depth)[inside] for key, item in self.decode(data, depth).items()}
+
+    def canonical_rows(self, bytes data not None, Py_ssize_t start, Py_ssize_t stop, int depth):
+        """Takes the items of a dict from `start` on, while it is quick to see that their texts are canonical.
+
+        A text is canonical if reading and writing would give it again. Returns the texts by key, and the end of the
+        last one, which is before `stop`. It releases the GIL while it checks them.
+        """
+        stop = min(stop, len(data))
+        try:
+            if self.root.key is not None and depth > 0 and 0 <= start < stop:
+                return read_canonical_rows(self.root, data, start, stop, min(depth, MAX_DEPTH) - 1)
+        except RETRIED:
+            pass
+        return {}, start
 
     def copy(self, value, int depth):
         """Returns the value that writing and reading would give. Raises what they raise."""

@@ -79,6 +79,14 @@ class Codec:
         """
         return {key: other.encode({key: item}, depth)[1:-1] for key, item in self.decode(data, depth).items()}
 
+    def canonical_rows(self, data: bytes, start: int, stop: int, depth: int) -> tuple[dict[object, bytes], int]:
+        """Takes the items of a dict from `start` on, while it is quick to see that their texts are canonical.
+
+        A text is canonical if reading and writing would give it again. Returns the texts by key, and the end of the
+        last one, which is before `stop`. This twin takes none, so its caller uses `rows` for all.
+        """
+        return {}, start
+
     def copy(self, value: Any, depth: int) -> Any:
         """Returns the value that writing and reading would give. Raises what they raise."""
         return self.decode(self.write(value, depth), depth)

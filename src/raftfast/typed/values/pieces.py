@@ -43,6 +43,9 @@ PIECE_BYTES = 1 << 18
 Part: TypeAlias = bytes | Iterable[bytes]
 """A text, or a draft that yields its text once."""
 
+_Take: TypeAlias = Callable[[bytes, int, int, int], tuple[object, int]]
+"""Works as `Codec.canonical_rows`."""
+
 _GROUPS_IN_A_ROW = 64
 """Groups that go into a dict together. Parsing between them would drive its index out of the processor's cache."""
 
@@ -340,12 +343,22 @@ class PieceReader(_Pass):
                 keep_hashes(items)
         return items
 
-    def groups(self, shape: DictShape, depth: int, decode: Callable[[bytes, int], Any]) -> Iterator[Any]:
-        """Reads a dict. Yields what `decode` gives for each group of items, and a list for each pair that fits none."""
+    def groups(
+        self, shape: DictShape, depth: int, decode: Callable[[bytes, int], Any], take: _Take | None = None
+    ) -> Iterator[Any]:
+        """Reads a dict. Yields what `decode` gives for each group of items, and a list for each pair that fits none.
+
+        If `take` gives any items, they are the group, and `decode` is not called for them.
+        """
         if self._peek() != shape.brackets[:1]:
             self.value(shape, depth)  # raises the error that names the type
         for _ in self._each(shape.brackets):
-            group = self._group(decode, shape.brackets, 1 if shape.is_object else 2, depth)
+            group: object = None
+            if take is not None:
+                self._fill(self._size)
+                group, self._at = take(self._data, self._at, self._at + self._size, depth)
+            if not group:
+                group = self._group(decode, shape.brackets, 1 if shape.is_object else 2, depth)
             if not group:
                 key = self.value(shape.key, depth - 1)
                 self._expect(b":" if shape.is_object else b",")

@@ -98,6 +98,8 @@ cdef object read_value(Input* source, _Node node, int depth):
         if kind == STR or kind == JSON:
             return read_str(source)
         if kind == TEXT:
+            if node.cls is UUID and (value := read_uuid(source)) is not None:
+                return value
             return node.up(read_str(source))
         if kind == CHOICE:
             text = read_str(source)

@@ -1,4 +1,43 @@
-# Translates the text of a dict from one form of its type to another, a part of codec_c.pyx. See `Codec.rows`.
+# Divides the text of a dict into the rows of a `LargeDict`, a part of codec_c.pyx. `Codec.canonical_rows` keeps their
+# texts, and `Codec.rows` translates them from one form of their type to another.
+
+cdef enum:
+    MIN_ROW_BYTES = 4  # as in `1,2,`
+    ROWS_WITH_GIL = 64  # getting the GIL back from a busy thread takes 5 ms, so it is released only for more rows
+
+
+cdef int check_utf8(bytes data, Py_ssize_t start, Py_ssize_t stop) except -1:
+    """Raises UnicodeDecodeError. The check of a canonical string leaves this to one call for many strings."""
+    if not data.isascii():
+        PyUnicode_DecodeUTF8(PyBytes_AS_STRING(data) + start, stop - start, "surrogatepass")
+    return 0
+
+
+cdef tuple read_canonical_rows(_Node node, bytes data, Py_ssize_t start, Py_ssize_t stop, int depth):
+    cdef Input source = Input(PyBytes_AS_STRING(data), stop, start)
+    cdef Py_ssize_t most = max((stop - start) // MIN_ROW_BYTES, ROWS_WITH_GIL)
+    cdef Py_ssize_t count
+    cdef Py_ssize_t end = start
+    cdef dict rows = {}
+    cdef Py_ssize_t* ends = <Py_ssize_t*>PyMem_Malloc(most * sizeof(Py_ssize_t))
+    if ends == NULL:
+        raise MemoryError
+    try:
+        count = find_row_ends(source, <PyObject*>node, depth, ends, ROWS_WITH_GIL)
+        if count == ROWS_WITH_GIL:
+            with nogil:
+                count = find_row_ends(source, <PyObject*>node, depth, ends, most)
+        for end in ends[:count]:
+            row = source.data[source.at : end]
+            key = read_value(&source, node.key, depth)
+            rows[key] = row
+            source.at = end + 1
+    finally:
+        PyMem_Free(ends)
+    if len(rows) != count:  # two keys are equal
+        raise _Unusual
+    check_utf8(data, start, end)
+    return rows, end
 
 
 cdef dict read_rows(_Node old, bytes data, _Node new, int depth):
@@ -8,6 +47,7 @@ cdef dict read_rows(_Node old, bytes data, _Node new, int depth):
     cdef Py_ssize_t count = 0
     cdef dict rows = {}
     cdef Output out
+    check_utf8(data, 0, source.size)
     expect(&source, b"{" if is_object else b"[")
     begin_output(&out, 0)
     try:
@@ -28,49 +68,14 @@ cdef dict read_rows(_Node old, bytes data, _Node new, int depth):
     return rows
 
 
-cdef bint skip_layout(Input* source, const char* layout) noexcept:
-    """Goes past a text with this layout, or part of it. `9` stands for a digit, and `f` for a hexadecimal one."""
-    cdef char byte
-    while layout[0]:
-        byte = peek(source)
-        if not (byte == layout[0] or (b"0" <= byte <= b"9" and layout[0] in b"9f") or b"a" <= byte < layout[0] == b"f"):
-            return False
-        source.at += 1
-        layout += 1
-    return True
-
-
-cdef bint skip_usual_text(Input* source, object cls) except -1:
-    """Goes past the content of a string, if writing its value would give it again. Creating values takes far longer."""
-    cdef Py_ssize_t start = source.at
-    if cls is datetime and skip_layout(source, "9999-99-99T99:99:99") and memcmp(source.data + start + 11, b"24", 2):
-        datetime.fromisoformat(source.data[start : source.at].decode())  # raises for a day that does not exist
-        if skip(source, ".000000", 7) or (peek(source) == b"." and not skip_layout(source, ".999999")):
-            return False
-        return peek(source) == b'"' or skip(source, "+00:00", 6)
-    if cls is _decimal.Decimal and read_number(source, True) is not None:
-        return source.at - start <= 8 or b"1" <= source.data[start] <= b"9"  # a tiny number gets an exponent
-    return cls is UUID and skip_layout(source, "ffffffff-ffff-ffff-ffff-ffffffffffff")
-
-
 cdef int translate(Input* source, _Node old, Output* out, _Node new, int depth) except -1:
-    """Reads a value with `old`, and writes it with `new`. It creates no usual string, list or record for that."""
+    """Reads a value with `old`, and writes it with `new`. It copies canonical scalars, also inside lists and records."""
     cdef Kind kind = old.kind if old.kind == new.kind and depth > 0 else OTHER
     cdef Py_ssize_t start = source.at
     cdef Py_ssize_t size = out.size
-    cdef uint64_t word, seen = 0
-    cdef int count = 8
     if kind == OPTIONAL and peek(source) != b"n":
         return translate(source, old.item, out, new.item, depth)
-    if kind == STR and skip_char(source, b'"'):
-        while count == 8:
-            word = peek_word(source)
-            seen |= word
-            count = plain_bytes(word)
-            source.at += count
-        if not seen & (0x80 * EACH_BYTE) and skip_char(source, b'"'):
-            return put(out, source.data + start, source.at - start)
-    elif kind == TEXT and skip_char(source, b'"') and skip_usual_text(source, old.cls) and skip_char(source, b'"'):
+    if kind in (BOOL, INT, FLOAT, STR, TEXT) and skip_canonical(source, <PyObject*>old, depth):
         return put(out, source.data + start, source.at - start)
     elif kind == LIST and skip_char(source, b"[") and peek(source) != b"]":
         put_char(out, b"[")
