@@ -23,15 +23,7 @@ PUBLIC_TESTS = (
     "tests/testing/test_document.py tests/testing/test_plugin.py tests/testing/test_updating.py"
 )
 
-RENAMED: dict[str, str] = {
-    r"import count_records": "import count_values",
-    r"count_records(\(.*\))": r"{key[0]: count for key, count in count_values\1.items() if hasattr(key[0], 'adapter')}",
-    r"is_published = True": "is_published = is_needed = True",
-    # The stand-in for 0.1 must answer no questions, like that release.
-    r'(?=await self\._tables\.write\("versions")': (
-        "self._engine.member.links.asked = lambda link, _: self._engine.links[link].close('no questions'); "
-    ),
-}
+RENAMED: dict[str, str] = {}
 """Patterns for internal names of the last release, and their replacements. A public name must never be listed."""
 
 FROM_THIS_CHECKOUT = ("src", "tests/support/wiring.py")
