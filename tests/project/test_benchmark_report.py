@@ -39,18 +39,38 @@ def test_ratios_of_the_readme_are_rows_of_the_report_and_of_the_published_table(
     rows = [(heading, task) for heading, task, _, _ in import_module("cases").TASKS]
     *modules, single, lists = quoted
     for (_, _, ratio), outstanding in ((single, "1"), (lists, "1,024, in lists")):
-        (rates,) = re.findall(rf"^\| {outstanding} \| ([\d,]+) \| ([\d,]+) \|", page, re.MULTILINE)
-        compiled, pure = (int(rate.replace(",", "")) for rate in rates)
-        assert float(ratio) == pytest.approx(compiled / pure, rel=0.05)
+        assert re.findall(rf"^\| {outstanding} \| ([\d.]+) \| [\d.]+ µs", page, re.MULTILINE) == [ratio]
     assert {heading for heading, _, _ in modules} == {"ring buffer", "wire codec", "nodes.conf"}
     for heading, task, ratio in modules:
         assert (heading, task) in rows
         assert re.findall(rf"\| {heading} \| {task} \| [^|]+ \| (\S+) \|", page) == [ratio]
 
 
-def test_rate_of_the_readme_is_in_the_table_of_the_guide() -> None:
-    (rate,) = re.findall(r"\*\*([\d,]+) commands a second", (ROOT / "README.md").read_text(encoding="utf-8"))
-    assert f"lists of 1,024 | {rate} |" in (ROOT / "docs" / "throughput.md").read_text(encoding="utf-8")
+def table(page: str, heading: str) -> list[list[str]]:
+    """Returns the cells of each row in the table whose first heading begins with this text."""
+    text = (ROOT / page).read_text(encoding="utf-8")
+    lines = text[text.index(f"\n| {heading}") :].strip().partition("\n\n")[0].splitlines()
+    return [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines[2:]]
+
+
+def test_rates_of_the_readme_are_those_of_the_published_tables() -> None:
+    quoted = re.findall(r"\*\*([\d,]+) writes a second", (ROOT / "README.md").read_text(encoding="utf-8"))
+    typed = {title: rates for title, *rates in table("benchmarks/README.md", "calls a second")}
+    raw = {title: rate for title, rate, _ in table("docs/throughput.md", "call on the leader")}
+    one_caller, _, many_callers = typed["`dict.set`"]
+    assert quoted == [one_caller, many_callers, raw["`propose_many`, 4 callers, lists of 1,024"]]
+
+
+def test_large_states_of_the_readme_are_rows_of_the_published_tables() -> None:
+    seconds = table("benchmarks/README.md", "1,000,000 records, seconds")
+    waits = table("benchmarks/README.md", "longest call, ms")
+    steps = (1, 2, 4)  # the columns of the compaction, the new member and the restart
+    published = [
+        [*(f"{times[step]} s" for step in steps), f"{max(int(longest[step]) for step in steps)} ms"]
+        for times, longest in zip(seconds, waits, strict=True)
+    ]
+    for title, *figures in table("README.md", "[a million records]"):
+        assert figures in published, title
 
 
 def test_rows_stand_below_their_headings_and_a_larger_ratio_is_better() -> None:
