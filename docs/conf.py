@@ -66,6 +66,7 @@ NAVIGATION = {
         "docs/reference/blocking",
         "docs/reference/cluster",
         "docs/reference/config",
+        "docs/reference/sizes",
         "docs/reference/errors",
         "docs/reference/testing",
         "docs/reference/compiled",
