@@ -7,6 +7,7 @@ import gc
 import pickle
 import subprocess
 import sys
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -122,6 +123,38 @@ def test_keys_and_snapshots_decode_nothing(shop: Shop) -> None:
     assert Order.made == before
 
 
+def decoded_by_report(error: BaseException) -> int:
+    """Formats an error with the variables of each frame, and returns how many orders that has decoded."""
+    before = Order.made
+    traceback.TracebackException.from_exception(error, capture_locals=True)
+    return Order.made - before
+
+
+@pytest.mark.parametrize("is_command", [True, False])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "self.orders['c']",
+        "self.orders.pop('c')",
+        "del self.orders['c']",
+        "self.orders.update((key, {}[key]) for key in 'c')",
+        "self.orders |= 1",
+        "self.orders[[]] = 1",
+        "self.orders.get([])",
+        "self.orders.setdefault([])",
+        "[] in self.orders",
+        "[] in self.orders.keys()",
+        "self.orders.popitem(); raise KeyError",
+        "self.orders.clear(); raise KeyError",
+        "for order in self.orders.values(): raise KeyError",
+    ],
+)
+def test_report_of_an_error_decodes_nothing(shop: Shop, line: str, is_command: bool) -> None:
+    with pytest.raises((KeyError, TypeError)) as caught:
+        run(shop, line) if is_command else exec(line, {"self": shop})
+    assert decoded_by_report(caught.value) == 0
+
+
 def test_writes_during_a_snapshot_copy_no_page(shop: Shop) -> None:
     run(shop, "self.counts = {str(n): n for n in range(1000)}")
     pages = dict(shop.counts._pages.pages)
@@ -231,6 +264,7 @@ def test_own_apply_is_refused() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("checker", [["mypy", "--strict"], ["pyright", "--pythonpath", sys.executable]])
 def test_type_checkers_know_it(checker: list[str], tmp_path: Path) -> None:
+    pytest.importorskip(checker[0], reason="pyright comes with the extra `libraries`")
     (tmp_path / "typed.py").write_text("""
 from typing import assert_type
 import raftfast
@@ -244,6 +278,11 @@ class Counts(raftfast.State):
         self.counts = {"a": 1}
         self.counts["a"] = "wrong"
         return self.counts.copy()
+async def scan(state: Counts) -> None:
+    assert_type([key async for key in state.counts], list[str])
+    assert_type([key async for key in state.counts.keys()], list[str])
+    assert_type([value async for value in state.counts.values()], list[int])
+    assert_type([item async for item in state.counts.items()], list[tuple[str, int]])
 """)
     done = subprocess.run([sys.executable, "-m", *checker, "typed.py"], cwd=tmp_path, capture_output=True, text=True)
     assert "typed.py:12" in done.stdout, done.stdout + done.stderr

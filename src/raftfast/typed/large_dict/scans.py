@@ -1,0 +1,83 @@
+"""Keeps a loop over the rows of a `LargeDict` from blocking the event loop, or reports that it does."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from typing import Generic, Self, TypeVar
+
+from .pages import Pages
+from .row_types import K, Row, V
+
+MAX_TURN_ROWS = 256
+MAX_TURN_BYTES = 65_536
+"""`async for` lets other tasks run once it has reached either. A clock would make simulated runs differ."""
+
+MAX_BLOCKING_ROWS = 50_000
+MAX_BLOCKING_BYTES = 50_000_000
+"""A plain loop is reported if it decodes more in one turn of the event loop."""
+
+_T = TypeVar("_T")
+
+
+class AsyncScan(Generic[K, V, _T]):
+    """The iterator of `async for`. An async generator would keep its moment after a `break`, until it is closed."""
+
+    def __init__(self, pages: Pages[K, V], make_item: Callable[[K, Row[V]], _T]) -> None:
+        if pages.is_detached:  # a test may have changed values without a command
+            pages.store()
+        self._rows = pages.read_rows()
+        self._make_item = make_item
+        self._count = 0
+        """The rows since this loop last let other tasks run."""
+        self._size = 0
+        """The bytes of those rows."""
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> _T:
+        try:
+            if self._count >= MAX_TURN_ROWS or self._size >= MAX_TURN_BYTES:
+                self._count = 0
+                self._size = 0
+                if _running_loop() is not None:  # Starlette streams a view with `async for` under trio too
+                    await asyncio.sleep(0)
+            for key, row in self._rows:
+                self._count += 1
+                self._size += len(row)
+                return self._make_item(key, row)
+            raise StopAsyncIteration
+        finally:
+            del self  # a cancelled task keeps its traceback, which must not keep the moment
+
+
+def plain_scan(pages: Pages[K, V], rows: Iterator[tuple[K, Row[V]]]) -> Iterator[tuple[K, V]]:
+    """Decodes rows for a plain loop outside commands. Calls `on_blocking` if one turn of the event loop has too many."""
+    loop = None
+    count = 0
+    size = 0
+
+    def end_turn() -> None:
+        nonlocal count, size
+        count = 0
+        size = 0
+
+    for key, row in rows:
+        if count == 0:
+            loop = _running_loop()
+            if loop is not None:
+                loop.call_soon(end_turn)
+        count += 1
+        size += len(row)
+        if loop is not None and (count > MAX_BLOCKING_ROWS or size > MAX_BLOCKING_BYTES):
+            loop = None  # one report is enough
+            pages.on_blocking()
+        yield key, pages.copy_of(row)
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
