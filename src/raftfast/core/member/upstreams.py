@@ -79,6 +79,12 @@ class Upstreams:
         """The member that feeds the client, if that member is ready."""
         return self.current if self.current is not None and self.current.serves else None
 
+    @property
+    def is_answered(self) -> bool:
+        """Whether the client has heard from its member within T / 2. That member need not be ready."""
+        client = self._client
+        return self.current is not None and client.now - self.current.heard_at <= client.config.node_timeout / 2
+
     def troubles(self) -> str:
         """Returns why each dialled member does not serve, as text for people."""
         return ", ".join(f"{key} ({self._unserved_reasons.get(key, 'no answer')})" for key in sorted(self._wanted()))

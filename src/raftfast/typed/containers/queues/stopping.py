@@ -45,8 +45,10 @@ async def hand_back(tables: JobTables, facts: NodeFacts, patience: float) -> Non
     waiting = tables.waiting_calls.ends.copy()
 
     def is_sent() -> bool:
+        # A client keeps its calls during an election, so it gives its member some time to find a leader.
+        may_send = facts.is_connected or (facts.has_calls_for_member and facts.clock() < began + timeout)
         # The writes of a lost lock could replace those of its next holder.
-        is_holding = facts.is_connected and not any(lease._has_lapsed() for lease in leases)
+        is_holding = may_send and not any(lease._has_lapsed() for lease in leases)
         if facts.is_ready or is_holding or jobs:
             # Later calls don't count: a program may never stop calling.
             return facts.unsent_since() > began + timeout and all(end.done() for end in waiting)
