@@ -23,7 +23,7 @@ from raftfast.typed.router import TABLES, Router
 
 _T = TypeVar("_T")
 
-pytestmark = pytest.mark.medium
+pytestmark = [pytest.mark.medium, pytest.mark.raft_seeds(1)]
 
 
 class Cluster:
