@@ -220,6 +220,15 @@ def test_values_of_a_dict_are_warned_of_with_large_dict_as_the_cure(warnings, hi
     assert "elections: declare the field as a raftfast.LargeDict;" in line
 
 
+@pytest.mark.parametrize(("length", "cure"), [(5, "declare the field as"), (60, "give each inner item a key")])
+@pytest.mark.parametrize("item", [1, Flat("")])
+def test_changing_the_hint_is_advised_only_for_short_values(warnings, item, length, cure) -> None:
+    lists = {key: [item] * length for key in range(sizes.MAX_RECORDS)}
+    router = router_of(accounts=(dict[int, list[type(item)]], lists))
+    (line,) = [each for each in warnings(router) if "holds about" in each]
+    assert f"elections: {cure}" in line
+
+
 @pytest.mark.parametrize(
     ("hint", "make", "expected"),
     [

@@ -49,13 +49,16 @@ MAX_RECORDS = 250_000
 MAX_NESTED_RECORDS = 100_000
 MAX_SLOW_RECORDS = 50_000
 MAX_HOOKED_VALUES = 20_000
-"""The records or other values in a `State`, for each row of docs/limits.md. Each limit gives about the same pause.
+"""The records or other values in a `State`, for each row of docs/reference/sizes.md. All give a similar pause.
 
 A snapshot writes the whole text of a slow record while calls wait. It also runs both functions of each hook then.
 """
 
 _FEW_RECORDS = 100
 """Fewer records of a class than this don't count, because finding their limit costs more than reading them."""
+
+_MANY_IN_A_VALUE = 50
+"""With so many items under one key, a `LargeDict` would make commands far slower: it decodes the whole value."""
 
 _FIRST_WARNING = 0.75
 """The share of the limit at which the first warning comes."""
@@ -144,12 +147,7 @@ class RecordWatch(SizeWatch):
         """Warns as `check` does, and names the largest part and its cure. The estimate never raises."""
         self._large_keys.check(sum(len(values[name]) for name in self._large))
         try:
-            parts = [
-                _Records(name, _plural(shape), number, *_limit_and_cure(shape, holder, field))
-                for name, field in self._fields.items()
-                for (shape, holder), number in count_values(field, values[name]).items()
-                if number >= _FEW_RECORDS
-            ]
+            parts = [part for name, field in self._fields.items() for part in _records_in(name, field, values[name])]
         except Exception as error:  # such as that of a property; a snapshot or restore is worth more than a warning
             _log.warning("the records of %s can't be counted: %r", self._name, error)
             return
@@ -159,10 +157,20 @@ class RecordWatch(SizeWatch):
             number = sum(part.number for part in parts if (part.field, part.kind) == (largest.field, largest.kind))
             _log.warning(
                 "%s.%s holds about %s %s, and the State is at %.0f %% of its limit. Beyond that, "
-                "its pauses can make calls fail and cause elections: %s; see docs/limits.md",
+                "its pauses can make calls fail and cause elections: %s; "
+                "see docs/limits.md and docs/reference/sizes.md",
                 *(self._name, largest.field, f"{float(f'{number:.2g}'):,.0f}", largest.kind),
                 *(100 * share, largest.cure),
             )
+
+
+def _records_in(name: str, field: Shape, value: object) -> Iterator[_Records]:
+    """Yields the estimates for one field."""
+    numbers = count_values(field, value)
+    has_long_values = isinstance(value, dict) and max(numbers.values(), default=0) >= _MANY_IN_A_VALUE * len(value)
+    for (shape, holder), number in numbers.items():
+        if number >= _FEW_RECORDS:
+            yield _Records(name, _plural(shape), number, *_limit_and_cure(shape, holder, field, has_long_values))
 
 
 def _plural(shape: Shape) -> str:
@@ -171,12 +179,14 @@ def _plural(shape: Shape) -> str:
     return f"values of the type {shown(shape.name)}"
 
 
-def _limit_and_cure(shape: Shape, holder: Shape | None, field: Shape) -> tuple[float, str]:
+def _limit_and_cure(shape: Shape, holder: Shape | None, field: Shape, has_long_values: bool) -> tuple[float, str]:
     """Returns how many such values a `State` can hold in a field of this shape, and how to hold more."""
     if not isinstance(field, DictShape):
         cure = "move the field into a shared dict"
     elif isinstance(shape, ConvertedShape | RecordShape) and shape in (field.key, *shapes_inside(field.key)):
         cure = "use strings or numbers as keys"
+    elif has_long_values:
+        cure = "give each inner item a key of its own in a new raftfast.LargeDict, which is slow with long values"
     else:
         cure = "declare the field as a raftfast.LargeDict"
     if isinstance(shape, RecordShape):
