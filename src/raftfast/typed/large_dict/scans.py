@@ -53,7 +53,7 @@ class AsyncScan(Generic[K, V, _T]):
 
 
 def plain_scan(pages: Pages[K, V], rows: Iterator[tuple[K, Row[V]]]) -> Iterator[tuple[K, V]]:
-    """Decodes rows for a plain loop outside commands. Calls `on_blocking` if one turn of the event loop has too many."""
+    """Decodes rows for a plain loop outside commands. Calls `on_blocking` if the loop goes on without a pause."""
     loop = None
     count = 0
     size = 0
