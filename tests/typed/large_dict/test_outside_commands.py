@@ -8,12 +8,15 @@ import pickle
 import subprocess
 import sys
 import traceback
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any, ClassVar
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -153,6 +156,16 @@ def test_report_of_an_error_decodes_nothing(shop: Shop, line: str, is_command: b
     with pytest.raises((KeyError, TypeError)) as caught:
         run(shop, line) if is_command else exec(line, {"self": shop})
     assert decoded_by_report(caught.value) == 0
+
+
+def test_reads_load_no_time_zone_again() -> None:
+    class Meetings(State):
+        times: LargeDict[int, datetime]
+
+    state = Meetings(times={n: datetime(2027, 1, 1, tzinfo=ZoneInfo(f"Etc/GMT{n:+}")) for n in range(-12, 12)})
+    state.belong(print)
+    zones = [weakref.ref(time.tzinfo) for time in state.times.values()]
+    assert all(time.tzinfo is zone() for time, zone in zip(state.times.values(), zones, strict=True))
 
 
 def test_writes_during_a_snapshot_copy_no_page(shop: Shop) -> None:

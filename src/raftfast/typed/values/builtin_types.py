@@ -9,6 +9,7 @@ from collections.abc import Callable
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from enum import Flag
+from functools import lru_cache
 from pathlib import Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -49,10 +50,19 @@ def _text(kind: type, to_text: Callable[[Any], str], parse: Callable[[str], Any]
 _ZONE = re.compile(r"[\w+-]+(/[\w+-]+)*", re.ASCII)
 _FOLD = "[fold=1]"
 
+_MAX_KEPT_ZONES = 1024
+"""The time zone database has about 600 names."""
+
+
+@lru_cache(maxsize=_MAX_KEPT_ZONES)
+def _kept_alive(zone: ZoneInfo) -> ZoneInfo:
+    """Stored texts refer to no zone. Python keeps only eight unused ones, and reads the others from their files."""
+    return zone
+
 
 def _zone_named(key: str) -> ZoneInfo | None:
     try:
-        return ZoneInfo(key) if len(key) < 100 and _ZONE.fullmatch(key) else None
+        return _kept_alive(ZoneInfo(key)) if len(key) < 100 and _ZONE.fullmatch(key) else None
     except (KeyError, ValueError, IsADirectoryError):
         return None
 
