@@ -19,7 +19,7 @@ copy=$(mktemp -d)
 trap 'code=$?; cat "$copy"/report.* >&2 2>/dev/null || true; rm -rf "$copy"; exit "$code"' EXIT
 
 tar -c --exclude='*.so' --exclude='*.egg-info' --exclude=__pycache__ \
-  src tests fuzz setup.py pyproject.toml README.md LICENSE | tar -x -C "$copy"
+  src tests examples fuzz setup.py pyproject.toml README.md LICENSE | tar -x -C "$copy"
 cd "$copy"
 unset RAFTFAST_NO_EXTENSIONS RAFTFAST_PURE_TESTS
 

@@ -365,6 +365,7 @@ def codec() -> Iterable[tuple[str, list[Call], int]]:
     dicts = [(Form(dict[str, form.hint], twin=codec_c).codec, form.encode(value)) for form, value in cases]
     texts = [(each, b'{"%b":%b%b' % (b"k" * 600, text, end)) for each, text in dicts for end in (b"}", b",")]
     yield "rows", calling(lambda case: case[0].rows(case[1], 99, case[0]), texts), SLOW_CALLS
+    yield "canonical rows", calling(lambda case: case[0].canonical_rows(case[1], 1, 9999, 99), texts), SLOW_CALLS
     many = [(Form(list[form.hint], twin=codec_c), [value] * 3) for form, value in cases]
     many.append((large, ["x" * 50, "y" * 500, 1]))
     yield "draft", calling(lambda case: list(case[0].pieces(case[1], size=100)), many), SLOW_CALLS // 4

@@ -102,7 +102,7 @@ def test_shop_of_the_tutorial_refuses_only_writes(tmp_path: Path, monkeypatch: p
         (tmp_path / name).write_text(code)
     monkeypatch.syspath_prepend(tmp_path)
     try:
-        asyncio.run(check_refusal(runpy.run_path(str(tmp_path / "shop.py")), "POST", "/put/apple", ["/stock"]))
+        asyncio.run(check_refusal(runpy.run_path(str(tmp_path / "shop.py")), "POST", "/put/apple", ["/stock/apple"]))
     finally:
         sys.modules.pop("stock", None)
 

@@ -64,9 +64,15 @@ async def write(node: raftfast.Node[Shop], resting: asyncio.Event) -> None:
         await asyncio.sleep(0.01)
 
 
+async def read(node: raftfast.Node[Shop]) -> None:
+    """Reads all values again and again, and prints `["scanned", COUNT]` each time."""
+    while True:
+        say("scanned", sum([1 async for _ in node.state.orders.values()]))
+
+
 async def contents(node: raftfast.Node[Shop]) -> dict[str, object]:
     await node.barrier()
-    labels = await asyncio.to_thread(lambda: [label for order in node.state.orders.values() for label in order.labels])
+    labels = [label async for order in node.state.orders.values() for label in order.labels]
     return {"records": len(node.state.orders), "labels": labels}
 
 
@@ -75,6 +81,7 @@ async def main() -> None:
     lines = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     resting = asyncio.Event()
+    tasks = []
     async with raftfast.Node.from_env(state=Shop()) as node:
         while step := (await lines.readline()).decode().strip():
             result: object = None
@@ -85,6 +92,8 @@ async def main() -> None:
                     result = len(node.state.orders)
                 case "write":
                     writer = asyncio.create_task(write(node, resting))
+                case "read":
+                    tasks.append(asyncio.create_task(read(node)))
                 case "rest":
                     resting.set()
                     await writer

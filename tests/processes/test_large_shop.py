@@ -1,4 +1,7 @@
-"""Three members with a `LargeDict` compact under load, lose their leader, and send a snapshot to a new member."""
+"""Three members with a `LargeDict` compact under load, lose their leader, and send a snapshot to a new member.
+
+The leader reads all values meanwhile.
+"""
 
 from __future__ import annotations
 
@@ -32,13 +35,15 @@ def test_new_member_gets_every_acknowledged_write(tmp_path: Path, started: list[
         started.append(Process(SCRIPT, folder.with_suffix(".out"), common | place))
         return started[-1]
 
-    def kill_leader() -> bool:
-        for member in members:
-            if member.status()["leads"]:
-                member.kill()
-                members.remove(member)
-                return True
-        return False
+    def leader() -> Process:
+        found: list[Process] = []
+
+        def has_leader() -> bool:
+            found.extend(each for each in members if each.status()["leads"])
+            return bool(found)
+
+        poll(has_leader, within=PATIENCE, what="a leader")
+        return found[0]
 
     members = [start(peer) for peer in peers]
     poll(lambda: all(each.status()["voters"] == 3 for each in members), within=PATIENCE, what="three voters")
@@ -46,13 +51,18 @@ def test_new_member_gets_every_acknowledged_write(tmp_path: Path, started: list[
         pass
     for member in members:
         member.ask("write")
+    reader = leader()
+    reader.ask("read")
     for member in members:
         all_write(members)
         member.ask("compact")
+    reader.until_it_says("scanned", 1)
+    assert {count for (count,) in reader.said("scanned")} == {RECORDS}
 
-    poll(kill_leader, within=PATIENCE, what="a leader")
+    lost = leader()
+    lost.kill()
+    members.remove(lost)
     all_write(members)
-    (lost,) = set(started) - set(members)
     new = start(lost.environment["RAFTFAST_LISTEN"])
     members.append(new)
     new.ask("write")

@@ -143,6 +143,7 @@ def test_batches_clean_a_large_dict_beside_writes_without_a_warning(
             await asyncio.gather(names["drop_all_paid"](node.state), node.state.pay("6000"))
             assert list(node.state.orders) == [key for key, order in orders.items() if not order.paid]
             assert node.state.orders["6000"].paid
+            assert await asyncio.to_thread(recipe("unpaid.py", folder)["count_unpaid"], node.state) == 999
 
     asyncio.run(run())
     assert "batches" not in caplog.text
