@@ -200,6 +200,10 @@ def test_collector_visits_no_items(shop: Shop) -> None:
     assert visited() < before + 10
 
 
+def test_state_without_a_node_has_the_keys_of_a_dict() -> None:
+    assert type(Shop().orders.keys()) is type({}.keys())
+
+
 def test_plain_method_stores_as_a_command_does() -> None:
     shop = Shop()
     shop.orders["a"] = order = Order()

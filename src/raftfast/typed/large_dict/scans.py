@@ -41,7 +41,7 @@ class AsyncScan(Generic[K, V, _T]):
             if self._count >= MAX_TURN_ROWS or self._size >= MAX_TURN_BYTES:
                 self._count = 0
                 self._size = 0
-                if _running_loop() is not None:  # Starlette streams a view with `async for` under trio too
+                if running_loop() is not None:  # Starlette streams a view with `async for` under trio too
                     await asyncio.sleep(0)
             for key, row in self._rows:
                 self._count += 1
@@ -52,8 +52,16 @@ class AsyncScan(Generic[K, V, _T]):
             del self  # a cancelled task keeps its traceback, which must not keep the moment
 
 
-def plain_scan(pages: Pages[K, V], rows: Iterator[tuple[K, Row[V]]]) -> Iterator[tuple[K, V]]:
-    """Decodes rows for a plain loop outside commands. Calls `on_blocking` if the loop goes on without a pause."""
+def plain_scan(pages: Pages[K, V], *, reverse: bool) -> Iterator[tuple[K, V]]:
+    """Returns the items for a plain loop outside commands."""
+    rows = pages.read_rows(reverse=reverse)
+    if len(pages.index) > MAX_BLOCKING_ROWS or pages.size > MAX_BLOCKING_BYTES:  # counting would slow short loops down
+        return _counted(pages, rows)
+    return ((key, pages.copy_of(row)) for key, row in rows)
+
+
+def _counted(pages: Pages[K, V], rows: Iterator[tuple[K, Row[V]]]) -> Iterator[tuple[K, V]]:
+    """Decodes rows, and calls `on_blocking` if too many come in one turn of the event loop."""
     loop = None
     count = 0
     size = 0
@@ -65,7 +73,7 @@ def plain_scan(pages: Pages[K, V], rows: Iterator[tuple[K, Row[V]]]) -> Iterator
 
     for key, row in rows:
         if count == 0:
-            loop = _running_loop()
+            loop = running_loop()
             if loop is not None:
                 loop.call_soon(end_turn)
         count += 1
@@ -76,7 +84,8 @@ def plain_scan(pages: Pages[K, V], rows: Iterator[tuple[K, Row[V]]]) -> Iterator
         yield key, pages.copy_of(row)
 
 
-def _running_loop() -> asyncio.AbstractEventLoop | None:
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Returns the event loop that runs the caller, or None."""
     try:
         return asyncio.get_running_loop()
     except RuntimeError:

@@ -3,7 +3,7 @@
 #
 # Each `skip_` function goes past a value, and returns True only if its text is canonical. False proves nothing, and
 # leaves the position anywhere: the caller then reads the value. The caller also checks that the bytes are UTF-8.
-# One thing is not checked: the names in pydantic's `model_fields_set` count as a list, which every release has sorted.
+# One thing is not checked: pydantic's `model_fields_set` may be null or unsorted, although no writer gives that.
 #
 # Nothing here needs the GIL. So nodes are passed as pointers, which count no references. They never change, and the
 # caller holds their codec. tests/typed/large_dict/test_canonical_texts.py ties these functions to the writer.
