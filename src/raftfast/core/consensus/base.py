@@ -110,7 +110,8 @@ class RaftState:
         """Before this time, the end of the leader's links is no reason to suspect it."""
         self._may_campaign_until = 0.0
         """Until when this learner may campaign; see `_allow_campaign`."""
-        self._term_leader: str | None = None  # the leader seen in this term; kept while we campaign ourselves
+        self.term_leader: str | None = None
+        """The leader seen in this term. Unlike `leader_id`, it stays while this node asks for pre-votes."""
         self._election_deadline = 0.0
         self._request_votes_at = 0.0
         self._vote_asked_at = 0.0

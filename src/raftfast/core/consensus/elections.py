@@ -74,7 +74,7 @@ class Elections(RaftState):
     def _become_leader(self) -> None:
         """Becomes the leader, with next index last + 1 and match index 0 for every member (figure 3.1, "Leaders")."""
         self.role = Role.LEADER
-        self.leader_id = self._term_leader = self.node_id
+        self.leader_id = self.term_leader = self.node_id
         self._granted.clear()
         self.leadership = Leadership(self.node_id, self.current_term, self.log, self.config, self.now, self._old_leader)
         self._old_leader = None  # outdated if this node leads again without another leader in between
@@ -101,10 +101,10 @@ class Elections(RaftState):
         """
         if self.role is not Role.PRE_CANDIDATE:
             self._become_follower()
-        self._leaderless_terms = self._leaderless_terms + 1 if self._term_leader is None else 0
+        self._leaderless_terms = self._leaderless_terms + 1 if self.term_leader is None else 0
         self.current_term = term
         self.voted_for = None
-        self._term_leader = None
+        self.term_leader = None
         self.verified_index = 0
         self.left_out = ()
         self._leader_round = None
@@ -158,7 +158,7 @@ class Elections(RaftState):
         self.voted_for = None
         self._old_leader = None
         self._may_campaign_until = 0.0
-        self._term_leader = None
+        self.term_leader = None
         self._timeout_now_term = 0
 
     def copy_leader(self, term: int, leader_id: str | None) -> None:

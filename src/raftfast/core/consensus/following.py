@@ -32,7 +32,7 @@ class FollowerRules(Elections):
         """Acknowledges a snapshot from the current leader that was dropped as stale, with what is committed and
         durable."""
         self.set_time(now)
-        if sender == self._term_leader:
+        if sender == self.term_leader:
             self.verified_index = max(self.verified_index, self.commit_index)  # every later leader has these entries
             self._schedule_ack(sender, link, False)
 
@@ -58,7 +58,7 @@ class FollowerRules(Elections):
         self.awaits_snapshot = False
         self.left_out = ()
         self._trimming.clear()
-        if sender == self._term_leader and link is not None:
+        if sender == self.term_leader and link is not None:
             self.verified_index = max(self.verified_index, index)
             self._schedule_ack(sender, link, True)
 
@@ -114,8 +114,8 @@ class FollowerRules(Elections):
             return False
         if not self._term_is_sane(term, link):
             return False
-        if term == self.current_term and self._term_leader not in (None, sender):
-            self._update.critical.append(f"two leaders in term {term}: {self._term_leader} and {sender}")
+        if term == self.current_term and self.term_leader not in (None, sender):
+            self._update.critical.append(f"two leaders in term {term}: {self.term_leader} and {sender}")
             return False
         if term > self.current_term:
             self._adopt_term(term)
@@ -123,7 +123,7 @@ class FollowerRules(Elections):
             self.leader_commit = 0
             self.lag.clear()
         self._become_follower(sender)
-        self._term_leader = sender
+        self.term_leader = sender
         self._suspect = None
         self._on_leader_contact(sender, confirmation_round)
         return True
