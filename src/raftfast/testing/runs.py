@@ -13,6 +13,7 @@ from .scenarios.callers import Callers
 from .scenarios.client_runs import ClientSimulation
 from .scenarios.overload import Overload
 from .scenarios.partial_faults import PartialFaults
+from .scenarios.short_faults import ShortFaults
 from .scenarios.sound_majority import SoundMajority
 from .simulation import Simulation, SimulationFailure, drawn_machine
 
@@ -20,6 +21,9 @@ __all__ = ["Outcome", "run_seed"]
 
 _OVERLOAD_EVERY = 20
 """One in this many seeds also gets a run of `Overload`, and one a run of `PartialFaults`, except with --majority."""
+
+_SHORT_FAULTS_TURNS = range(2, _OVERLOAD_EVERY, 5)
+"""Every fifth seed also gets a run of `ShortFaults`, except with --majority."""
 
 
 class Outcome(NamedTuple):
@@ -64,6 +68,8 @@ def run_seed(task: tuple[int, int, int]) -> Outcome:
             Overload(seed, nodes, keep=keep).run()
         if turn == _OVERLOAD_EVERY // 2 and nodes >= 3:
             PartialFaults(seed, nodes, keep=keep).run()
+        if turn in _SHORT_FAULTS_TURNS and nodes >= 3:
+            ShortFaults(seed, nodes, keep=keep).run()
     except SimulationFailure as error:
         failure = str(error)
     return Outcome(seed, nodes, simulation.network.messages, simulation.trace.checksum, failure)
