@@ -209,6 +209,14 @@ def test_queues_in_use_keep_their_metrics_while_others_come_and_go(forgetful_nod
     assert len(tables_of(blocking.async_node_of(node)).recent_queues) == 20
 
 
+def test_queue_that_is_opened_many_times_leaves_room_for_the_metrics_of_others(forgetful_node, monkeypatch) -> None:
+    monkeypatch.setattr("raftfast.metrics._MAX_QUEUES", 6)
+    open_and_drop_queues(forgetful_node, range(10))
+    held = [forgetful_node.queue(name, int) for name in "aaaaaaab"]
+    assert exported_queues(forgetful_node) == ["a", "b"]
+    del held
+
+
 def test_oldest_queues_keep_their_metrics_if_too_many_are_in_use(forgetful_node, monkeypatch) -> None:
     monkeypatch.setattr("raftfast.metrics._MAX_QUEUES", 6)
     for name in "hgfedcba":
