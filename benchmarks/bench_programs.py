@@ -198,6 +198,12 @@ def test_fixed_rate_has_a_row_for_each_rate() -> None:
     assert [(row[0], row[-2]) for row in rows] == [(kind.title, "0") for kind in fixed_rate.KINDS.values()]
 
 
+def test_fixed_rate_has_a_row_for_each_step_of_a_large_dict() -> None:
+    _, *rows = fixed_rate.compaction([fixed_rate.KINDS["large-order"]], 5000, 0.1, rate=600, steps=fixed_rate.STEPS)
+    assert [row[-2] for row in rows] == ["0"] * 4
+    assert all("nan" not in row for row in rows)
+
+
 def test_fixed_rate_updates_each_member() -> None:
     _, *rows = fixed_rate.update(100, rate=100)
     assert [row[-2] for row in rows] == ["0"] * 3

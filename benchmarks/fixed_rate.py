@@ -1,6 +1,6 @@
 """Sends writes at a fixed rate, whether or not earlier ones have been answered. Prints Markdown tables.
 
-    python benchmarks/fixed_rate.py [--only overload,compaction,update]
+    python benchmarks/fixed_rate.py [--only overload,compaction,update] [--then read,delete,join]
 
 Three members have a secret and default settings, and each gets a third of the requests. A request is timed from the
 moment at which it was due, so a pause counts for every request that it delays.
@@ -8,6 +8,12 @@ moment at which it was due, so a pause counts for every request that it delays.
     overload    `propose` of commands that take 0.5 ms, below and above the highest rate of 2,000 a second
     compaction  30 s of 6,000 writes a second, while an aged state of each kind grows to its size in docs/limits.md
     update      the same rate, while each member gets a program that adds a field to the orders in a `LargeDict`
+
+With `--then`, the cluster of each `LargeDict` in `compaction` takes more steps at that rate, and compares its digests:
+
+    read        the leader reads all values with `async for`, while each member compacts
+    delete      each write deletes a key and adds it again, until CPython has rebuilt the index of each member
+    join        a new member catches up by InstallSnapshot. The leader is killed first, and that election is not counted
 
 A state is *aged* if its records have been overwritten at random. They then lie all over the memory, as after months of
 writes, and each visit to all of them takes several times as long as after a bulk load.
@@ -25,7 +31,7 @@ import sys
 import time
 import uuid
 from array import array
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -33,17 +39,30 @@ import pydantic
 
 import raftfast
 from cluster import Machine
-from large_state_process import RECORD_BYTES, DictMember, LargeDictMember, Member, Order, Setup, StateMember, order
+from large_state_process import (
+    RECORD_BYTES,
+    DictMember,
+    LargeDictMember,
+    Member,
+    Order,
+    Setup,
+    StateMember,
+    batches,
+    order,
+)
 from raftfast.node.internals import tables_of
 from service_process import User, user
 from services import Group, markdown
 
 MEMBERS = range(3)
+NEW_MEMBER = 3
 COMMAND_SECONDS = 0.0005
 OVERLOAD_RATES = (1000, 1500, 4000, 20_000, 1000)
 """The last rate shows whether the cluster has recovered."""
 COMPACTION_TIMES = (0.2, 0.5, 0.8)
 """When each member compacts, as a share of the run."""
+RECOVERY_SECONDS = 2.0
+"""How long the load goes on after a step, so that the calls which it has delayed count."""
 PARTS = ("overload", "compaction", "update")
 
 
@@ -86,8 +105,8 @@ class LoadedMember(Member):
     async def outcomes(self) -> Outcomes:
         return self._outcomes
 
-    async def compactions(self) -> int:
-        return self.node.status().counters["compactions"]
+    async def counter(self, name: str) -> int:
+        return self.node.status().counters.get(name, 0)
 
     async def _send_requests(self, rate: float, keys: Iterator[int]) -> None:
         began = time.monotonic()
@@ -204,8 +223,58 @@ class LoadedStateMember(LoadedMember, StateMember):
     """Writes the records of a `State`."""
 
 
+class NoRecord:
+    """Stands in for a costly class of records if the caller needs only the key."""
+
+    def __init__(self, *fields: object) -> None:
+        pass
+
+
 class LoadedLargeDictMember(LoadedMember, LargeDictMember):
     """Writes the records of a `LargeDict`."""
+
+    _is_deleting = False
+
+    async def put(self, number: int) -> None:
+        command = self.node.state.delete_and_add if self._is_deleting else self.node.state.put
+        await command(*self.setup.make(number, self.setup.record))
+
+    async def put_many(self, numbers: Sequence[int]) -> None:
+        """Gives 1,000 keys the same record, which is quick.
+
+        A later write of a key so has another value. That ages the state, because a `LargeDict` keeps an equal row.
+        """
+        make = self.setup.make
+        calls = []
+        for part in batches(numbers, 1000):
+            keys = [make(number, NoRecord)[0] for number in part]
+            calls.append(self.node.state.put_copies(keys, make(part[0], self.setup.record)[1]))
+        await asyncio.gather(*calls)
+
+    async def set_deleting(self, is_deleting: bool) -> None:
+        self._is_deleting = is_deleting
+
+    async def index_bytes(self) -> int:
+        return sys.getsizeof(self.node.state.users._pages.index)
+
+    async def begin_reading(self) -> None:
+        async def read() -> None:
+            async for _ in self.node.state.users.values():
+                pass
+
+        self._reading = asyncio.create_task(read())
+
+    async def end_reading(self) -> None:
+        await self._reading
+
+    async def wait_for_leader(self) -> None:
+        """Waits until there is a leader, and this member has applied what it has committed."""
+        while await self.count() is None:
+            await asyncio.sleep(0.1)
+
+    async def digest(self) -> str:
+        await self.wait_for_leader()
+        return await asyncio.to_thread("".join, self.node.digest_steps())
 
     async def resign(self) -> None:
         if await self.is_leader():
@@ -261,10 +330,10 @@ KINDS = {
     "dict": Kind("a shared dict", LoadedDictMember, User, 5_000_000),
     "counters": Kind("a shared counter each", LoadedCounterMember, int, 100_000),
     "queues": Kind("a shared queue each", LoadedQueueMember, int, 100_000),
-    "large": Kind("a `LargeDict`, plain dataclasses", LoadedLargeDictMember, User, 1_000_000),
-    "large-order": Kind("a `LargeDict`, orders", LoadedLargeDictMember, Order, 1_000_000, order),
-    "large-pydantic": Kind("a `LargeDict`, pydantic models", LoadedLargeDictMember, ModelUser, 1_000_000),
-    "large-uuid": Kind("a `LargeDict`, `UUID` keys", LoadedLargeDictMember, User, 1_000_000, user_by_uuid),
+    "large": Kind("a `LargeDict`, plain dataclasses", LoadedLargeDictMember, User, 2_500_000),
+    "large-order": Kind("a `LargeDict`, orders", LoadedLargeDictMember, Order, 2_500_000, order),
+    "large-pydantic": Kind("a `LargeDict`, pydantic models", LoadedLargeDictMember, ModelUser, 2_500_000),
+    "large-uuid": Kind("a `LargeDict`, `UUID` keys", LoadedLargeDictMember, User, 2_500_000, user_by_uuid),
     "slots": Kind("a dict field, dataclasses with slots", LoadedStateMember, SlotsUser, 1_000_000),
     "order": Kind("a dict field, orders", LoadedStateMember, Order, 250_000, order),
     "plain": Kind("a dict field, plain dataclasses", LoadedStateMember, User, 250_000),
@@ -324,32 +393,110 @@ def overload(seconds: float, rates: Sequence[int] = OVERLOAD_RATES) -> Iterator[
             yield [f"{figure:,.0f}" for figure in figures]
 
 
-def compaction(kinds: Iterable[Kind], records: int | None, seconds: float, rate: int) -> Iterator[list[str]]:
-    """Each state grows to `records`, or to its limit. Each member is told to compact once, and may do so by itself."""
+def read_values(group: Group) -> None:
+    leader = group.leader()
+    group.ask(leader, "begin_reading")
+    for number in MEMBERS:
+        group.ask(number, "compact")
+    group.ask(leader, "end_reading")
+
+
+def delete_and_add(group: Group) -> None:
+    """Lasts until CPython has rebuilt the index of each member. The first such rebuild always enlarges it."""
+    sizes = group.ask_all(MEMBERS, "index_bytes")
+    group.ask_all(MEMBERS, "set_deleting", True)
+    for number in MEMBERS:
+        while group.ask(number, "index_bytes") == sizes[number]:
+            time.sleep(0.2)
+    group.ask_all(MEMBERS, "set_deleting", False)
+
+
+def add_member(group: Group) -> None:
+    group.start([NEW_MEMBER])
+    group.ask(NEW_MEMBER, "wait_for_leader")
+    if not group.ask(NEW_MEMBER, "counter", "snapshots_installed"):
+        raise RuntimeError("the new member has caught up without a snapshot: use more records")
+
+
+STEPS = {
+    "read": ("then the leader reads all values", read_values),
+    "delete": ("then each write deletes and adds a key", delete_and_add),
+    "join": ("then a new member replaces the leader", add_member),
+}
+
+
+class Measurement:
+    """Measures the load that these members send from now on."""
+
+    def __init__(self, group: Group, members: Sequence[int] = MEMBERS) -> None:
+        self._group = group
+        self._members = members
+        self._compactions = sum(group.ask_all(members, "counter", "compactions"))
+        self._term = max(group.ask_all(members, "term"))
+        self.began = time.monotonic()
+
+    def end(self) -> list[str]:
+        """Waits for the end of the load. Returns the cells of `compaction` from "seconds" on."""
+        outcomes = end_load(self._group, self._members)
+        figures = (
+            time.monotonic() - self.began,
+            *(quantile_ms(outcomes, share) for share in (0.5, 0.99, 1)),
+            sum(self._group.ask_all(self._members, "counter", "compactions")) - self._compactions,
+            sum(each.refused + each.unknown for each in outcomes),
+            max(self._group.ask_all(self._members, "term")) - self._term,
+        )
+        return [f"{figure:,.0f}" for figure in figures]
+
+
+def take_steps(group: Group, steps: Collection[str], records: int, rate: int) -> Iterator[list[str]]:
+    """Yields a row for each step, in the order of `STEPS`. Raises RuntimeError if the members differ afterwards."""
+    members = list(MEMBERS)
+    for name, (title, step) in STEPS.items():
+        if name not in steps:
+            continue
+        if name == "join":
+            leader = group.leader()
+            group.kill(leader)
+            members.remove(leader)
+            group.ask_all(members, "wait_for_leader")
+        measurement = Measurement(group, members)
+        begin_load(group, rate, 3600, range(records // 2, records), members)
+        step(group)
+        time.sleep(RECOVERY_SECONDS)
+        group.ask_all(members, "stop_sending")
+        yield [title, "", "", *measurement.end()]
+    if "join" in steps:
+        members.append(NEW_MEMBER)
+    # A digest includes the roles of the members, which the leader may change between two answers.
+    if all(len(set(group.ask_all(members, "digest"))) > 1 for _ in range(3)):
+        raise RuntimeError("the members have different digests")
+
+
+def compaction(
+    kinds: Iterable[Kind], records: int | None, seconds: float, rate: int, steps: Collection[str] = ()
+) -> Iterator[list[str]]:
+    """Each state grows to `records`, or to its limit. Each member is told to compact once, and may do so by itself.
+
+    The cluster of a `LargeDict` then takes the `steps`.
+    """
     times = ["median, ms", "99th percentile, ms", "longest call, ms"]
-    yield ["records in", "records", *times, "compactions", "failed calls", "elections"]
+    yield ["records in", "records", "snapshot, MB", "seconds", *times, "compactions", "failed calls", "elections"]
     for kind in kinds:
         size = records or kind.limit
         present = max(size - int(rate * seconds / 2), size // 2)
         with Group("replica", None, kind.member, Setup(record=kind.record, make=kind.make)) as group:
             fill_and_age(group, present)
-            compactions = sum(group.ask_all(MEMBERS, "compactions"))
-            term = max(group.ask_all(MEMBERS, "term"))
-            began = time.monotonic()
+            measurement = Measurement(group)
             begin_load(group, rate, seconds, range(present, size))
             for number, share in zip(MEMBERS, COMPACTION_TIMES, strict=True):
-                sleep_until(began + share * seconds)
+                sleep_until(measurement.began + share * seconds)
                 group.ask(number, "compact")
-            sleep_until(began + seconds)
-            outcomes = end_load(group)
-            figures = (
-                size,
-                *(quantile_ms(outcomes, share) for share in (0.5, 0.99, 1)),
-                sum(group.ask_all(MEMBERS, "compactions")) - compactions,
-                sum(each.refused + each.unknown for each in outcomes),
-                max(group.ask_all(MEMBERS, "term")) - term,
-            )
-        yield [kind.title, *(f"{figure:,.0f}" for figure in figures)]
+            sleep_until(measurement.began + seconds)
+            cells = measurement.end()
+            _, stored_bytes = group.ask(group.leader(), "compact")
+            yield [kind.title, f"{size:,}", f"{stored_bytes / 1e6:,.0f}", *cells]
+            if steps and kind.member is LoadedLargeDictMember:
+                yield from take_steps(group, steps, size, rate)
 
 
 def update(records: int, rate: int) -> Iterator[list[str]]:
@@ -393,6 +540,7 @@ def main() -> None:
     parser.add_argument("--only", type=lambda text: text.split(","), default=PARTS, help="parts, with commas")
     parser.add_argument("--seconds", type=float, default=8.0, help="the time of each rate in `overload` (8)")
     parser.add_argument("--kinds", type=lambda text: text.split(","), default=list(KINDS), help=",".join(KINDS))
+    parser.add_argument("--then", type=lambda text: text.split(","), default=[], help=",".join(STEPS))
     parser.add_argument("--records", type=int, help="the final size of each state (its limit)")
     parser.add_argument("--rate", type=int, default=6000, help="writes a second, except in `overload` (6,000)")
     options = parser.parse_args()
@@ -400,6 +548,8 @@ def main() -> None:
         parser.error(f"the parts are {','.join(PARTS)}")
     if not set(options.kinds) <= set(KINDS):
         parser.error(f"the kinds are {','.join(KINDS)}")
+    if not set(options.then) <= set(STEPS):
+        parser.error(f"the steps are {','.join(STEPS)}")
     if min(options.seconds, options.rate) <= 0 or (options.records is not None and options.records < 2 * len(MEMBERS)):
         parser.error(f"--seconds and --rate must be positive, and --records at least {2 * len(MEMBERS)}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # so that the clusters are ended
@@ -407,7 +557,11 @@ def main() -> None:
         print(markdown(overload(options.seconds)), flush=True)
     if "compaction" in options.only:
         kinds = [KINDS[name] for name in options.kinds]
-        print(markdown(compaction(kinds, options.records, 30, options.rate)), flush=True)
+        rows = compaction(kinds, options.records, 30, options.rate, options.then)
+        print(markdown([next(rows)]), end="")
+        for row in rows:  # at once, because a row takes minutes, and a later step may raise
+            print(f"| {' | '.join(row)} |", flush=True)
+        print()
     if "update" in options.only:
         print(markdown(update(options.records or KINDS["large"].limit, options.rate)))
 

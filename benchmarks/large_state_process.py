@@ -250,6 +250,16 @@ class StateMember(Member):
             def put_many(self, records: dict[key_kind, kind]) -> None:
                 self.users.update(records)
 
+            @raftfast.command
+            def put_copies(self, keys: list[key_kind], record: kind) -> None:
+                """Only for a `LargeDict`, which stores a copy for each key."""
+                self.users.update(dict.fromkeys(keys, record))
+
+            @raftfast.command
+            def delete_and_add(self, key: key_kind, record: kind) -> None:
+                self.users.pop(key, None)
+                self.users[key] = record
+
         await self._start_node(state=Directory())
 
     async def put(self, number: int) -> None:
