@@ -10,6 +10,7 @@ from raftfast.core.orders import StoreJob
 from raftfast.messages import AppendEntries
 from raftfast.records import HardState
 from raftfast.runtime.group_commit import join_jobs
+from raftfast.runtime.storage.conffile import head_of
 from wiring import Token, Wiring, new_disk
 
 
@@ -48,6 +49,7 @@ def test_stored_state_has_the_term_of_the_last_applied_entry() -> None:
     assert (raft.log.last_index, raft.log.last_term) == (raft.last_applied + 1, term + 1)
     image = b.member.image()
     assert (image.last_applied, image.snapshot_term) == (raft.last_applied, term)
+    assert b" snapshotTerm %d " % term in head_of(image, HardState(term + 1, None))
 
 
 def test_new_node_sends_nothing_before_its_id_is_stored() -> None:

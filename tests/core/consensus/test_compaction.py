@@ -75,13 +75,13 @@ def test_braft_528_member_that_has_the_boundary_entry_needs_no_snapshot(log_clas
     assert any("3 needs a snapshot" in text for text in world.trace)
 
 
-@pytest.mark.parametrize("prev", [3, 5])
-def test_different_term_at_the_boundary_stops_the_node(log_class: type, prev: int) -> None:
+@pytest.mark.parametrize(("prev", "end"), [(3, 5), (5, 5), (3, 6), (5, 6)])
+def test_different_term_at_the_boundary_stops_the_node(log_class: type, prev: int, end: int) -> None:
     """PROTOCOL 5.1: a mismatch at or below the commit index, at the boundary or in an entry, is a violation."""
     raft = follower(log_class, log=log_class(5, 2), hard_state=HardState(4, None))
-    count = 5 - prev
-    message = AppendEntries("2", 4, prev, 1 if count else 3, 0, (3,) * count, (b"3 APP - x",) * count, 1)
-    with pytest.raises(InvariantViolation, match="at index 5"):
+    count = end - prev
+    message = AppendEntries("2", 4, prev, 1 if prev < 5 else 3, 0, (3,) * count, (b"3 APP - x",) * count, 1)
+    with pytest.raises(InvariantViolation, match=r"\b5\b"):
         raft.receive("2", message, 0.1, 7)
 
 

@@ -90,7 +90,9 @@ def test_valkey_4015_lease_does_not_last_the_randomised_timeout(log_class: type)
     world.nodes["2"].rng.share = 0.99
     ask(world, "1", "2", append((1, 1), 1))
     world.crash("1")
-    world.pass_time(1020, ["2"])
+    world.pass_time(980, ["2"])
+    assert Vote(2, True) not in ask(world, "3", "2", VoteRequest("3", 2, 1, 1))
+    world.pass_time(40, ["2"])
     assert ask(world, "3", "2", VoteRequest("3", 2, 1, 1)) == [Vote(2, True)]
 
 
@@ -325,6 +327,12 @@ def test_openraft_2026_repeated_and_late_votes_do_not_count(log_class: type) -> 
 
 
 def test_valkey_4008_empty_log_counts_its_boundary_as_the_last_entry(log_class: type) -> None:
+    trimmed = led(log_class, trim_keep=0, trim_keep_time=0.2)
+    trimmed.pass_time(400, deliver=True)
+    assert len(trimmed["2"].log) == 0
+    trimmed.campaign("2")
+    assert messages(trimmed, "2", "3") == [PreVoteRequest("2", 2, 1, 1)]
+
     world = World(log_class, 3)
     world.put("2", voters="123", boundary=(9, 4))
     world.boot("2")

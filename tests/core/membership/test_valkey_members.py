@@ -12,6 +12,7 @@ import pytest
 
 from raftfast.core.consensus import Standing
 from raftfast.core.metadata.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
+from raftfast.core.phase import Phase
 from raftfast.errors import Conflict, MeetError, NotLinearizable, Rejected
 from raftfast.messages import AppendEntries, InstallSnapshot, Module, Propose, Unchanged
 from valkey_member import Mixed, Valkey
@@ -351,6 +352,7 @@ def test_single_control_plane_node_has_no_log() -> None:
         a.crash()
         a.start()
         world.run(1.0)
+        assert a.member.phase is Phase.ALONE, "only such a node may join another cluster"
     world.done(a.meet(world["V"]))
     assert world.agree()[a.id][4] == [1, 2]
 
