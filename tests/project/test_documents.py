@@ -134,7 +134,7 @@ def test_periodic_task_adds_the_jobs_that_a_crash_has_left_out(folder: Path) -> 
 def test_batches_clean_a_large_dict_beside_writes_without_a_warning(
     folder: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    names = recipe("orders.py", folder)
+    names = recipe("payments.py", folder)
     orders = {str(number): names["Order"](paid=number % 12 != 0) for number in range(12_000)}
 
     async def run() -> None:
