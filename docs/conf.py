@@ -68,6 +68,7 @@ NAVIGATION = {
         "docs/reference/config",
         "docs/reference/sizes",
         "docs/reference/errors",
+        "docs/reference/faults",
         "docs/reference/testing",
         "docs/reference/compiled",
         "docs/reference/valkey",

@@ -1,6 +1,7 @@
-"""Typed replicated state, in three folders. Each uses only those before it.
+"""Typed replicated state, in four folders. Each uses only those before it.
 
 - `values` converts values to JSON and back, by their type hints.
+- `large_dict` has `LargeDict`, a field that keeps its values as bytes.
 - `state` has `State`, which services subclass, and its commands.
 - `containers` has the ready-made dict, set, counter, queue and lock.
 

@@ -103,7 +103,7 @@ class Founding:
     def _has_moved_to(self, name: str) -> bool:
         """Returns whether this node's present name leads to a new process, or to a member that has changed places.
 
-        That is how moved folders look. Old answers of a name server can look the same: see docs/guarantees.md.
+        That is how moved folders look. Old answers of a name server can look the same: see docs/reference/faults.md.
         """
         context = self._context
         outbound = self._links.outbound
