@@ -61,6 +61,8 @@ cdef enum Kind:
 cdef int OMIT = _records.FieldRule.OMIT
 cdef int REQUIRE_DEFAULT = _records.FieldRule.REQUIRE_DEFAULT
 cdef int MARK_DEFAULT = _records.FieldRule.MARK_DEFAULT
+cdef str FIELDS_SET = _records.FIELDS_SET
+cdef str EXTRA = _records.EXTRA
 cdef object ABSENT = _shapes.ABSENT
 cdef object new_object = object.__new__
 cdef tuple NO_ARGUMENTS = ()
@@ -124,6 +126,8 @@ cdef class _Node:
     """Whether the text of a record can be translated field by field."""
     cdef bint keeps_fields
     """Whether a record that was read is written with just the fields that it got."""
+    cdef tuple new_names
+    """The JSON of the `new_names` of a record's adapter."""
     cdef tuple types
     """See `field_types`."""
     cdef tuple visited
@@ -182,6 +186,7 @@ cdef _Node node_of(object shape, dict made):
         node.has_rules = any([field.rule for field in shape.fields.values()])
         node.translates = not shape.constructs and all([field.rule <= OMIT for field in shape.fields.values()])
         node.keeps_fields = not (shape.constructs or node.has_rules or has_setter(shape))
+        node.new_names = tuple([packed(_shapes.quoted(name)) for name in shape.adapter.new_names])
     node.is_flat = is_flat(node)
     return node
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import inspect
 import json
 import sys
@@ -20,7 +21,7 @@ from .descriptions import Declared, Description
 from .fitting import read_fitted, warn_of_rival
 from .inherited import InheritedShape
 from .library_types import hook_for
-from .records import MARK, FieldRule, RecordField, RecordShape
+from .records import FIELDS_SET, MARK, FieldRule, RecordField, RecordShape
 from .resolving import Scope, alternatives, is_literal, literals_of, resolved, stand_ins, substituted, variables_of
 from .shape_trees import tree_of
 from .shapes import (
@@ -350,6 +351,10 @@ class Builder:
         constructs = description.was_constructed and not self._has(since.EXACT_VALUES)
         is_earlier = description.earlier is not None and not self._has(since.WHOLE_VALUES)
         adapter = description.earlier if description.earlier and is_earlier else description.adapter
+        if known and FIELDS_SET in known and self._dialect.unwritten is not Unwritten.ALL_DEFAULTS:
+            # Only updated members can set a new field, so its name must be left out together with its value.
+            adapter = copy.copy(adapter)
+            adapter.new_names = frozenset(adapter.names).difference(known)
         record = RecordShape(kind.__name__, adapter, known or {}, constructs=constructs)
         self._made.setdefault(kind, []).append((arguments, known, record))
         self._known[record] = known or {}

@@ -58,7 +58,8 @@ class _Model(Adapter):
             values[name] = attributes.get(name, ABSENT)
         if self.has_extra:
             values[EXTRA] = record.__pydantic_extra__ or {}
-        values[FIELDS_SET] = sorted(record.__pydantic_fields_set__)
+        fields_set = record.__pydantic_fields_set__
+        values[FIELDS_SET] = sorted(fields_set - self._omitted(values) if self.new_names else fields_set)
         return values
 
     def new(self) -> Any:
@@ -75,8 +76,14 @@ class _Model(Adapter):
         if self.has_extra:
             _set(record, "__pydantic_extra__", values[EXTRA])
         fields_set = values[FIELDS_SET]
-        _set(record, "__pydantic_fields_set__", set(self.names if fields_set is None else fields_set))
+        names = set(self.names if fields_set is None else fields_set)
+        if self.new_names:
+            names -= self._omitted(values)
+        _set(record, "__pydantic_fields_set__", names)
         return record
+
+    def _omitted(self, values: dict[str, Any]) -> frozenset[str]:
+        return self.new_names.difference(values[EXTRA]) if self.has_extra else self.new_names
 
 
 class _Row(_Model):

@@ -78,6 +78,11 @@ class Adapter:
     """Whether the records are dicts, whose keys have their own order and may be absent."""
     derive: Callable[[Any, dict[str, Any]], object] | None = None
     """Runs the user's code that gives a filled record its attributes that are no fields. It gets the fields too."""
+    new_names: frozenset[str] = frozenset()
+    """The fields of a pydantic model that the agreed program lacks. `values` and `fill` leave them out of `FIELDS_SET`.
+
+    The name of an extra field stays, because members with the agreed program have it too.
+    """
 
     def __init__(self, kind: Any, names: list[str]) -> None:
         self.kind = kind

@@ -97,6 +97,10 @@ cdef bint translate_fields(Input* source, _Node old, Output* out, _Node new, int
     cdef _Field before, after
     cdef Py_ssize_t at, size
     cdef bint is_open = not skip_char(source, b"}")
+    cdef tuple new_names = old.new_names or new.new_names
+    cdef dict extras = None
+    if old.new_names and new.new_names:
+        return False
     put_char(out, b"{")
     for at in range(min(len(old.parts), len(new.parts))):
         before = <_Field>old.parts[at]
@@ -104,9 +108,16 @@ cdef bint translate_fields(Input* source, _Node old, Output* out, _Node new, int
         size = out.size
         put_bytes(out, after.key)
         if is_open and skip_bytes(source, before.key):
-            translate(source, before.node, out, after.node, depth)
+            if new_names and before.name == EXTRA:
+                extras = read_value(source, before.node, depth)
+                write_value(out, after.node, extras, depth)
+            elif new_names and before.name == FIELDS_SET:
+                if depth <= 0 or not translate_names(source, before.node.item.item, out, new_names, extras):
+                    return False
+            else:
+                translate(source, before.node, out, after.node, depth)
             is_open = has_more(source, b"}")
-        elif before.name == _records.FIELDS_SET:
+        elif before.name == FIELDS_SET:
             return False
         else:
             write_value(out, after.node, before.missing(), depth)
@@ -115,3 +126,34 @@ cdef bint translate_fields(Input* source, _Node old, Output* out, _Node new, int
             out.size = size
     close_items(out, b"}")
     return not is_open
+
+
+cdef bint translate_names(Input* source, _Node node, Output* out, tuple new_names, dict extras) except -1:
+    """Copies a `model_fields_set` without the `new_names` that are no `extras`. Returns False if it is unusual."""
+    cdef Py_ssize_t start
+    cdef bint is_kept
+    if not skip_char(source, b"["):
+        return False
+    cdef bint is_open = not skip_char(source, b"]")
+    put_char(out, b"[")
+    while is_open:
+        start = source.at
+        is_kept = not skip_one_of(source, new_names)
+        if is_kept and not skip_canonical(source, <PyObject*>node, 1):
+            return False
+        if not is_kept and extras:
+            source.at = start
+            is_kept = read_value(source, node, 1) in extras
+        if is_kept:
+            put(out, source.data + start, source.at - start)
+            put_char(out, b",")
+        is_open = has_more(source, b"]")
+    close_items(out, b"]")
+    return True
+
+
+cdef inline bint skip_one_of(Input* source, tuple texts) except -1:
+    for text in texts:
+        if skip_bytes(source, <bytes>text):
+            return True
+    return False
