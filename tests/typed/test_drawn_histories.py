@@ -1,0 +1,196 @@
+"""The members end equal after each change that docs/updating.md allows, whenever they restart and take snapshots."""
+
+import dataclasses
+from collections.abc import Sequence
+from contextlib import suppress
+from enum import Enum
+from random import Random
+from typing import Any, Literal, NamedTuple, NotRequired, TypedDict
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+
+from raftfast import LargeDict, State, command
+from raftfast.typed.values.encoding import Lacking
+from updated_members import Members
+
+pytestmark = pytest.mark.medium
+
+HISTORIES = 8
+
+KINDS = ("dataclass", "slots", "model", "open model", "pydantic dataclass", "attrs", "struct", "tuple", "typed dict")
+
+
+class Design(NamedTuple):
+    """What a release of the program has."""
+
+    kind: str
+    container: Any
+    is_nested: bool
+    name: str = "Flag"
+    default: int = 0
+    has_owner: bool = False
+    has_history: bool = False
+    has_clear: bool = False
+    has_keyword: bool = False
+    version: int = 1
+    tag: Any = int
+    tags: tuple[Any, ...] = (1,)
+    """Values of the type `tag`. The first is the default."""
+
+
+OldStage = Enum("Stage", ["ON"])
+NewStage = Enum("Stage", ["ON", "OFF"])
+
+CHANGES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
+    "new field of a record": ({}, {"has_owner": True}),
+    "new field of the state": ({}, {"has_history": True}),
+    "new command": ({}, {"has_clear": True}),
+    "enum": ({"tag": OldStage, "tags": tuple(OldStage)}, {"tag": NewStage, "tags": tuple(NewStage)}),
+    "union": ({}, {"tag": int | str, "tags": (1, "a")}),
+    "optional": ({}, {"tag": int | None, "tags": (1, None)}),
+    "sequence": ({"tag": tuple[int, ...], "tags": ((1,),)}, {"tag": Sequence[int], "tags": ((1,), [2])}),
+    "literal": ({"tag": Literal[1]}, {"tag": Literal[2, 1], "tags": (1, 2)}),
+    "to a model": ({}, {"kind": "model"}),
+    "to slots": ({}, {"kind": "slots"}),
+    "keyword": ({}, {"has_keyword": True}),
+    "default": ({}, {"default": 7}),
+    "name": ({}, {"name": "Switch"}),
+    "version": ({}, {"version": 2}),
+    "to a LargeDict": ({"container": dict}, {"container": LargeDict}),
+    "to a dict": ({"container": LargeDict}, {"container": dict}),
+}
+"""What the old release has, and what the new one changes."""
+
+
+def record_class(kind: str, name: str, hints: dict[str, Any], defaults: dict[str, Any]) -> Any:
+    body = {"__annotations__": hints, "__module__": __name__, **defaults}
+    match kind:
+        case "model" | "open model":
+            return type(name, (pydantic.BaseModel,), body, extra="ignore" if kind == "model" else "allow")
+        case "pydantic dataclass":
+            return pydantic.dataclasses.dataclass(type(name, (), body))
+        case "attrs":
+            return attrs.define(type(name, (), body))
+        case "struct":
+            return type(msgspec.Struct)(name, (msgspec.Struct,), body)
+        case "tuple":
+            made = NamedTuple(name, list(hints.items()))
+            made._field_defaults = defaults
+            made.__new__.__defaults__ = tuple(defaults.values())
+            return made
+        case "typed dict":
+            return TypedDict(name, {key: NotRequired[hint] if key == "owner" else hint for key, hint in hints.items()})
+    return dataclasses.dataclass(type(name, (), body), slots=kind == "slots")
+
+
+def state_class(design: Design) -> type[State]:
+    hints = {"share": int, "tag": design.tag}
+    defaults = {"share": design.default, "tag": design.tags[0]}
+    if design.has_owner:
+        hints["owner"] = str
+        defaults["owner"] = ""
+    flag_class = record_class(design.kind, design.name, hints, defaults)
+    group_class = record_class(design.kind, "Group", {"flags": list[flag_class]}, {})
+
+    def make(share: int, tag: object, owner: str) -> Any:
+        added = {"owner": owner} if design.has_owner else {}
+        return flag_class(share=share, tag=tag, **added)
+
+    def store(state: Any, key: str, flag: Any) -> None:
+        state.flags[key] = group_class(flags=[flag]) if design.is_nested else flag
+        if design.has_history:
+            state.history.append(key)
+
+    class Flags(State, version=design.version):
+        flags: design.container[str, group_class if design.is_nested else flag_class]
+        if design.has_history:
+            history: list[str]
+
+        @staticmethod
+        def draw(rng: Random) -> Any:
+            return make(rng.randrange(9), rng.choice(design.tags), rng.choice(["", "", "ann"]))
+
+        @command
+        def put(self, key: str, flag: flag_class) -> None:
+            store(self, key * design.version, flag)
+
+        if design.version == 2:
+
+            @put.before(2)
+            def _put_1(self, key: str, flag: flag_class) -> None:
+                store(self, key, flag)
+
+        if design.has_keyword:
+
+            @command
+            def fill(self, key: str, *, owner: str = "") -> None:
+                store(self, key, make(5, design.tags[0], owner))
+        else:
+
+            @command
+            def fill(self, key: str) -> None:
+                store(self, key, make(5, design.tags[0], "bob"))
+
+        if design.has_clear:
+
+            @command
+            def clear(self) -> None:
+                self.flags.clear()
+
+    return Flags
+
+
+def run_for_a_while(members: Members, rng: Random, releases: list[type[State]]) -> None:
+    for _ in range(rng.randrange(4, 16)):
+        member = rng.choice(members)
+        key = rng.choice("abcdefgh")
+        match rng.choice(["fill", "fill", "put", "compact", "kill", "stop", "catch up"]):
+            case "fill":
+                members.call(member, "fill", key)
+            case "put":
+                with suppress(Lacking):  # a node rejects this call
+                    members.call(member, "put", key, member.state.draw(rng))
+            case "compact":
+                member.compact()
+            case "kill":
+                member.restart(rng.choice(releases))
+            case "stop":
+                member.compact()
+                member.restart(rng.choice(releases))
+            case "catch up":
+                member.stored = max(each.stored for each in members)
+                member.restart(type(member.state))
+
+
+def restart_all(members: Members, rng: Random, release: type[State]) -> None:
+    for member in members:
+        if rng.random() < 0.5:
+            member.compact()
+        member.restart(release)
+        members.call(member, "fill", rng.choice("xyz"))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_members_end_equal(kind: str, raft_seed: int) -> None:
+    rng = Random(f"{raft_seed} {kind}")
+    for change in rng.sample(list(CHANGES), HISTORIES):
+        before, after = CHANGES[change]
+        old_design = Design(kind, rng.choice([dict, LargeDict]), is_nested=rng.random() < 0.5)._replace(**before)
+        new_design = old_design._replace(has_owner=rng.random() < 0.7)._replace(**after)
+        print(f"{change}: from {old_design} to {new_design}")
+        old = state_class(old_design)
+        new = state_class(new_design)
+        members = Members(old)
+        run_for_a_while(members, rng, [old])
+        run_for_a_while(members, rng, [old, new])
+        if rng.random() < 0.5:
+            restart_all(members, rng, old)
+            members.assert_equal()
+        restart_all(members, rng, new)
+        members.agree()
+        members.assert_equal()
+        run_for_a_while(members, rng, [new])
+        members.assert_equal()
