@@ -307,20 +307,12 @@ def codec(data: bytes) -> None:
     for large, outline in zip(LARGE[sum(data[:1]) % len(LARGE)], (b'{"a":%b,"b":%b}', b"[1,%b,2.5,%b]"), strict=True):
         _as_rows(large, text, size**2)
         _as_rows(large, outline % (text, text), size**2)
-    _as_canonical(MANY[sum(data[:1]) % len(MANY)], b'"a":%b}' % text)
     if isinstance(results[0], bytes):  # what was read can be stored, and stays the same
         for form in forms:
             value = form.decode_pieces([results[0]], size)
             equal(b"".join(form.pieces(form.copy(value), size=size)), results[0])
         for many in MANY[sum(data[:1]) % len(MANY)]:
             _drafted(many, results[0], size)
-
-
-def _as_canonical(forms: list[Form], text: bytes) -> None:
-    """Checks that the pure twin reads and writes the rows unchanged that the compiled one keeps."""
-    compiled, pure = forms
-    rows, end = compiled.codec.canonical_rows(text, 0, len(text), MAX_STORED_DEPTH)
-    equal(rows, pure.codec.rows(b"{%b}" % text[:end], MAX_STORED_DEPTH, pure.codec))
 
 
 def _as_rows(large: LargeForm, text: bytes, size: int) -> None:
@@ -346,6 +338,15 @@ def _as_rows(large: LargeForm, text: bytes, size: int) -> None:
         found._pages.close()
         equal(large.encode(found), plain.encode(wanted))
         equal(b"".join(PieceWriter(codec_py, size).joined(parts)), before)
+
+
+def canonical(data: bytes) -> None:
+    """Checks that the pure twin reads and writes the rows unchanged that the compiled one keeps."""
+    compiled, pure = MANY[sum(data[:1]) % len(MANY)]
+    text = data[1:]
+    rows, end = compiled.codec.canonical_rows(text, 0, len(text), MAX_STORED_DEPTH)
+    if rows:
+        equal(rows, pure.codec.rows(b"{%b}" % text[:end], MAX_STORED_DEPTH, pure.codec))
 
 
 def _drafted(many: Form, text: bytes, size: int) -> None:
@@ -503,6 +504,7 @@ def table_commands(rng: Random, count: int) -> list[bytes]:
 
 TARGETS: dict[str, Callable[[bytes], None]] = {
     "batch": batch,
+    "canonical": canonical,
     "codec": codec,
     "wire": wire,
     "log": log,
@@ -531,6 +533,10 @@ def seeds(module: str) -> Iterator[bytes]:
         for at, (_, value) in enumerate(CASES):
             yield bytes([at, 5]) + packed(FORMS[at][1].write(value))
             yield from (bytes([at, 40]) + text for text in ODD_TEXTS[at % 4 :: 4])
+    elif module == "canonical":
+        for at, (_, value) in enumerate(CASES):
+            yield bytes([at]) + MANY[at][1].encode({"a": value})[1:]
+        yield b"\0" + b"".join(b'"%d":0,' % number for number in range(70))  # enough rows to release the GIL
     elif module == "dispatch":
         rng = Random(0)
         yield from (b"c" + b"\xff".join(table_commands(rng, count)) for count in [1, 2, 4, 8] * 5)
