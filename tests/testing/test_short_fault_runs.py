@@ -10,7 +10,7 @@ from broken_rules import detected_if, with_and_without_rule
 from raftfast.core.member import Member
 from raftfast.core.replication.links import LinkInfo
 from raftfast.testing import SimulatedNode
-from raftfast.testing.scenarios.short_faults import ShortFaults
+from raftfast.testing.scenarios.short_faults import _COMMAND, ShortFaults, _Caller
 
 _on_link_bound = Member.on_link_bound
 
@@ -49,3 +49,19 @@ def _needs_a_known_leader(self: Member, info: LinkInfo) -> None:
 def test_follower_sends_again_although_it_knew_no_leader(raft_seed: int, is_broken: bool) -> None:
     with detected_if(is_broken, Member, "on_link_bound", _needs_a_known_leader, "failed a call|reordered a session"):
         ShortFaults(raft_seed).run(own_link_returns_first)
+
+
+@pytest.mark.medium
+@pytest.mark.raft_seeds(1)
+@with_and_without_rule
+def test_unheard_client_fails_calls_but_returns_with_its_session_in_order(raft_seed: int, is_broken: bool) -> None:
+    scenario = ShortFaults(raft_seed)
+    simulation = scenario.simulation
+
+    def client_is_unheard(follower: SimulatedNode, leader: SimulatedNode, seconds: float) -> None:
+        simulation.half_open(simulation.clients[0], follower)
+        for step in range(30):  # entries arrive for longer than the member keeps a silent client
+            simulation.timeline.at(simulation.timeline.now + step / 2, simulation.propose, leader, _COMMAND)
+
+    with detected_if(is_broken, _Caller, "is_unheard_client", lambda _: False, "failed a call"):
+        scenario.run(client_is_unheard)
