@@ -209,6 +209,16 @@ def test_queues_in_use_keep_their_metrics_while_others_come_and_go(forgetful_nod
     assert len(tables_of(blocking.async_node_of(node)).recent_queues) == 20
 
 
+def test_dropped_queue_keeps_its_metrics_while_the_program_holds_its_job(forgetful_node) -> None:
+    open_and_drop_queues(forgetful_node, range(30))
+    forgetful_node.queue("running", int).put(1)
+    node = blocking.async_node_of(forgetful_node)
+    job = asyncio.run_coroutine_threadsafe(node.queue("running", int).claim(1000), engine_of(node).loop).result()
+    open_and_drop_queues(forgetful_node, range(30, 60))
+    assert exported_queues(forgetful_node) == ["running"]
+    del job
+
+
 def test_queue_that_is_opened_many_times_leaves_room_for_the_metrics_of_others(forgetful_node, monkeypatch) -> None:
     monkeypatch.setattr("raftfast.metrics._MAX_QUEUES", 6)
     open_and_drop_queues(forgetful_node, range(10))
