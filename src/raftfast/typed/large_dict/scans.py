@@ -9,9 +9,12 @@ from typing import Generic, Self, TypeVar
 from .pages import Pages
 from .row_types import K, Row, V
 
-MAX_TURN_ROWS = 256
-MAX_TURN_BYTES = 65_536
-"""`async for` lets other tasks run once it has reached either. A clock would make simulated runs differ."""
+MAX_TURN_ROWS = 64
+MAX_TURN_BYTES = 16_384
+"""`async for` lets other tasks run once it has reached either. A clock would make simulated runs differ.
+
+Longer turns take so much of the event loop that a busy node falls behind.
+"""
 
 MAX_BLOCKING_ROWS = 50_000
 MAX_BLOCKING_BYTES = 50_000_000
