@@ -33,8 +33,8 @@ MAX_STATE_BYTES = 120_000_000
 MAX_TABLES_BYTES = 800_000_000
 """The size in a snapshot of a million small records in a `State`, and of five million in shared dicts."""
 
-MAX_LARGE_KEYS = 1_000_000
-MAX_LARGE_STATE_BYTES = 170_000_000
+MAX_LARGE_KEYS = 2_500_000
+MAX_LARGE_STATE_BYTES = 430_000_000
 """The keys in all `LargeDict`s of a `State`, and the size of such a `State` in a snapshot."""
 
 MAX_NAMES = 100_000
