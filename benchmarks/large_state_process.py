@@ -106,12 +106,16 @@ class Replica(Process):
         self.pid = os.getpid()
         self.longest_call = 0.0
         self.failed_calls = 0
+        self.is_ageing = False
         self.began = time.perf_counter()
         self.used_before = time.process_time()
         await self.open()
 
     def records(self, numbers: Iterable[int]) -> Iterator[tuple[str, User]]:
         records = (self.setup.make(number, self.setup.record) for number in numbers)
+        if self.is_ageing:  # each key gets another key's record, because a `LargeDict` leaves an equal row in place
+            keys, values = zip(*records, strict=True)
+            records = zip(keys, reversed(values), strict=True)
         if padding := "x" * self.setup.padding:
             return ((key, dataclasses.replace(record, name=record.name + padding)) for key, record in records)
         return records
@@ -123,8 +127,10 @@ class Replica(Process):
     async def age(self, records: int) -> None:
         """Overwrites as many random records as there are."""
         numbers = random.Random(records)
+        self.is_ageing = True
         for batch in batches(range(records), BATCH):
             await self.put_many([numbers.randrange(records) for _ in batch])
+        self.is_ageing = False
 
     async def catch_up(self, records: int) -> tuple[float, float]:
         """Waits until all records are here. Returns the seconds since the start, by the clock and in processor time."""
