@@ -6,15 +6,12 @@ no time.
 
 from __future__ import annotations
 
-import gc
-import sys
-from collections.abc import Callable
 from dataclasses import replace
 from itertools import product
-from typing import Any
 
 import pytest
 
+from python_calls import python_calls
 from raftfast import messages
 from raftfast.hot import nodesconf_py, wire_py
 from raftfast.hot.nodesconf_lines import AUX_FIELDS
@@ -29,20 +26,6 @@ PLAIN = gossip_file(3, ["plain"])
 FILES = {form: gossip_file(30, [form]) for form in FORMS}
 FILES["mixed"] = gossip_file(60)
 FILES["CRLF"] = FILES["mixed"].replace(b"\n", b"\r\n")
-
-
-def python_calls(function: Callable[..., object], *arguments: Any) -> int:
-    """Returns how many Python functions the second of two equal calls runs. The first one fills the caches."""
-    events: list[str] = []
-    function(*arguments)
-    gc.disable()  # the collector runs callbacks and finalizers
-    sys.setprofile(lambda frame, event, value: events.append(event))
-    try:
-        function(*arguments)
-    finally:
-        sys.setprofile(None)
-        gc.enable()
-    return events.count("call")
 
 
 def calls_for_file(data: bytes) -> tuple[int, int]:
