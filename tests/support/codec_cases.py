@@ -1,4 +1,4 @@
-"""Types with a value each, and odd texts, for the fuzzer and the search for leaks. They need no other package."""
+"""Types with a value each, and odd texts, for the fuzzer and the search for leaks. pydantic is optional."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, IntFlag
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
@@ -86,6 +87,12 @@ CASES: list[tuple[Any, Any]] = [
     (dict[int, datetime], {1: datetime.fromisoformat("2024-02-29T20:50:50.000010-03:30"), 12: datetime.max}),
     (dict[str, float], {"a": 1798761600.1234567, "ab": 0.00012345678901234567}),
 ]
+
+if find_spec("pydantic"):
+    from pydantic import create_model
+
+    Label = create_model("Label", text=(str, ...), sizes=(list[int], []))
+    CASES.append((list[Label], [Label(text="a", sizes=[1]), Label(text="")]))
 
 ODD_TEXTS = [
     b"",
