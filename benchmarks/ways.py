@@ -2,7 +2,7 @@
 
     python benchmarks/ways.py [--against OTHER] [--only timeout,keywords] [--rounds 20]
 
-Prints a Markdown table. The callers are in the leader's process, and each waits for its answer. `call_many` has one
+Prints a Markdown table. The callers are in the leader's process, and each waits for its answer. A list has one
 caller with as many records, and `blocking.Node` has 8 threads. `--against` adds the gain over another build, which is
 imported from the folder OTHER: see `builds.py`.
 
@@ -46,14 +46,17 @@ WAYS = {
     "keywords": Way("typed", "command", "with keywords"),
     "defaults": Way("typed", "command", "with a default left out"),
     "model-argument": Way("typed", "command", "with a pydantic model"),
-    "raises": Way("typed", "command", "that raises"),
-    "list": Way("typed", None, "**`call_many`**"),
-    "list-keywords": Way("typed", "list", "with keywords in the list"),
+    "raises": Way("typed", "command", "that raises an undeclared error"),
+    "declared": Way("typed", "command", "that raises a declared error"),
+    "declared-wide": Way("typed", "command", "the same with `raises=Exception`"),
+    "list": Way("typed", "command", "each call of `call_many`"),
+    "list-keywords": Way("typed", "command", "the same with keywords"),
     "set": Way("typed", None, "**`dict.set` of a dataclass**"),
     "model-value": Way("typed", "set", "of a pydantic model"),
     "uuid": Way("typed", "set", "of a record with UUID, datetime and Decimal"),
     "if-rev": Way("typed", "set", "with `if_rev`"),
     "transaction": Way("typed", "set", "in a transaction"),
+    "set-many": Way("typed", "set", "each record of `set_many`"),
     "wait-for": Way("typed", "set", "beside a `wait_for`"),
     "threads": Way("threads", None, f"**`dict.set` of `blocking.Node`, {THREADS} threads**"),
     "computing": Way("threads", "threads", "beside a thread that computes"),

@@ -8,7 +8,7 @@ import random
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
@@ -26,6 +26,8 @@ from service_process import Process, Service, User, user
 THREADS = 8
 TIMEOUT = 60.0
 SHORT_SWITCH_INTERVAL = 0.0005
+
+Call = Callable[[str, User], Awaitable[None]]
 
 
 class UserModel(pydantic.BaseModel):
@@ -45,6 +47,10 @@ class Order:
     is_paid: bool
 
 
+class OutOfStock(Exception):
+    pass
+
+
 class Shop(Service):
     models: dict[str, UserModel]
 
@@ -59,6 +65,27 @@ class Shop(Service):
     @raftfast.command
     def refuse(self, key: str, record: User) -> None:
         raise ValueError("sold out")
+
+    @raftfast.command(raises=OutOfStock)
+    def refuse_declared(self, key: str, record: User) -> None:
+        raise OutOfStock(f"not enough {key}")
+
+    @raftfast.command(raises=Exception)
+    def refuse_wide(self, key: str, record: User) -> None:
+        raise OutOfStock(f"not enough {key}")
+
+
+def refused(command: Call, error: type[Exception]) -> Call:
+    """Returns a call of a command that must raise `error`."""
+
+    async def call(key: str, record: User) -> None:
+        try:
+            await command(key, record)
+        except error:
+            return
+        raise RuntimeError("the command was not refused")
+
+    return call
 
 
 @cache
@@ -122,10 +149,6 @@ class WaysProcess(Process):
         model = UserModel(**asdict(user(0)[1]))
         order = Order(UUID(int=7 << 100), datetime.now(UTC), Decimal("19.90"), model.email, True)
 
-        async def refused(key: str, record: User) -> None:
-            with contextlib.suppress(raftfast.CommandFailed):
-                await shop.refuse(key, record)
-
         async def transaction(key: str, record: User) -> None:
             async with users.transaction() as changes:
                 changes[key] = record
@@ -135,7 +158,9 @@ class WaysProcess(Process):
             "keywords": lambda key, record: shop.put(key=key, record=record),
             "defaults": lambda key, record: shop.put_with_default(key, record),
             "model-argument": lambda key, record: shop.put_model(key, model),
-            "raises": refused,
+            "raises": refused(shop.refuse, raftfast.CommandFailed),
+            "declared": refused(shop.refuse_declared, OutOfStock),
+            "declared-wide": refused(shop.refuse_wide, OutOfStock),
             "set": lambda key, record: users.set(key, record),
             "model-value": lambda key, record: models.set(key, model),
             "uuid": lambda key, record: orders.set(key, order),
@@ -144,6 +169,7 @@ class WaysProcess(Process):
         }
         self.list_calls = {
             "list": lambda records: node.call_many(Shop.put.call(key, record) for key, record in records),
+            "set-many": users.set_many,
             "list-keywords": lambda records: node.call_many(
                 Shop.put.call(key=key, record=record) for key, record in records
             ),
