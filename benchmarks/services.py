@@ -29,7 +29,7 @@ from unittest import mock
 
 import picture
 import service_process
-from cluster import HOST, LOOP, PATIENCE, loop_factory
+from cluster import HOST, LOOP, loop_factory
 from delay import Delay
 from raftfast import Node, blocking
 from raftfast.cli.node_process import poll, unused_ports
