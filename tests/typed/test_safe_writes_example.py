@@ -1,0 +1,80 @@
+"""examples/safe_writes.py on a real node, with a stand-in for the network between the caller and that node."""
+
+import runpy
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import raftfast
+
+pytestmark = pytest.mark.medium
+
+EXAMPLE = Path(__file__).parents[2] / "examples" / "safe_writes.py"
+
+
+@pytest.fixture
+def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+    monkeypatch.setenv("RAFTFAST_DIR", str(tmp_path))
+    return SimpleNamespace(**runpy.run_path(str(EXAMPLE)))
+
+
+def with_commands(node: raftfast.Node[Any], **commands: object) -> SimpleNamespace:
+    return SimpleNamespace(lock=node.lock, state=SimpleNamespace(**commands))
+
+
+def test_program_prints_one_ticket_twice(run, program: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    run(program.main())
+    assert capsys.readouterr().out == "ticket 1 costs 25\n" * 2
+
+
+def test_call_whose_answer_is_lost_sells_one_ticket(run, program: Any) -> None:
+    node = raftfast.Node.from_env(state=program.Tickets())
+    answers = []
+
+    async def lose_first_answer(request_id: str) -> int:
+        answers.append(await node.state.sell(request_id))
+        if len(answers) == 1:
+            await node.state.sell("bob")
+            raise raftfast.Expired
+        return answers[-1]
+
+    async def main() -> None:
+        async with node:
+            assert await program.buy(with_commands(node, sell=lose_first_answer), "ann") == 1
+            assert answers == [1, 1]
+            assert node.state.sold == 2
+
+    run(main())
+
+
+def test_only_the_newest_answers_are_kept(program: Any) -> None:
+    tickets = program.Tickets()
+    request_ids = [str(number) for number in range(program.MAX_ANSWERS + 2)]
+    for request_id in request_ids:
+        program.Tickets.sell(tickets, request_id)
+    assert list(tickets.answers) == request_ids[2:]
+
+
+def test_late_write_of_a_former_holder_is_refused(run, program: Any) -> None:
+    node = raftfast.Node.from_env(state=program.Tickets())
+    delayed: list[Callable[[], Awaitable[bool]]] = []
+
+    async def delay(price: int, token: int) -> bool:
+        delayed.append(partial(node.state.set_price, price, token))
+        raise raftfast.Expired
+
+    async def main() -> None:
+        async with node:
+            with pytest.raises(raftfast.Expired):
+                await program.publish_price(with_commands(node, set_price=delay), 10)
+            assert await program.publish_price(node, 20)
+            (deliver,) = delayed
+            assert not await deliver()
+            assert node.state.price == 20
+            assert await node.state.set_price(30, node.state.price_token)  # one holder may write several times
+
+    run(main())
