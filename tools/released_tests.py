@@ -23,7 +23,12 @@ PUBLIC_TESTS = (
     "tests/testing/test_document.py tests/testing/test_plugin.py tests/testing/test_updating.py"
 )
 
-RENAMED: dict[str, str] = {}
+RENAMED: dict[str, str] = {
+    r"testing\.drawing\b": "testing.user_state.random_commands",
+    r"testing\.power_cut\b": "testing.world.power_cut",
+    r"testing\.restores\b": "testing.user_state.restore_warnings",
+    r"testing\.workload\b": "testing.checks.workload",
+}
 """Patterns for internal names of the last release, and their replacements. A public name must never be listed."""
 
 FROM_THIS_CHECKOUT = ("src", "tests/support/wiring.py")

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from raftfast.hot import nodesconf, nodesconf_py
 from raftfast.hot.nodesconf_filled import SECTOR_BYTES
 from raftfast.records import NodeRecord, NodesConf
-from raftfast.testing.power_cut import FilledFile, after_power_cut
+from raftfast.testing.world.power_cut import FilledFile, after_power_cut
 from real_inputs import FORMS, gossip_file, own_file
 
 ID, OTHER, SHARD = "a1" * 20, "b2" * 20, "c3" * 20

@@ -14,7 +14,7 @@ import pytest
 
 from raftfast.hot import nodesconf, wire
 from raftfast.messages import AppendEntries, AppendEntriesAck, Message
-from raftfast.testing.power_cut import FilledFile
+from raftfast.testing.world.power_cut import FilledFile
 from real_nodes import no_thread_left
 from twins import IMPLEMENTATIONS, load_twin
 

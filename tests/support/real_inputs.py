@@ -12,7 +12,7 @@ from random import Random
 from raftfast import messages, nodesconf
 from raftfast.hot import nodesconf_py
 from raftfast.records import SLOTS, NodeRecord, NodesConf
-from raftfast.testing.power_cut import FilledFile
+from raftfast.testing.world.power_cut import FilledFile
 
 __all__ = ["FORMS", "MESSAGES", "gossip_file", "own_file"]
 

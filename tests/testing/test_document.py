@@ -9,7 +9,7 @@ import pytest
 from user_pytest import ROOT, UserPytest
 
 from raftfast.testing import Faults, SimulatedNode, Simulation
-from raftfast.testing.workload import Operation
+from raftfast.testing.checks.workload import Operation
 
 TEXT = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
 

@@ -16,7 +16,8 @@ from raftfast.core.metadata.members import ClusterMember
 from raftfast.hot import RaftLog
 from raftfast.messages import AppendEntries
 from raftfast.records import Address, HardState
-from raftfast.testing import CALM, SimulatedNode, Simulation, founders
+from raftfast.testing import CALM, SimulatedNode, Simulation
+from raftfast.testing.faults import founding
 
 A, B, C, OTHER = (f"{number:040x}" for number in range(1, 5))
 
@@ -146,10 +147,10 @@ def test_simulator_keeps_a_majority_of_the_folders_once_all_have_stored_the_foun
     simulation = simulated()
     assert simulation.run_until(lambda: all(map(has_stored_founding, simulation.nodes)), 10.0)
     first, second, _ = simulation.nodes
-    seen = founders._SeenClusters()
-    assert founders._may_lose(simulation, first, seen)
+    seen = founding._SeenClusters()
+    assert founding._may_lose(simulation, first, seen)
     first.wipe()
-    assert not founders._may_lose(simulation, second, seen)
+    assert not founding._may_lose(simulation, second, seen)
 
 
 # ------------------------------------------------------------------ two processes with the same name

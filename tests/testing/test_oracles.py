@@ -10,8 +10,8 @@ from raftfast.core.metadata.entries import NodeForget, NodeJoin, SetReplicaOf
 from raftfast.core.metadata.session_table import CLOSING, SessionTable, stamped_id
 from raftfast.core.metadata.state import ClusterState
 from raftfast.testing import CALM, Simulation, SimulationFailure
-from raftfast.testing.invariants import ClusterTruth
-from raftfast.testing.oracles import SessionOracle, ShardOracle
+from raftfast.testing.checks.invariants import ClusterTruth
+from raftfast.testing.checks.oracles import SessionOracle, ShardOracle
 
 ME, FOUNDER, SHARD, CLUSTER = (f"{number:040x}" for number in (1, 2, 11, 12))
 

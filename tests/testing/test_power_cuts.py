@@ -11,7 +11,8 @@ from raftfast.errors import InvariantViolation
 from raftfast.hot import nodesconf_file
 from raftfast.hot.nodesconf_filled import BLANK
 from raftfast.records import HardState, NodeRecord, StoredState
-from raftfast.testing import CALM, Simulation, SimulationFailure, simulated_disk
+from raftfast.testing import CALM, Simulation, SimulationFailure
+from raftfast.testing.world import simulated_disk
 
 pytestmark = pytest.mark.medium
 

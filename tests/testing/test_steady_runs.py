@@ -9,7 +9,7 @@ import pytest
 
 from raftfast import Config
 from raftfast.testing import CALM, Simulation
-from raftfast.testing.process import _Driver
+from raftfast.testing.world.process import _Driver
 from steady_events import count_steady_events
 
 

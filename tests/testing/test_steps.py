@@ -14,9 +14,9 @@ from raftfast.errors import NodeClosed
 from raftfast.messages import ReadIndexNo
 from raftfast.records import StoredState
 from raftfast.testing import CALM, Faults, SimulatedNode, Simulation, SimulationFailure
-from raftfast.testing.network import End
-from raftfast.testing.simulated_disk import SimulatedDisk
-from raftfast.testing.workload import Operation
+from raftfast.testing.checks.workload import Operation
+from raftfast.testing.world.network import End
+from raftfast.testing.world.simulated_disk import SimulatedDisk
 
 pytestmark = pytest.mark.medium
 

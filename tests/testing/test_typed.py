@@ -10,7 +10,7 @@ import pytest
 import raftfast
 from raftfast import State
 from raftfast.testing import Simulation, SimulationFailure
-from raftfast.testing.drawing import commands_of
+from raftfast.testing.user_state.random_commands import commands_of
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import OWN, TABLES, Router
 

@@ -6,7 +6,7 @@ import pytest
 from user_pytest import UserPytest
 
 from raftfast import State, command
-from raftfast.testing.machine import Watch, WatchedMachine
+from raftfast.testing.user_state.watched_machine import Watch, WatchedMachine
 from raftfast.typed.router import OWN, Router
 
 ERRORS = {kind.__name__: kind for kind in (AttributeError, NameError, UnboundLocalError, TypeError, ValueError)}

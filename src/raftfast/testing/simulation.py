@@ -22,20 +22,23 @@ from raftfast.runtime.ready import is_ready
 from raftfast.statemachine import StateMachine
 from raftfast.typed.state.state import State
 
-from . import catching_up, disk_sizes, second_process
-from .drawing import commands_of
-from .faults import Faults, draw_config, draw_faults
-from .founders import disturb_founding
-from .invariants import BrokenInvariant, Checks, MachineWatch
-from .machine import Registers, WatchedMachine
-from .network import End, Network
-from .operators import Operators
-from .process import SimulatedNode
-from .states import MachineFault
-from .storm import Storm
-from .timeline import Timeline, Trace
-from .updating import RollingUpdate
-from .workload import Barrier, ChangeRequest, Operation, Workload, default_command
+from .checks import catching_up
+from .checks.invariants import BrokenInvariant, Checks, MachineWatch
+from .checks.workload import Barrier, ChangeRequest, Operation, Workload, default_command
+from .faults import disk_sizes
+from .faults.founding import disturb_founding
+from .faults.operators import Operators
+from .faults.random_faults import Storm
+from .faults.rolling_update import RollingUpdate
+from .machine import Registers
+from .user_state import second_process
+from .user_state.comparison import MachineFault
+from .user_state.random_commands import commands_of
+from .user_state.watched_machine import WatchedMachine
+from .world.network import End, Network
+from .world.process import SimulatedNode
+from .world.settings import Faults, draw_config, draw_faults
+from .world.timeline import Timeline, Trace
 
 __all__ = ["Simulation", "SimulationFailure", "drawn_machine"]
 

@@ -17,7 +17,7 @@ from raftfast.messages import Vote, VoteRequest
 from raftfast.records import Address, HardState, NodeRecord, NodesConf
 from raftfast.runtime.world import answer_callers
 from raftfast.testing import Registers
-from raftfast.testing.workload import ChangeRequest
+from raftfast.testing.checks.workload import ChangeRequest
 
 FOUNDED = NodeJoin(FOUNDER, address(2, CLUSTER), True)
 JOINED = NodeJoin(ME, address(1, SHARD), False)

@@ -21,7 +21,7 @@ from raftfast.hot import disk_py
 from raftfast.hot.nodesconf_filled import SECTOR_BYTES
 from raftfast.records import HardState, NodeRecord, StoredState
 from raftfast.runtime.storage import Disk, Storage
-from raftfast.testing.power_cut import PAGE_BYTES, during_truncation
+from raftfast.testing.world.power_cut import PAGE_BYTES, during_truncation
 
 LOCK = "raftfast.lock"
 MY_ID, OTHER_ID, THIRD_ID = "a" * 40, "b" * 40, "c" * 40

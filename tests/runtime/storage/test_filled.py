@@ -24,7 +24,7 @@ from raftfast.hot import nodesconf
 from raftfast.hot.nodesconf_filled import MAX_FILLER_BYTES, SEAL_BYTES, SECTOR_BYTES, seal
 from raftfast.records import HardState
 from raftfast.runtime.storage import CONF_NAME, Storage, inspect, repair_tail
-from raftfast.testing.power_cut import after_power_cut
+from raftfast.testing.world.power_cut import after_power_cut
 from twins import IMPLEMENTATIONS, load_twin
 
 Content = tuple[HardState, tuple[bytes, ...]]

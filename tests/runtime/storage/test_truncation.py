@@ -14,7 +14,7 @@ from raftfast.hot import nodesconf
 from raftfast.hot.nodesconf_filled import SEAL_BYTES, SECTOR_BYTES
 from raftfast.records import HardState
 from raftfast.runtime.storage import CONF_NAME, Storage, repair_tail
-from raftfast.testing.power_cut import after_power_cut
+from raftfast.testing.world.power_cut import after_power_cut
 
 FORMS = pytest.mark.parametrize("form", ["plain", "filled", "rewritten"])
 

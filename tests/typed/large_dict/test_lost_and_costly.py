@@ -14,7 +14,7 @@ import pytest
 
 from raftfast import LargeDict, State, command
 from raftfast.testing import CALM, BlockingCluster, Simulation
-from raftfast.testing.restores import check_commands, warnings_of
+from raftfast.testing.user_state.restore_warnings import check_commands, warnings_of
 from raftfast.typed import router, sizes
 
 

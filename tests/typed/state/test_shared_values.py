@@ -14,7 +14,7 @@ import pydantic
 import pytest
 
 from raftfast import State
-from raftfast.testing.drawing import value_of
+from raftfast.testing.user_state.random_commands import value_of
 from raftfast.typed.router import Router
 from raftfast.typed.values import sharing
 

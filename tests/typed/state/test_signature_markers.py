@@ -14,7 +14,7 @@ import pytest
 from node_cluster import CONFIG
 from raftfast import Rejected, State, blocking, command
 from raftfast.testing import CALM, Cluster
-from raftfast.testing.drawing import commands_of
+from raftfast.testing.user_state.random_commands import commands_of
 from raftfast.typed.router import Router
 
 NAMES = ("a", "b", "c")

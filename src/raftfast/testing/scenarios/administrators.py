@@ -23,16 +23,16 @@ from raftfast.core.metadata.members import ClusterMember
 from raftfast.errors import RaftError
 from raftfast.node.cluster_calls import MembershipCalls
 from raftfast.runtime.engine import Engine
-from raftfast.testing.faults import draw_config, draw_faults
+from raftfast.testing.checks.oracles import BrokenInvariant
 from raftfast.testing.machine import Registers
-from raftfast.testing.oracles import BrokenInvariant
 from raftfast.testing.simulation import Simulation
+from raftfast.testing.world.settings import draw_config, draw_faults
 
 from .change_history import ChangeCall, Goal, Loss, check_history
 from .loop import NodeLoop
 
 if TYPE_CHECKING:
-    from raftfast.testing.process import SimulatedNode
+    from raftfast.testing.world.process import SimulatedNode
 
 __all__ = ["Administrators"]
 

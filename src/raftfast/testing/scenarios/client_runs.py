@@ -9,11 +9,11 @@ from raftfast.errors import ClusterRestored
 from raftfast.messages import Message
 from raftfast.runtime.client_driver import ClientDriver
 from raftfast.runtime.ready import is_ready
-from raftfast.testing.invariants import BrokenInvariant, MachineWatch
-from raftfast.testing.machine import WatchedMachine
-from raftfast.testing.network import End
-from raftfast.testing.process import SimulatedNode
+from raftfast.testing.checks.invariants import BrokenInvariant, MachineWatch
 from raftfast.testing.simulation import Simulation
+from raftfast.testing.user_state.watched_machine import WatchedMachine
+from raftfast.testing.world.network import End
+from raftfast.testing.world.process import SimulatedNode
 
 from .client_readiness import ClientReadinessCheck
 from .restores import Restores

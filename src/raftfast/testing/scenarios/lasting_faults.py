@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftfast.testing.process import SimulatedNode
+from raftfast.testing.world.process import SimulatedNode
 
 __all__ = ["LastingFaults", "is_frozen"]
 

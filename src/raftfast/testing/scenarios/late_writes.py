@@ -12,7 +12,7 @@ from functools import partial
 
 from raftfast.errors import LeaseLost, NodeClosed, UnknownOutcome
 from raftfast.runtime.background import until_done
-from raftfast.testing.invariants import BrokenInvariant
+from raftfast.testing.checks.invariants import BrokenInvariant
 from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.locks import Lease, Lock, abandon, acquire_patiently
 from raftfast.typed.containers.queues.queues import Job, SharedQueue, ensure_finish

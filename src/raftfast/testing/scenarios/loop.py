@@ -12,7 +12,7 @@ from contextvars import Context
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 if TYPE_CHECKING:
-    from raftfast.testing.process import SimulatedNode
+    from raftfast.testing.world.process import SimulatedNode
 
 __all__ = ["NodeLoop"]
 

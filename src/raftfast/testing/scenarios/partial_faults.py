@@ -13,9 +13,9 @@ from typing import cast
 from raftfast.config import Config
 from raftfast.core.member import Member, StoreJob
 from raftfast.runtime.ready import is_ready, waits_for
-from raftfast.testing.faults import Faults
-from raftfast.testing.process import SimulatedNode
 from raftfast.testing.simulation import Simulation
+from raftfast.testing.world.process import SimulatedNode
+from raftfast.testing.world.settings import Faults
 
 __all__ = ["PartialFaults"]
 

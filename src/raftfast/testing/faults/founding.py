@@ -14,8 +14,8 @@ from raftfast.core.consensus.voters import VoterHistory, is_majority
 from raftfast.hot import nodesconf
 
 if TYPE_CHECKING:
-    from .process import SimulatedNode
-    from .simulation import Simulation
+    from raftfast.testing.simulation import Simulation
+    from raftfast.testing.world.process import SimulatedNode
 
 __all__ = ["disturb_founding"]
 

@@ -14,9 +14,8 @@ from raftfast.core.metadata.state import ClusterState
 
 if TYPE_CHECKING:
     from raftfast.core.member import Member
-
-    from .process import SimulatedNode
-    from .simulation import Simulation
+    from raftfast.testing.simulation import Simulation
+    from raftfast.testing.world.process import SimulatedNode
 
 __all__ = ["Operators"]
 

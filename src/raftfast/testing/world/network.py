@@ -21,8 +21,8 @@ from .bandwidth import SendBuffer, SlowPath
 from .timeline import Timeline
 
 if TYPE_CHECKING:
-    from .faults import Faults
     from .process import SimulatedNode
+    from .settings import Faults
 
 __all__ = ["End", "Network"]
 

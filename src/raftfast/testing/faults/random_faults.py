@@ -14,8 +14,8 @@ from raftfast.core.metadata.entries import AddVoter, DelVoter, NodeForget
 from . import disk_sizes
 
 if TYPE_CHECKING:
-    from .process import SimulatedNode
-    from .simulation import Simulation
+    from raftfast.testing.simulation import Simulation
+    from raftfast.testing.world.process import SimulatedNode
 
 __all__ = ["Storm"]
 

@@ -1,6 +1,6 @@
-"""Carries functions and classes to another process, including those that can't be imported there by their name.
+"""Pickles functions and classes for another process, including those that can't be imported there by their name.
 
-Lambdas, and functions and classes that were defined in a function, are carried as code.
+Lambdas, and functions and classes that were defined in a function, are pickled as code.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ from abc import ABCMeta, update_abstractmethods
 from types import CellType, FunctionType, ModuleType
 from typing import Any
 
-__all__ = ["carried", "received"]
+__all__ = ["dumps", "loads"]
 
 _MADE_BY_PYTHON = {"__dict__", "__weakref__", "__abstractmethods__", "_abc_impl"}
 
 
-def carried(value: Any) -> bytes:
-    """Returns a value as bytes. Raises an exception of any kind if it holds something that can't be carried."""
+def dumps(value: Any) -> bytes:
+    """Returns a value as bytes. Raises an exception of any kind if it holds something that can't be pickled."""
     data = io.BytesIO()
     pickler = _Pickler(data)
     pickler.dump(value)
     return pickle.dumps((pickler.files, data.getvalue()))
 
 
-def received(data: bytes) -> Any:
-    """Returns a value that another process has carried. Imports the modules that it needs."""
+def loads(data: bytes) -> Any:
+    """Returns a value that another process has pickled. Imports the modules that it needs."""
     files, value = pickle.loads(data)
     for name, path in files.items():
         _load(name, path)

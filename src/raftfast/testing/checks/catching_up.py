@@ -10,8 +10,8 @@ from raftfast.core.metadata.snapshot_format import node_lines
 from raftfast.runtime.ready import is_ready
 
 if TYPE_CHECKING:
-    from .process import SimulatedNode
-    from .simulation import Simulation
+    from raftfast.testing.simulation import Simulation
+    from raftfast.testing.world.process import SimulatedNode
 
 __all__ = ["return_over_slow_link", "wait_for"]
 

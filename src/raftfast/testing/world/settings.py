@@ -1,6 +1,6 @@
 """Settings of a simulated run: what may go wrong, how often and for how long.
 
-This module only holds the values and draws them. `storm` implements the faults.
+This module only holds the values and draws them. `faults.random_faults` implements the faults.
 """
 
 from __future__ import annotations

@@ -1,0 +1,1 @@
+"""The simulated world: time, links, disks and processes."""
