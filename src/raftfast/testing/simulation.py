@@ -35,6 +35,7 @@ from .user_state import second_process
 from .user_state.comparison import MachineFault
 from .user_state.random_commands import commands_of
 from .user_state.watched_machine import WatchedMachine
+from .world.interfaces import Observer
 from .world.network import End, Network
 from .world.process import SimulatedNode
 from .world.settings import Faults, draw_config, draw_faults
@@ -136,8 +137,8 @@ class Simulation:
             if state_machine is not Registers:
                 raise ValueError("give `command` too: a function that returns a random command for this state machine")
             command = default_command
-        self.seed = seed
-        self.size = nodes
+        self.seed: int = seed
+        self.size: int = nodes
         self.rng = Random(seed)
         self.config = config if config is not None else draw_config(self.rng)
         self.faults = faults if faults is not None else draw_faults(self.rng)
@@ -145,20 +146,21 @@ class Simulation:
         self.state_of = digest
         self.whole_turns = bool(os.environ.get("RAFTFAST_SIM_WHOLE_TURNS"))
         """Whether to disable the steady path on all nodes, for comparison."""
-        self.again = again if again is not None else _how_to_repeat(seed, nodes, plain)
+        self.again: str = again if again is not None else _how_to_repeat(seed, nodes, plain)
         listed = tuple(f"n{number}:17000" for number in range(1, nodes + 1)) if by_name and nodes > 1 else ()
         self.names = PeerNames(listed)
         self.told_names = by_name and self.rng.random() < 0.5
         """Whether each node knows its own name, as it does with `listen`."""
         self.timeline = Timeline()
-        self.trace = Trace(keep)
+        self.trace: Trace = Trace(keep)
         self.nodes: list[SimulatedNode] = []
         self.checks = Checks(self.nodes, self.config.max_sessions, one_cluster=bool(listed))
+        self.observer: Observer = self.checks
         self.network = Network(self.timeline, self.rng, self.faults)
         self.network.codec = self.rng.random() < 0.1
-        self.workload = Workload(self, command)
-        self.storm = Storm(self)
-        self.operators = Operators(self)
+        self.workload = Workload(self, self.checks, command)
+        self.operators = Operators(self, lambda: self.storm.is_active)
+        self.storm: Storm = Storm(self, self.operators)
         self.cluster_id: str | None = None
         self.is_healed = False
         self._small_budget = self.rng.random() < 0.3
@@ -505,7 +507,7 @@ class Simulation:
 
     def _check_machines(self) -> None:
         """Compares all state machines, restores a new one from a snapshot, and resets it with an empty snapshot."""
-        machines = [node.machine for node in self.nodes if node.machine is not None]
+        machines = [node.machine for node in self.nodes if isinstance(node.machine, WatchedMachine)]
         if self.new_machine is None:
             return
         for machine in machines:

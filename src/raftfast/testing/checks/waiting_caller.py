@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from raftfast.runtime.driver import Driver
 
-from .invariants import BrokenInvariant
+from .oracles import BrokenInvariant
 
 __all__ = ["Watcher"]
 

@@ -6,16 +6,15 @@ Each fault is a method. `Simulation` has the faults that tests call by name.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftfast.core.consensus import Standing
 from raftfast.core.metadata.entries import AddVoter, DelVoter, NodeForget
+from raftfast.testing.checks.controls import Controls
+from raftfast.testing.world.process import SimulatedNode
 
 from . import disk_sizes
-
-if TYPE_CHECKING:
-    from raftfast.testing.simulation import Simulation
-    from raftfast.testing.world.process import SimulatedNode
+from .operators import Operators
 
 __all__ = ["Storm"]
 
@@ -31,8 +30,9 @@ _BYTES_PER_TIMEOUT = (2000, 5000, 20_000, 100_000)
 class Storm:
     """Injects faults until `end`."""
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: Controls, operators: Operators) -> None:
         self.simulation = simulation
+        self._operators = operators
         self.is_active = False
         self.is_lasting = False
         """Whether the faults of links, ports, disk space and speed go on when their time is over."""
@@ -254,12 +254,12 @@ class Storm:
         node.transfer(rng.choice(voters) if voters and rng.random() < 0.5 else None)
 
     def _reset(self, node: SimulatedNode) -> None:
-        if self.simulation.operators.may_lose(node):
-            self.simulation.operators.lose(node, wiped=False, down=0.0)
+        if self._operators.may_lose(node):
+            self._operators.lose(node, wiped=False, down=0.0)
 
     def _wipe(self, node: SimulatedNode) -> None:
-        if self.simulation.operators.may_lose(node):
-            self.simulation.operators.lose(node, wiped=True, down=self._time(0.05, 3.0))
+        if self._operators.may_lose(node):
+            self._operators.lose(node, wiped=True, down=self._time(0.05, 3.0))
 
     def _voter_change(self, node: SimulatedNode) -> None:
         member = node.member
@@ -267,7 +267,7 @@ class Storm:
             return
         target = self.simulation.rng.choice(sorted(member.state.nodes))
         voter = member.is_voter(target) or self.simulation.rng.random() < 0.2
-        if voter and not self.simulation.operators.may_remove(member, target):
+        if voter and not self._operators.may_remove(member, target):
             return
         self.simulation.workload.change(node, DelVoter(target) if voter else AddVoter(target))
 
@@ -280,7 +280,7 @@ class Storm:
         target = simulation.rng.choice(sorted(member.state.nodes))
         if target == node.node_id or len(simulation.members()) < 3:
             return
-        if not simulation.operators.may_remove(member, target):
+        if not self._operators.may_remove(member, target):
             return
         epoch = member.state.shard_epoch(member.state.nodes[target].shard_id)
         for other in simulation.members():

@@ -9,9 +9,8 @@ from raftfast.errors import ClusterRestored
 from raftfast.messages import Message
 from raftfast.runtime.client_driver import ClientDriver
 from raftfast.runtime.ready import is_ready
-from raftfast.testing.checks.invariants import BrokenInvariant, MachineWatch
+from raftfast.testing.checks.invariants import BrokenInvariant
 from raftfast.testing.simulation import Simulation
-from raftfast.testing.user_state.watched_machine import WatchedMachine
 from raftfast.testing.world.network import End
 from raftfast.testing.world.process import SimulatedNode
 
@@ -55,13 +54,13 @@ class SimulatedClient(_Process):
 
     def start(self) -> None:
         simulation = self.simulation
-        if simulation.new_machine is None:
+        machine = self._observer.new_machine(self)
+        if machine is None:
             raise ValueError("a client needs a state machine")
         self.life += 1
         self._clear()
         self._applied = 0
         simulation.restores.forget(self)
-        machine = WatchedMachine(simulation.new_machine, MachineWatch(self._checks, self), simulation.state_of)
         names = PeerNames(tuple(sorted({node.name for node in simulation.nodes})))
         client = self.member = FeedClient(
             self.config, simulation.rng, simulation.new_id, machine, names, now=self.clock()
@@ -69,7 +68,7 @@ class SimulatedClient(_Process):
         client.cluster_id = simulation.cluster_id  # a node that was wiped may be a cluster of its own for a while
         if self.home is not None:
             client.upstreams.set_home(self.home.node_id, (self.home.ip, 17000))
-        self._readiness = ClientReadinessCheck(self.number, client, self._rate, self._checks.readiness)
+        self._readiness = ClientReadinessCheck(self.number, client, self._rate, simulation.checks.readiness)
         self.driver = ClientDriver(client, self)
         client.proposals.intake.serve(lambda: None, self.driver.request_turn)
         client.barriers.intake.serve(lambda: None, self.driver.request_reads)
@@ -100,7 +99,7 @@ class SimulatedClient(_Process):
         """Checks `ready`, and that the copy never goes back and is what the log says."""
         member = self.member
         has_returned = self.simulation.restores.has_returned(self)
-        truth = self._checks.cluster_truth_of(self)
+        truth = self.simulation.checks.cluster_truth_of(self)
         if member is None or truth is None or self.driver.states_running:
             return False
         applied = member.raft.last_applied

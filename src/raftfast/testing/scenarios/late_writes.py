@@ -35,7 +35,7 @@ class LateWrites:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._simulation = service.node.simulation
+        self._simulation = service.simulation
         self._ttl = 2 * service.config.node_timeout
         self._leases: dict[str, tuple[str, str]] = {}
         """The table and the key of each holder's lease, by the key that the holder writes."""

@@ -18,11 +18,11 @@ from raftfast.messages import InstallSnapshot, Message, Propose, Reject
 from raftfast.runtime.net.link import LINGER
 
 from .bandwidth import SendBuffer, SlowPath
+from .settings import Faults
 from .timeline import Timeline
 
 if TYPE_CHECKING:
     from .process import SimulatedNode
-    from .settings import Faults
 
 __all__ = ["End", "Network"]
 
