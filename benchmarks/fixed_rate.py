@@ -1,13 +1,15 @@
 """Sends writes at a fixed rate, whether or not earlier ones have been answered. Prints Markdown tables.
 
-    python benchmarks/fixed_rate.py [--only overload,compaction,update] [--then read,delete,join]
+    python benchmarks/fixed_rate.py [--only ordinary,overload,compaction,update] [--then read,delete,join]
 
 Three members have a secret and default settings, and each gets a third of the requests. A request is timed from the
 moment at which it was due, so a pause counts for every request that it delays.
 
+    ordinary    `dict.set` at random moments, 100 to 3,000 a second, with the processor time of each member
     overload    `propose` of commands that take 0.5 ms, below and above the highest rate of 2,000 a second
     compaction  30 s of 6,000 writes a second, while an aged state of each kind grows to its size in docs/limits.md
-    update      the same rate, while each member gets a program that adds a field to the orders in a `LargeDict`
+    update      the same rate, while each member gets a program that adds a field to the orders in a `LargeDict`.
+                `agreement_delay` holds the agreement until a command has set that field in every order
 
 With `--then`, the cluster of each `LargeDict` in `compaction` takes more steps at that rate, and compares its digests:
 
@@ -27,12 +29,14 @@ import itertools
 import math
 import random
 import signal
+import statistics
 import sys
 import time
 import uuid
 from array import array
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple
 
 import pydantic
@@ -49,6 +53,7 @@ from large_state_process import (
     StateMember,
     batches,
     order,
+    order_key,
 )
 from raftfast.node.internals import tables_of
 from service_process import User, user
@@ -57,13 +62,15 @@ from services import Group, markdown
 MEMBERS = range(3)
 NEW_MEMBER = 3
 COMMAND_SECONDS = 0.0005
+ORDINARY_RATES = (100, 300, 1000, 3000)
+ORDINARY_RECORDS = 10_000
 OVERLOAD_RATES = (1000, 1500, 4000, 20_000, 1000)
 """The last rate shows whether the cluster has recovered."""
 COMPACTION_TIMES = (0.2, 0.5, 0.8)
 """When each member compacts, as a share of the run."""
 RECOVERY_SECONDS = 2.0
 """How long the load goes on after a step, so that the calls which it has delayed count."""
-PARTS = ("overload", "compaction", "update")
+PARTS = ("ordinary", "overload", "compaction", "update")
 
 
 @dataclass
@@ -195,6 +202,25 @@ class LoadedDictMember(LoadedMember, DictMember):
     """Writes the records of a shared dict."""
 
 
+class OrdinaryMember(LoadedDictMember):
+    """Writes at random moments, so that few writes share an entry."""
+
+    async def write_at_random(self, rate: float, seconds: float, seed: int) -> float:
+        """Returns the share of a core that this process has used meanwhile, with all its threads and its callers."""
+        chance = random.Random(seed)
+        self._outcomes = Outcomes()
+        used = time.process_time()
+        began = time.monotonic()
+        async with asyncio.TaskGroup() as requests:
+            for offset in sorted(chance.uniform(0, seconds) for _ in range(math.ceil(rate * seconds))):
+                due = began + offset
+                while (left := due - time.monotonic()) > 0:
+                    await asyncio.sleep(max(left, 0.001))  # uvloop rounds a shorter time down, and would spin
+                requests.create_task(self._request(chance.randrange(ORDINARY_RECORDS), due))
+            await asyncio.sleep(began + seconds - time.monotonic())
+        return (time.process_time() - used) / (time.monotonic() - began)
+
+
 class LoadedCounterMember(LoadedMember):
     """Has a shared counter for each record, and so as many names."""
 
@@ -275,6 +301,34 @@ class LoadedLargeDictMember(LoadedMember, LargeDictMember):
     async def digest(self) -> str:
         await self.wait_for_leader()
         return await asyncio.to_thread("".join, self.node.digest_steps())
+
+
+class UpdatedMember(LoadedLargeDictMember):
+    """Writes orders before, during and after an update."""
+
+    _is_shipping = False
+
+    async def put(self, number: int) -> None:
+        await (self.ship([number]) if self._is_shipping else super().put(number))
+
+    async def set_shipping(self, is_shipping: bool) -> None:
+        """Sets whether each write sets the new field. The usual write resets it."""
+        self._is_shipping = is_shipping
+
+    async def ship(self, numbers: Sequence[int]) -> None:
+        await self.node.state.ship([order_key(number) for number in numbers])
+
+    async def ship_many(self, numbers: Sequence[int]) -> None:
+        for part in batches(numbers, 1000):
+            await self.ship(part)
+
+    async def cities(self, numbers: Sequence[int]) -> set[str]:
+        await self.wait_for_leader()
+        return {self.node.state.users[order_key(number)].city for number in numbers}
+
+    async def agree(self) -> None:
+        """Does what `raftfast agree` asks of a member."""
+        await self.node._machine.confirm_program()
 
     async def resign(self) -> None:
         if await self.is_leader():
@@ -372,6 +426,29 @@ def quantile_ms(outcomes: Sequence[Outcomes], share: float) -> float:
     return 1e3 * times[math.ceil(share * len(times)) - 1] if times else math.nan
 
 
+def ordinary(seconds: float, rates: Sequence[int] = ORDINARY_RATES, rounds: int = 3) -> Iterator[list[str]]:
+    """Each figure is the median of the rounds. Raises RuntimeError after a failed call or an election."""
+    shares = ["leader, % of a core", "one follower", "the other"]
+    yield ["writes a second", *shares, "processor time of a write, ms", "median, ms", "99th percentile, ms"]
+    found: dict[int, list[list[float]]] = {rate: [] for rate in rates}
+    seeds = itertools.count()
+    with Group("replica", None, OrdinaryMember) as group:
+        fill_and_age(group, ORDINARY_RECORDS)
+        leader = group.leader()
+        term = group.ask(leader, "term")
+        members = sorted(MEMBERS, key=lambda number: number != leader)
+        for rate in list(rates) * rounds:  # by turns, so that other load affects all rates alike
+            load = ("write_at_random", rate / len(members), seconds)
+            used = group.ask_each({number: (*load, next(seeds)) for number in members})
+            outcomes = group.ask_all(members, "outcomes")
+            if any(each.refused + each.unknown for each in outcomes) or group.ask(leader, "term") != term:
+                raise RuntimeError(f"the cluster has not kept up with {rate} writes a second")
+            times = (1e3 * sum(used) / rate, quantile_ms(outcomes, 0.5), quantile_ms(outcomes, 0.99))
+            found[rate].append([*(100 * share for share in used), *times])
+    for rate, rows in found.items():
+        yield [f"{rate:,}", *(f"{statistics.median(column):.1f}" for column in zip(*rows, strict=True))]
+
+
 def overload(seconds: float, rates: Sequence[int] = OVERLOAD_RATES) -> Iterator[list[str]]:
     times = ["median, ms", "99th percentile, ms"]
     yield ["requests a second", "answers a second", *times, "refused", "unknown outcome", "elections"]
@@ -448,6 +525,24 @@ class Measurement:
         return [f"{figure:,.0f}" for figure in figures]
 
 
+def measure_step(
+    group: Group, step: Callable[[Group], None], rate: int, records: int, members: Sequence[int] = MEMBERS
+) -> list[str]:
+    """Takes a step while these members write existing records. Returns the cells of `Measurement.end`."""
+    measurement = Measurement(group, members)
+    begin_load(group, rate, 3600, range(records // 2, records), members)
+    step(group)
+    time.sleep(RECOVERY_SECONDS)
+    group.ask_all(members, "stop_sending")
+    return measurement.end()
+
+
+def check_digests(group: Group, members: Sequence[int]) -> None:
+    # A digest includes the roles of the members, which the leader may change between two answers.
+    if all(len(set(group.ask_all(members, "digest"))) > 1 for _ in range(3)):
+        raise RuntimeError("the members have different digests")
+
+
 def take_steps(group: Group, steps: Collection[str], records: int, rate: int) -> Iterator[list[str]]:
     """Yields a row for each step, in the order of `STEPS`. Raises RuntimeError if the members differ afterwards."""
     members = list(MEMBERS)
@@ -459,17 +554,10 @@ def take_steps(group: Group, steps: Collection[str], records: int, rate: int) ->
             group.kill(leader)
             members.remove(leader)
             group.ask_all(members, "wait_for_leader")
-        measurement = Measurement(group, members)
-        begin_load(group, rate, 3600, range(records // 2, records), members)
-        step(group)
-        time.sleep(RECOVERY_SECONDS)
-        group.ask_all(members, "stop_sending")
-        yield [title, "", "", *measurement.end()]
+        yield [title, "", "", *measure_step(group, step, rate, records, members)]
     if "join" in steps:
         members.append(NEW_MEMBER)
-    # A digest includes the roles of the members, which the leader may change between two answers.
-    if all(len(set(group.ask_all(members, "digest"))) > 1 for _ in range(3)):
-        raise RuntimeError("the members have different digests")
+    check_digests(group, members)
 
 
 def compaction(
@@ -499,50 +587,77 @@ def compaction(
                 yield from take_steps(group, steps, size, rate)
 
 
+def restart(group: Group, number: int) -> None:
+    group.ask(number, "stop")
+    group.kill(number)
+    group.start([number])
+    group.ask_all(MEMBERS, "wait_for_leader")
+    group.ask(number, "compact")
+
+
+def ship_all(group: Group, records: int) -> None:
+    """Changes the orders in a random sequence, which scatters them over the memory as single calls would."""
+    numbers = random.Random(records).sample(range(records), records)
+    for part in batches(numbers, 10_000):
+        group.ask(group.leader(), "ship_many", part)
+        group.ask_all(MEMBERS, "wait_for_leader")  # a member that fell behind would get a snapshot, with no changed row
+
+
+def agree(group: Group) -> None:
+    group.ask(group.leader(), "agree")
+    group.ask_all(MEMBERS, "wait_for_agreement")
+
+
 def update(records: int, rate: int) -> Iterator[list[str]]:
     """Each member in turn stops, starts with the new program and compacts, while the other two take the writes.
 
-    A leader resigns before its step, so no step needs an election. The last step includes the agreement.
+    A leader resigns before its step, so no step needs an election. Then commands of 1,000 keys change all orders as
+    fast as they can, beside a tenth of the rate. The agreement has the full rate again.
     """
     times = ["median, ms", "99th percentile, ms", "longest call, ms"]
-    yield [f"{records:,} orders, update of", "seconds", *times, "failed calls", "elections"]
-    setup = Setup(record=Order, make=order)
-    with Group("replica", None, LoadedLargeDictMember, setup) as group:
+    yield [f"{records:,} orders", "seconds", *times, "compactions", "failed calls", "elections"]
+    setup = Setup(record=Order, make=order, config=raftfast.Config(agreement_delay=math.inf))
+    with Group("replica", None, UpdatedMember, setup) as group:
         fill_and_age(group, records)
         setup.record = UpdatedOrder  # for the processes that start from now on
-        for number, title in enumerate(["the first member", "the second", "the third, and the agreement"]):
+        for number, title in enumerate(["update of the first member", "of the second", "of the third"]):
             others = [each for each in MEMBERS if each != number]
             group.ask(number, "resign")
             group.ask_all(MEMBERS, "catch_up", records)
-            term = max(group.ask_all(MEMBERS, "term"))
-            began = time.monotonic()
-            begin_load(group, rate, 3600, range(records // 2, records), others)
-            group.ask(number, "stop")
-            group.kill(number)
-            group.start([number])
-            if number == MEMBERS[-1]:
-                group.ask_all(MEMBERS, "wait_for_agreement")
-            group.ask_all(MEMBERS, "catch_up", records)
-            group.ask(number, "compact")
-            group.ask_all(others, "stop_sending")
-            outcomes = end_load(group, others)
-            figures = (
-                time.monotonic() - began,
-                *(quantile_ms(outcomes, share) for share in (0.5, 0.99, 1)),
-                sum(each.refused + each.unknown for each in outcomes),
-                max(group.ask_all(MEMBERS, "term")) - term,
-            )
-            yield [title, *(f"{figure:,.0f}" for figure in figures)]
+            yield [title, *measure_step(group, partial(restart, number=number), rate, records, others)]
+        group.ask_all(MEMBERS, "set_shipping", True)
+        step = partial(ship_all, records=records)
+        yield ["all orders get the new field", *measure_step(group, step, math.ceil(rate / 10), records)]
+        group.ask_all(MEMBERS, "set_shipping", False)
+        check_cities(group, records, "Lisbon")
+        yield ["the agreement", *measure_step(group, agree, rate, records)]
+        check_cities(group, records, "")
+        check_digests(group, MEMBERS)
+
+
+def check_cities(group: Group, records: int, wanted: str) -> None:
+    """Raises RuntimeError unless a sample of the orders has this value in the new field, on each member."""
+    for cities in group.ask_all(MEMBERS, "cities", range(0, records, math.ceil(records / 1000))):
+        if cities != {wanted}:
+            raise RuntimeError(f"a member's orders have the cities {cities}, but all should have {wanted!r}")
+
+
+def print_table(rows: Iterator[list[str]]) -> None:
+    """Prints each row at once, because it may take minutes, and a later step may raise."""
+    print(markdown([next(rows)]), end="")
+    for row in rows:
+        print(f"| {' | '.join(row)} |", flush=True)
+    print()
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", type=lambda text: text.split(","), default=PARTS, help="parts, with commas")
-    parser.add_argument("--seconds", type=float, default=8.0, help="the time of each rate in `overload` (8)")
+    parser.add_argument("--seconds", type=float, default=8.0, help="of each load in `ordinary` and `overload` (8)")
     parser.add_argument("--kinds", type=lambda text: text.split(","), default=list(KINDS), help=",".join(KINDS))
     parser.add_argument("--then", type=lambda text: text.split(","), default=[], help=",".join(STEPS))
     parser.add_argument("--records", type=int, help="the final size of each state (its limit)")
-    parser.add_argument("--rate", type=int, default=6000, help="writes a second, except in `overload` (6,000)")
+    parser.add_argument("--rate", type=int, default=6000, help="writes a second in the other parts (6,000)")
     options = parser.parse_args()
     if not set(options.only) <= set(PARTS):
         parser.error(f"the parts are {','.join(PARTS)}")
@@ -553,17 +668,15 @@ def main() -> None:
     if min(options.seconds, options.rate) <= 0 or (options.records is not None and options.records < 2 * len(MEMBERS)):
         parser.error(f"--seconds and --rate must be positive, and --records at least {2 * len(MEMBERS)}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # so that the clusters are ended
+    if "ordinary" in options.only:
+        print_table(ordinary(options.seconds))
     if "overload" in options.only:
-        print(markdown(overload(options.seconds)), flush=True)
+        print_table(overload(options.seconds))
     if "compaction" in options.only:
         kinds = [KINDS[name] for name in options.kinds]
-        rows = compaction(kinds, options.records, 30, options.rate, options.then)
-        print(markdown([next(rows)]), end="")
-        for row in rows:  # at once, because a row takes minutes, and a later step may raise
-            print(f"| {' | '.join(row)} |", flush=True)
-        print()
+        print_table(compaction(kinds, options.records, 30, options.rate, options.then))
     if "update" in options.only:
-        print(markdown(update(options.records or KINDS["large"].limit, options.rate)))
+        print_table(update(options.records or KINDS["large"].limit, options.rate))
 
 
 if __name__ == "__main__":

@@ -60,9 +60,13 @@ class Order:
     status: Status
 
 
+def order_key(number: int) -> str:
+    return f"order:{number:07}"
+
+
 def order(number: int, kind: type) -> tuple[str, Order]:
     placed = datetime.fromtimestamp(1_700_000_000 + number, UTC)
-    return f"order:{number:07}", kind(f"Jane {number:07}", number % 9, Decimal(number) / 100, placed, Status.OPEN)
+    return order_key(number), kind(f"Jane {number:07}", number % 9, Decimal(number) / 100, placed, Status.OPEN)
 
 
 @dataclasses.dataclass
@@ -80,6 +84,8 @@ class Setup:
     """Bytes by which each record of a raftfast node is longer than usual."""
     make: Callable[[int, type], tuple[Any, Any]] = user
     """Takes a number and the class `record`, and returns a key and a record."""
+    config: raftfast.Config | None = None
+    """The settings of a node with a `State`, if they are not the defaults."""
 
 
 def as_json(record: User) -> str:
@@ -266,7 +272,16 @@ class StateMember(Member):
                 self.users.pop(key, None)
                 self.users[key] = record
 
-        await self._start_node(state=Directory())
+            @raftfast.command
+            def ship(self, keys: list[key_kind]) -> None:
+                """Only for orders. The updated program also sets its new field."""
+                for key in keys:
+                    record = self.users[key]
+                    record.status = Status.PAID
+                    if hasattr(record, "city"):
+                        record.city = "Lisbon"
+
+        await self._start_node(state=Directory(), config=self.setup.config)
 
     async def put(self, number: int) -> None:
         await self.node.state.put(*self.setup.make(number, self.setup.record))
