@@ -119,7 +119,7 @@ def test_session_stays_open_until_its_lost_command_is_sent_again(tmp_path: Path)
     async def run() -> None:
         async with Node(tmp_path, state_machine=Commands()) as node, node.session() as session:
             member = engine_of(node).member
-            member._flow_control._unused_sessions.tick(member.now + 10)
+            member._flow_control.unused_sessions.tick(member.now + 10)
             with mock.patch.object(member.proposals, "take_next", return_value=None):
                 proposing = asyncio.Task(session.propose(b"x"))  # never eager, so the node's turn comes after our step
                 await asyncio.sleep(0)

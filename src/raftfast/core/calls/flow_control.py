@@ -25,7 +25,7 @@ class FlowControl:
         self._context = context
         self._proposals = proposals
         self._catch_up = catch_up
-        self._unused_sessions = UnusedSessions(context, proposals)
+        self.unused_sessions = UnusedSessions(context, proposals)
         self._client_asks_until = -math.inf
 
     def tick(self, leader_commit: int, now: float, *, is_far_behind: bool) -> None:
@@ -36,7 +36,7 @@ class FlowControl:
         catch_up = self._catch_up
         proposals.pace.proposers = max(len(set(map(owner_of, context.sessions))), len(raft.voters), 1)
         proposals.pace.tick(raft.last_applied, raft.log.last_index, now)
-        self._unused_sessions.tick(now)
+        self.unused_sessions.tick(now)
         keeps_up = context.keeps_up(now)
         if context.installing or context.pause.readers:
             catch_up.suspend(is_installing=context.installing)
