@@ -65,6 +65,7 @@ def facts(value: Any) -> Any:
     """Returns all that pydantic keeps in the models of a value, with the order of their fields."""
     if isinstance(value, pydantic.BaseModel):
         slots = [getattr(value, name, "unset") for name in pydantic.BaseModel.__slots__ if name != "__dict__"]
+        slots.append(list(value.model_fields_set))  # with PYTHONHASHSEED, a replay can depend on this order
         return type(value), list(vars(value)), facts(list(vars(value).values())), slots, list(map(type, slots))
     return [facts(item) for item in value] if isinstance(value, list) else (type(value), value)
 
