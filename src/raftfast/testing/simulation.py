@@ -35,7 +35,6 @@ from .user_state import second_process
 from .user_state.comparison import MachineFault
 from .user_state.random_commands import commands_of
 from .user_state.watched_machine import WatchedMachine
-from .world.interfaces import Observer
 from .world.network import End, Network
 from .world.process import SimulatedNode
 from .world.settings import Faults, draw_config, draw_faults
@@ -154,8 +153,7 @@ class Simulation:
         self.timeline = Timeline()
         self.trace: Trace = Trace(keep)
         self.nodes: list[SimulatedNode] = []
-        self.checks = Checks(self.nodes, self.config.max_sessions, one_cluster=bool(listed))
-        self.observer: Observer = self.checks
+        self.checks: Checks = Checks(self.nodes, self.config.max_sessions, one_cluster=bool(listed))
         self.network = Network(self.timeline, self.rng, self.faults)
         self.network.codec = self.rng.random() < 0.1
         self.workload = Workload(self, self.checks, command)

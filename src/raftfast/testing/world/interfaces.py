@@ -84,7 +84,6 @@ class Surroundings(Protocol):
     trace: Trace
     network: Network
     nodes: list[SimulatedNode]
-    observer: Observer
     cluster_id: str | None
     new_machine: Callable[[], StateMachine] | None
     state_of: Callable[[StateMachine], bytes] | None
@@ -92,6 +91,8 @@ class Surroundings(Protocol):
     told_names: bool
     whole_turns: bool
 
+    @property
+    def checks(self) -> Observer: ...
     @property
     def workload(self) -> OpenCalls: ...
     def new_id(self) -> str: ...

@@ -80,7 +80,7 @@ class SimulatedWorker:
         hard = self._node.disk.hard
         result = work()
         if node.disk.hard != hard:
-            node.simulation.observer.hard_state_stored(node)
+            node.simulation.checks.hard_state_stored(node)
         return result
 
     def crash(self) -> None:
