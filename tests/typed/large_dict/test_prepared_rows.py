@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+import pydantic
 import pytest
 
 from node_cluster import CONFIG
@@ -14,6 +15,7 @@ from raftfast.testing import Cluster
 from raftfast.typed.large_dict import written
 from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.large_dict.pages import Pages
+from raftfast.version import since
 from updated_members import Members
 
 
@@ -114,6 +116,41 @@ def test_loop_that_begins_during_the_swap_sees_the_rows_from_before(monkeypatch:
     members.agree()
     members.assert_equal()
     assert [[order.note for order in loop] for loop in loops] == [["a"] * 6] * 2
+
+
+def desk(*, has_note: bool, container: Any = LargeDict, first_limit: int = 0) -> type[State]:
+    class Ticket(pydantic.BaseModel):
+        title: str = ""
+        if has_note:
+            note: str = ""
+
+    class Desk(State):
+        tickets: container[int, Ticket]
+        limit: int = first_limit
+
+        @command
+        def put(self) -> None:
+            self.tickets[0] = Ticket()
+
+    return Desk
+
+
+def test_field_from_a_lower_level_is_prepared_for_the_present_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as earlier:
+        earlier.setattr("updated_members.LEVEL", since.EXACT_VALUES - 1)
+        members = Members(desk(has_note=False))
+        for member, container in zip(members, (LargeDict, dict, dict), strict=True):
+            member.restart(desk(has_note=True, container=container))
+    members.call(members[0], "put")
+    members.agree()
+    members.assert_equal()
+
+
+def test_low_level_alone_begins_no_preparing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("updated_members.LEVEL", since.EXACT_VALUES - 1)
+    member = Members(desk(has_note=False))[0]
+    member.restart(desk(has_note=False, first_limit=1))
+    assert member.state.tickets._pages.written is None
 
 
 @pytest.mark.medium
