@@ -35,6 +35,18 @@ def test_medium_tests_run_only_with_a_path(workers: str) -> None:
 
 
 @pytest.mark.slow
+def test_short_tests_do_not_import_a_file_that_is_medium_as_a_whole(tmp_path: Path) -> None:
+    (tmp_path / "tests").mkdir()
+    for name in ("pyproject.toml", "tests/conftest.py", "tests/support"):
+        (tmp_path / name).symlink_to(ROOT / name)
+    (tmp_path / "tests/test_short.py").write_text("def test_short(): ...")
+    (tmp_path / "tests/test_long.py").write_text("import pytest\npytestmark = pytest.mark.medium\nraise ImportError")
+    command = [sys.executable, "-m", "pytest", "-q"]
+    codes = [subprocess.call([*command, *paths], cwd=tmp_path, env=ENVIRON) for paths in ([], ["tests"])]
+    assert codes == [pytest.ExitCode.OK, pytest.ExitCode.INTERRUPTED]
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["tests/node/test_blocking.py", "tests/runtime/net/test_channel.py"])
 def test_one_line_names_the_extra_if_a_package_is_missing(path: str, tmp_path: Path) -> None:
     """The first file imports uvloop itself. The second one has a conftest.py that does."""

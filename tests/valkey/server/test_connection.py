@@ -397,13 +397,12 @@ def test_connections_that_arrive_while_the_port_closes_are_closed_too(new_loop, 
                 with peer, contextlib.suppress(ConnectionResetError):
                     assert await asyncio.to_thread(peer.recv, 10) == b""
 
-    gc.freeze()  # so that the collection below finds only objects of this test
+    gc.collect()  # so that the collection below finds only objects of this test
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         with asyncio.Runner(loop_factory=new_loop) as runner:
             runner.run(main())
         gc.collect()
-    gc.unfreeze()
     assert [str(each.message) for each in caught if each.category is ResourceWarning] == []
 
 
