@@ -40,6 +40,7 @@ def test_status_of_a_web_server_says_that_it_is_no_bus_port(tmp_path: Path, caps
     assert "this is not the bus port of a node" in capsys.readouterr().err
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("words", "advice"),
     [

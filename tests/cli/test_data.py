@@ -157,6 +157,7 @@ def test_command_that_the_log_has_twice_is_applied_once(node):
     assert stored.tables.table("counter:runs")[""].text == "1"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("stored", "wrong", "right"),
     [
@@ -175,6 +176,7 @@ def test_set_refuses_a_text_that_the_service_could_not_read(node, cli, stored, w
     assert str(values["a"][0]).replace(" ", "T") == right
 
 
+@pytest.mark.medium
 def test_service_reads_what_was_set_and_deleted(node, cli):
     users = node.dict("users", User)
     users.set("ann", User("Ann", 0, {"why?": 1}))
@@ -274,6 +276,7 @@ def test_store_is_no_typed_state_and_its_client_port_still_gives_backups(make, c
         cli("backup", f"{HOST}:{store.port}", "--out", "by-client-port")
 
 
+@pytest.mark.medium
 def test_failed_jobs_are_shown_retried_and_deleted(node: blocking.Node[Stock], cli: Callable[..., str]) -> None:
     jobs = node.queue("mail", str)
     ids = [jobs.put(item, key=item) for item in "abcd"]
@@ -296,6 +299,7 @@ def test_failed_jobs_are_shown_retried_and_deleted(node: blocking.Node[Stock], c
     assert (list(jobs), jobs.failed()) == (["b again", "d", "c"], [])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("is_old", "questions"), [(False, 3), (True, 10)])
 def test_all_failed_jobs_are_retried_in_batches_and_in_order(node, cli, monkeypatch, is_old, questions) -> None:
     jobs = node.queue("mail", int)

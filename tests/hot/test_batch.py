@@ -142,6 +142,7 @@ def test_unpack_refuses_a_malformed_entry(batch: ModuleType, entry: bytes, reaso
 COMMANDS = st.binary(max_size=40) | st.text(alphabet="\\n\nx ,1", max_size=20).map(str.encode)
 
 
+@pytest.mark.medium
 @given(st.lists(COMMANDS, min_size=1, max_size=12), st.integers(1, TOP))
 def test_unpack_returns_the_commands_that_were_packed(commands: list[bytes], sequence: int) -> None:
     key = b"%b:%d" % (KEY[:40], sequence)
@@ -158,6 +159,7 @@ def test_entry_can_hold_4096_commands(batch: ModuleType) -> None:
     assert batch.unpack(b"7 " + entry_of(batch, commands))[3] == commands
 
 
+@pytest.mark.medium
 def test_longest_command_fits_in_a_line_with_any_term_and_sequence(batch: ModuleType) -> None:
     """Escapes count towards the limit. Otherwise building the entry would fail later, which stops the node."""
     head = b"%d " % TOP
@@ -196,6 +198,7 @@ def _check_escapes(batch: ModuleType, escaped: bytes) -> None:
         assert batch.measure(expected) == len(escaped) + LENGTH
 
 
+@pytest.mark.medium
 def test_unpack_agrees_with_a_simple_decoder_of_escapes(batch: ModuleType) -> None:
     """Each command also has exactly one escaped form."""
     for length in range(7):
@@ -203,6 +206,7 @@ def test_unpack_agrees_with_a_simple_decoder_of_escapes(batch: ModuleType) -> No
             _check_escapes(batch, bytes(letters))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("piece", [b"\\n", b"\\\\", b"\\\\n", b"\\\\\\n\\\\", b"\\", b"\\\\\\", b"\\\xdc", b"\n"])
 def test_escapes_are_right_at_each_place_of_a_block(batch: ModuleType, piece: bytes) -> None:
     """The compiled twin takes 16 bytes at a time, and the last two blocks in another way."""
@@ -211,6 +215,7 @@ def test_escapes_are_right_at_each_place_of_a_block(batch: ModuleType, piece: by
         _check_escapes(batch, plain[:before] + piece + plain[64 : 64 + after])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("plain_share", [0, 0.5, 0.9, 0.99])
 def test_escapes_are_right_at_any_density(batch: ModuleType, plain_share: float) -> None:
     source = random.Random(20_261_230)
@@ -222,6 +227,7 @@ def test_escapes_are_right_at_any_density(batch: ModuleType, plain_share: float)
         _check_escapes(batch, changed(source, escaped))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("command", [b"\\", b"\n", b"\\\n", b"x\\"])
 @pytest.mark.parametrize("count", [1, 2])
 def test_unpack_of_many_backslashes_takes_little_more_memory_than_the_entry(
@@ -302,6 +308,7 @@ def test_unpack_of_any_bytes_returns_a_result_or_raises_entry_error(data: bytes)
         assert said[0] is None or len(said[0]) == 4 or said[0][0] is EntryError
 
 
+@pytest.mark.medium
 def test_twins_agree_over_long_random_sequences_of_calls() -> None:
     """Limits, parts and batches: both twins give the same counts, entries and errors."""
     for seed in range(60):
@@ -602,6 +609,7 @@ def test_long_answers_beyond_the_limit_of_an_entry_become_command_failed(batch: 
 ANSWERS = st.lists(st.none() | st.binary(max_size=9) | st.just("failed"), min_size=1, max_size=9)
 
 
+@pytest.mark.medium
 @given(ANSWERS)
 def test_stored_answers_distinguish_none_bytes_and_failures(kinds: list[Any]) -> None:
     """PROTOCOL 6.3: a client that gets its answer from a snapshot must not be told that a failed command succeeded."""

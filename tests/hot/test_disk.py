@@ -193,6 +193,7 @@ def test_take_returns_none_while_the_write_runs(writer, file):
 # The end.
 
 
+@pytest.mark.medium
 def test_close_waits_for_the_write(disk, file):
     before = threads()
     writer = disk.Writer()
@@ -210,6 +211,7 @@ def test_close_waits_for_the_write(disk, file):
             call()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("data", [b"", BIG])
 def test_thread_of_a_deleted_writer_ends_after_its_write(disk, file, data):
     before = threads()

@@ -28,6 +28,7 @@ def targets() -> Any:
         sys.path.remove(folder)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("module", MODULES)
 def test_twins_agree_on_all_fuzz_seeds(targets: Any, module: str) -> None:
     seeds = list(targets.seeds(module))

@@ -42,6 +42,7 @@ def test_log_takes_at_most_16_bytes_per_entry(step):
     assert 8 < worst <= 16
 
 
+@pytest.mark.medium
 def test_sizeof_agrees_with_the_allocated_memory(log):
     """Compares `__sizeof__` with the count of the allocator at every stage."""
     terms = [i // 3 << 31 for i in range(MANY)]

@@ -100,6 +100,7 @@ def test_appended_vars_writes_term_vote_and_checksum(nodesconf):
 # --- valid node lines ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("digits", range(1, 22))
 def test_numbers_of_every_length_are_parsed_or_refused(nodesconf, digits):
     for text in ("1" * digits, "9" * digits, ("1" + "0" * 20)[:digits], "12345678901234567890"[:digits]):

@@ -48,6 +48,7 @@ def test_parts_of_any_size_give_the_same_answer_for_crashed_and_damaged_files(no
         assert any(kind in each for each in answers), kind
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("path", VECTORS, ids=lambda path: path.stem)
 def test_parts_give_the_same_answer_for_the_vectors(nodesconf, path):
     data = path.read_bytes()

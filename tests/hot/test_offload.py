@@ -184,6 +184,7 @@ def test_thread_stores_commands_before_it_acknowledges_them(offloaded, tmp_path)
     assert bytes_out == len(wire.encode(AppendEntriesAck(TERM, True, 11, 0, 7)))
 
 
+@pytest.mark.medium
 @needs_thread
 @pytest.mark.parametrize("seed", range(60))
 def test_taking_the_link_back_loses_no_command_and_repeats_no_acknowledgement(tmp_path, seed):

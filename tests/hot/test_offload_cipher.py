@@ -111,6 +111,7 @@ def test_thread_decrypts_commands_in_any_pieces_and_encrypts_its_answers():
         assert offloaded.offload.take_message() == message
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(40))
 def test_both_directions_go_on_without_a_gap_after_the_link_is_taken_back(seed):
     """If the thread encrypted an acknowledgement that it may not send, the leader could not decrypt the next one."""

@@ -42,6 +42,7 @@ def test_line_for_the_shared_rules_is_counted() -> None:
     assert python_calls(nodesconf_c.parse, PLAIN.replace(b" 0 ", b"\t0 ", 1)) > python_calls(nodesconf_c.parse, PLAIN)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", FILES)
 def test_file_needs_python_only_for_its_vars(name: str) -> None:
     data = FILES[name]

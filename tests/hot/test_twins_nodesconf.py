@@ -111,6 +111,7 @@ def test_arguments_can_be_named_and_too_many_are_refused():
 # --- files --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", VECTORS)
 def test_twins_agree_on_the_vectors(name):
     data = VECTORS[name]
@@ -251,6 +252,7 @@ def test_twins_agree_on_odd_records(change):
     same("format_node_line", dataclasses.replace(NodeRecord(A), **change))
 
 
+@pytest.mark.medium
 @settings(max_examples=200, deadline=None, print_blob=True)
 @given(data=st.binary(max_size=200))
 def test_twins_agree_on_arbitrary_bytes(data):

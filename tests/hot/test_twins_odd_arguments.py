@@ -228,6 +228,7 @@ def test_wire_arguments() -> None:
 MESSAGES = {type(message): message for message in map(message_of, VALID)}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", MESSAGES, ids=lambda kind: kind.__name__)
 def test_wire_fields(kind: type[messages.Message]) -> None:
     same, message = same_of("wire"), MESSAGES[kind]
@@ -277,6 +278,7 @@ RECORD_EXTRAS: list[Any] = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("field", [field.name for field in dataclasses.fields(NodeRecord)])
 def test_nodesconf_records(field: str) -> None:
     same, good = same_of("nodesconf"), load_twin("py", "nodesconf").parse_node_line(NODE)
@@ -295,6 +297,7 @@ def test_nodesconf_records(field: str) -> None:
         same("dump", NodesConf((record,)))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("field", [field.name for field in dataclasses.fields(NodesConf)])
 def test_nodesconf_files(field: str) -> None:
     same = same_of("nodesconf")

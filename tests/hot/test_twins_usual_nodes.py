@@ -44,6 +44,7 @@ def outcome(twin, conf: NodesConf) -> object:
         return type(error), str(error)
 
 
+@pytest.mark.medium
 def test_changed_nodes_are_written_or_refused_alike() -> None:
     rng = random.Random(1)
     for _ in range(1500):

@@ -149,6 +149,7 @@ def test_twins_give_the_same_error_text_for_an_invalid_vector(vector: dict[str, 
         _same(lambda twin, data=data: _feed(twin, [data[at : at + 1] for at in range(len(data))]))
 
 
+@pytest.mark.medium
 @settings(deadline=None, max_examples=200, print_blob=True)
 @given(sendable)
 def test_twins_encode_and_decode_messages_alike(message: messages.Message) -> None:
@@ -210,6 +211,7 @@ def test_twins_agree_on_messages_with_one_wrong_field(message: messages.Message,
     _same(lambda twin: twin.encode(copy))
 
 
+@pytest.mark.medium
 @settings(deadline=None, max_examples=500, print_blob=True)
 @given(
     st.lists(st.sampled_from([0, 1, 2, 3, 300, (1 << 64) - 1, 1 << 64, -1, True, 2.0]), max_size=5),

@@ -648,6 +648,7 @@ def test_count_must_be_the_number_of_lines(wire: ModuleType) -> None:
     assert _refused(wire, _ae([b"1 NOOP", b""], count=2))
 
 
+@pytest.mark.medium
 def test_entry_longer_than_the_limit_is_refused(wire: ModuleType) -> None:
     longest = b"9 APP " + bytes(MAX_ENTRY_BYTES - 6)
     frame = wire.encode(messages.AppendEntries(ID, 9, 5, 0, 5, (9,), (longest,)))

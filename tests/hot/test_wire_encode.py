@@ -21,6 +21,7 @@ shared_fixture = settings(
 )
 
 
+@pytest.mark.medium
 @shared_fixture
 @given(message=sendable)
 def test_decode_returns_the_encoded_message(wire: ModuleType, message: messages.Message) -> None:

@@ -39,6 +39,7 @@ def pre_vote_rounds(cluster) -> list[str]:
     return rounds
 
 
+@pytest.mark.medium
 def test_a_graceful_close_hands_over_without_an_election_timeout(run_on_both, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3) as cluster:
@@ -57,6 +58,7 @@ def test_a_graceful_close_hands_over_without_an_election_timeout(run_on_both, tm
     run_on_both(main())
 
 
+@pytest.mark.medium
 def test_leadership_can_be_transferred_to_any_chosen_voter(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3) as cluster:
@@ -74,6 +76,7 @@ def test_leadership_can_be_transferred_to_any_chosen_voter(run, tmp_path: Path) 
     run(main())
 
 
+@pytest.mark.medium
 def test_follower_that_requests_a_transfer_becomes_leader(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3) as cluster:
@@ -126,6 +129,7 @@ def test_single_node_cannot_hand_over_leadership(run, tmp_path: Path) -> None:
     run(main())
 
 
+@pytest.mark.medium
 def test_proposals_and_reads_continue_during_transfers(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3) as cluster:
@@ -156,6 +160,7 @@ def test_proposals_and_reads_continue_during_transfers(run, tmp_path: Path) -> N
     run(main())
 
 
+@pytest.mark.medium
 def test_new_leader_is_elected_after_the_leader_was_killed(run_on_both, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3, node_timeout=ELECTIONS) as cluster:
@@ -193,6 +198,7 @@ def test_a_leader_without_its_majority_steps_down(run, tmp_path: Path) -> None:
     run(main())
 
 
+@pytest.mark.medium
 def test_closing_all_nodes_at_once_ends_every_pending_command(run_on_both, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3) as cluster:
@@ -209,6 +215,7 @@ def test_closing_all_nodes_at_once_ends_every_pending_command(run_on_both, tmp_p
 # ---------------------------------------------------------------------- status and events
 
 
+@pytest.mark.medium
 def test_status_shows_roles_indexes_peers_and_links_of_each_member(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3) as cluster:

@@ -201,6 +201,7 @@ def test_sys_exit_in_the_state_machine_ends_the_loop_and_the_node(tmp_path: Path
     assert opened_in(tmp_path) == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("mode", ["member", "auto"])
 def test_failed_node_frees_folder_and_port_without_being_closed(run_on_both, tmp_path: Path, mode: str) -> None:
     async def main() -> None:

@@ -59,6 +59,7 @@ async def waiting_node(folder: Path, listen: str | None = None, **options: Any) 
         await asyncio.gather(starting, return_exceptions=True)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("options", "ips", "expected"),
     [

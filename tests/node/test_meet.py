@@ -39,6 +39,7 @@ async def all_one(cluster: Cluster, count: int) -> None:
     assert len({node.status().cluster_id for node in cluster.live}) == 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("shape", ["star", "chain"])
 def test_five_nodes_that_meet_one_after_another_become_one_cluster(run_on_both, tmp_path: Path, shape: str) -> None:
     async def main() -> None:
@@ -53,6 +54,7 @@ def test_five_nodes_that_meet_one_after_another_become_one_cluster(run_on_both, 
     run_on_both(main())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("shape", sorted(SHAPES))
 def test_five_nodes_that_meet_all_at_once_become_one_cluster(run, tmp_path: Path, shape: str) -> None:
     """Two nodes may have got into different clusters before they are linked. Their MEET then raises an error. No node
@@ -72,6 +74,7 @@ def test_five_nodes_that_meet_all_at_once_become_one_cluster(run, tmp_path: Path
     run(main())
 
 
+@pytest.mark.medium
 def test_meeting_a_known_member_succeeds_at_once(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 3) as cluster:
@@ -82,6 +85,7 @@ def test_meeting_a_known_member_succeeds_at_once(run, tmp_path: Path) -> None:
     run(main())
 
 
+@pytest.mark.medium
 def test_two_nodes_that_meet_each_other_at_once_become_one_cluster(run_on_both, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 0) as cluster:
@@ -115,6 +119,7 @@ def test_new_node_that_meets_a_member_joins_its_cluster(run, tmp_path: Path) -> 
     run(main())
 
 
+@pytest.mark.medium
 def test_two_clusters_are_not_merged(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 2) as cluster:
@@ -251,6 +256,7 @@ def test_commands_proposed_while_joining_wait_until_the_node_is_a_member(run, tm
     run(main())
 
 
+@pytest.mark.medium
 def test_random_meets_always_end_and_leave_no_node_half_joined(run, tmp_path: Path, rng: random.Random) -> None:
     async def main() -> None:
         async with cluster_of(tmp_path, 0, node_timeout=ELECTIONS) as cluster:

@@ -50,6 +50,7 @@ def test_process_with_a_part_of_the_name_founds_nothing(host, bindable, tmp_path
     asyncio.run(asyncio.wait_for(main(), 30))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("host", "ips"), [("app", IPS), ("app", IPS[:1]), (IPS[0], [IPS[0], "::1"])])
 def test_process_with_the_whole_name_founds_its_cluster(host, ips, tmp_path: Path, monkeypatch) -> None:
     resolve(monkeypatch, ips, ips)

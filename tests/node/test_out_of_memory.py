@@ -12,6 +12,8 @@ from raftfast import Node
 from raftfast.cli.node_process import unused_ports
 from raftfast.runtime.net import Link
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.mark.parametrize("secret", [None, "a secret for this test only"], ids=["plain", "encrypted"])
 @pytest.mark.parametrize("victim", ["member", "client"])

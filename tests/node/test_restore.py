@@ -174,6 +174,7 @@ def survivor(folder: Path) -> None:
     storage.close()
 
 
+@pytest.mark.medium
 def test_recovery_that_fails_never_leaves_a_node_that_can_lead_the_old_cluster(tmp_path):
     tried = 0
     for fail_at in range(200):

@@ -29,6 +29,7 @@ def without_room(node: Node[Any]) -> AbstractContextManager[object]:
     return mock.patch.object(engine_of(node).member.proposals.pace, "next_entry", return_value=0)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", CALLS)
 def test_call_that_times_out_unsent_has_no_effect(tmp_path: Path, name: str) -> None:
     async def run() -> None:

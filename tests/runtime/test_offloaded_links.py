@@ -100,6 +100,7 @@ async def compare_files(engines: list[Engine]) -> None:
     assert len(entries) == len({index for index, _, _ in entries})
 
 
+@pytest.mark.medium
 def test_node_aborted_while_its_link_was_offloaded_still_has_its_id(run_on_both, tmp_path):
     async def main() -> None:
         async with loaded(tmp_path) as (_, node):
@@ -112,6 +113,7 @@ def test_node_aborted_while_its_link_was_offloaded_still_has_its_id(run_on_both,
     run_on_both(main())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("links", ["encrypted"], indirect=True)
 def test_offloaded_link_ends_when_its_keys_are_used_up(run_on_both, tmp_path):
     async def main() -> None:
@@ -127,6 +129,7 @@ def test_offloaded_link_ends_when_its_keys_are_used_up(run_on_both, tmp_path):
     run_on_both(main())
 
 
+@pytest.mark.medium
 def test_a_procedure_begins_after_the_link_was_taken_back(run, tmp_path):
     """A reset changes the log in its first step."""
 
@@ -147,6 +150,7 @@ def test_a_procedure_begins_after_the_link_was_taken_back(run, tmp_path):
     run(main())
 
 
+@pytest.mark.medium
 def test_each_message_is_counted_once(run, tmp_path):
     async def main() -> None:
         async with cluster_of(tmp_path, 3) as cluster:
@@ -170,6 +174,7 @@ def test_each_message_is_counted_once(run, tmp_path):
     run(main())
 
 
+@pytest.mark.medium
 def test_late_events_of_an_offloaded_link_change_nothing(run_on_both, tmp_path):
     """When the link is taken back, the event loop may have seen the thread's call already, or may still have to read
     what the thread left."""
@@ -189,6 +194,7 @@ def test_late_events_of_an_offloaded_link_change_nothing(run_on_both, tmp_path):
     run_on_both(main())
 
 
+@pytest.mark.medium
 def test_a_node_without_a_free_descriptor_goes_on_without_offloading(run, tmp_path, monkeypatch):
     refused = 0
 
@@ -224,6 +230,7 @@ def test_all_logs_are_equal_after_links_were_cut_while_they_were_offloaded(run_o
     run_on_both(main())
 
 
+@pytest.mark.medium
 def test_commands_go_on_beside_a_thread_that_computes(run, tmp_path):
     """The disk's thread then waits for the GIL while it has the offload's lock, and the event loop for that lock."""
     is_over = threading.Event()

@@ -32,6 +32,7 @@ def with_c_restarted(**knobs: object) -> Wiring:
     return world
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("knobs", "progress"),
     [(TRIMMING, "% of a snapshot of "), ({"max_append_bytes": 1, "max_inflight": 1}, " entries are applied")],

@@ -27,6 +27,7 @@ def by_name(**knobs: object) -> Wiring:
     return world
 
 
+@pytest.mark.medium
 def test_new_member_says_that_it_catches_up_from_the_time_when_the_leader_has_added_it() -> None:
     world = by_name(**TRIMMING)
     leader = world.leader

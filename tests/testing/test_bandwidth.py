@@ -69,6 +69,7 @@ def test_partition_holds_back_the_rest_of_a_frame() -> None:
     assert has_register(slow)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_starved", [False, True])
 def test_time_passes_inside_the_turns_of_a_starved_process(is_starved: bool) -> None:
     simulation, leader, _ = formed()

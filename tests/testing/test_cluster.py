@@ -23,6 +23,7 @@ def nothing_is_left() -> Iterator[None]:
         yield
 
 
+@pytest.mark.medium
 def test_killed_leader_is_replaced_and_can_be_restarted(tmp_path: Path) -> None:
     with BlockingCluster(3, state_machine=Sum, directory=tmp_path, config=CONFIG) as cluster:
         assert {path.name for path in tmp_path.iterdir()} == {"node-0", "node-1", "node-2"}
@@ -45,6 +46,7 @@ def test_killed_leader_is_replaced_and_can_be_restarted(tmp_path: Path) -> None:
         assert cluster.machine(again) is cluster.machines[cluster.nodes.index(again)]
 
 
+@pytest.mark.medium
 def test_killed_leader_is_replaced_on_asyncio_and_the_folder_is_deleted() -> None:
     async def main() -> Path:
         async with Cluster(3, state_machine=Sum, config=CONFIG) as cluster:

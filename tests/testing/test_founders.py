@@ -47,6 +47,7 @@ def has_stored_founding(node: SimulatedNode) -> bool:
 # ------------------------------------------------------------------ founding
 
 
+@pytest.mark.medium
 def test_cluster_is_founded_only_when_all_names_are_there() -> None:
     """With fewer founders, one lost folder could lead to a second cluster."""
     simulation = simulated()
@@ -120,6 +121,7 @@ def test_founder_gives_up_if_a_peer_holds_the_founding_of_another_process_with_i
     assert simulation.run_until(lambda: is_formed(simulation), 40.0)
 
 
+@pytest.mark.medium
 def test_new_node_dials_a_founder_again_that_has_restarted_unnoticed(monkeypatch: pytest.MonkeyPatch) -> None:
     """The founder's greeting on the old link said that it was a member, but it has lost the entry that made it one."""
     simulation = simulated()
@@ -171,6 +173,7 @@ def test_second_process_with_the_same_name_waits_until_the_first_is_gone() -> No
     assert simulation.run_until(lambda: is_formed(simulation), 40.0)
 
 
+@pytest.mark.medium
 def test_new_node_that_is_lost_before_it_joins_does_not_block_its_name() -> None:
     """Nothing was sent on the link to it, so the members never dialled the node that replaced it."""
     simulation = simulated()

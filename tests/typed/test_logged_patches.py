@@ -68,6 +68,7 @@ def during_update(place: Place, **config: str) -> Members:
     return members
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("place", PLACES.values(), ids=PLACES)
 @pytest.mark.parametrize(
     ("names", "changed"),

@@ -38,6 +38,7 @@ class Other(raftfast.State):
         pass
 
 
+@pytest.mark.medium
 def test_many_commands_are_applied_in_order_and_give_their_results(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with Cluster(3, state=Log, directory=tmp_path, config=CONFIG) as cluster:
@@ -88,6 +89,7 @@ def test_many_keys_are_set_read_and_deleted_while_other_tasks_run(run, tmp_path:
     run(main())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("read", "other", "is_conflict"),
     [

@@ -235,6 +235,7 @@ def paused(router: Router) -> LiveSnapshot:
     return snapshot
 
 
+@pytest.mark.medium
 def test_snapshot_has_the_state_of_its_pause() -> None:
     router, state = large_router()
     before = b"".join(router.snapshot())
@@ -247,6 +248,7 @@ def test_snapshot_has_the_state_of_its_pause() -> None:
     assert other.own.people == list(map(frozen, range(8000)))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("path", "name", "value", "message"),
     [

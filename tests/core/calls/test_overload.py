@@ -114,6 +114,7 @@ def member_and_client(member: str, limit: dict[str, int]) -> tuple[Wiring, Host,
     return world, world[member], client
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("limit", LIMITS)
 @pytest.mark.parametrize("name", ["a", "b"])
 def test_client_does_not_wait_behind_the_import_of_its_member(name: str, limit: dict[str, int]) -> None:
@@ -126,6 +127,7 @@ def test_client_does_not_wait_behind_the_import_of_its_member(name: str, limit: 
     assert int(renewal.result) < 20
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("limit", LIMITS)
 def test_waiting_entries_of_a_client_and_parts_of_an_import_both_get_on(limit: dict[str, int]) -> None:
     world, member, client = member_and_client("b", limit)
@@ -161,6 +163,7 @@ def test_calls_that_are_given_up_while_they_wait_are_never_sent() -> None:
     assert host.member.proposals.intake.count == host.member.proposals.intake.nbytes == 0
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_known", [True, False])
 def test_callers_with_a_timeout_get_answers_at_twice_the_capacity(is_known: bool) -> None:
     host = slow_node()
@@ -225,6 +228,7 @@ def test_expired_commands_count_while_they_are_in_the_log() -> None:
     world.done(host.propose(b"z"))
 
 
+@pytest.mark.medium
 def test_follower_that_does_not_apply_takes_no_more_than_it_can_hold() -> None:
     world = cluster(max_log_bytes=10_000, max_append_bytes=2000)
     leader = world["a"]
@@ -253,6 +257,7 @@ def test_follower_limits_what_it_takes_before_it_has_trimmed() -> None:
         assert slow.member.raft.log.nbytes < 25_000
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("compacts", [False, True])
 def test_member_that_is_far_behind_sends_no_command(compacts: bool) -> None:
     world = cluster()
@@ -377,6 +382,7 @@ def test_member_closes_the_session_of_a_run_that_was_killed(proposes_again: bool
     assert kept in sessions
 
 
+@pytest.mark.medium
 def test_leader_closes_an_unused_session_of_no_member_and_ignores_its_late_entries() -> None:
     world = cluster()
     leader = world["a"]

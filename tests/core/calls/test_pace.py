@@ -57,6 +57,7 @@ class Model:
         return bool(self.log) and self.log[0][0] + self.round_trip <= self.now
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("cost", [2e-6, 1e-4, 5e-3])
 @pytest.mark.parametrize(("proposers", "round_trip"), [(1, 0.001), (3, 0.001), (1, 0.08), (20, 0.001)])
 def test_cluster_is_busy_and_its_backlog_is_short(proposers: int, round_trip: float, cost: float) -> None:
@@ -76,6 +77,7 @@ def test_proposer_that_comes_late_gets_its_share() -> None:
     assert min(model.run(2, 5e-4)[0]) > 0.3
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("before", "after"), [(1e-4, 1e-3), (5e-3, 2e-6)])
 def test_window_follows_the_cost_of_commands(before: float, after: float) -> None:
     model = Model(3)

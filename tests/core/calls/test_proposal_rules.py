@@ -328,6 +328,7 @@ class Life:
         self.on_way += leaving
 
 
+@pytest.mark.medium
 def test_each_caller_is_answered_once_and_the_counts_return_to_zero() -> None:
     for seed in range(150):
         print(f"seed {seed}")

@@ -102,6 +102,7 @@ def test_different_term_at_the_boundary_stops_the_node_before_it_appends(log_cla
 # ---------------------------------------------------------------------- sending a snapshot
 
 
+@pytest.mark.medium
 def test_consul_9609_entries_after_a_snapshot_in_transfer_are_not_trimmed(log_class: type) -> None:
     """The bug caused endless snapshots: the next entries were trimmed before the state had been sent."""
     world = led(log_class, trim_keep=2, trim_keep_time=0.0)
@@ -136,6 +137,7 @@ def test_snapshot_lost_with_its_link_is_sent_again(log_class: type) -> None:
     assert world["3"].commit_index == world["1"].commit_index
 
 
+@pytest.mark.medium
 def test_leader_keeps_the_entries_after_a_snapshot_until_it_is_installed(log_class: type) -> None:
     """PROTOCOL 7 and consul#9609: otherwise a state that takes long to write would be sent again and again."""
     world = World(log_class, 3, trim_keep=2, trim_keep_time=0.0)

@@ -287,6 +287,7 @@ def test_hashicorp_503_leader_hands_over_if_its_disk_hangs(log_class: type) -> N
     assert world["2"].is_leader
 
 
+@pytest.mark.medium
 def test_node_with_a_stalled_disk_starts_no_election_until_the_disk_is_back(log_class: type) -> None:
     world = led(log_class)
     world.nodes["2"].disk.slow = True
@@ -302,6 +303,7 @@ def test_node_with_a_stalled_disk_starts_no_election_until_the_disk_is_back(log_
     assert any("candidate" in text for text in world.trace)
 
 
+@pytest.mark.medium
 def test_leader_with_a_slow_disk_stays_if_nobody_else_could_be_elected(log_class: type) -> None:
     """PROTOCOL 10: a leader that is alone, or one of two voters, can only wait for its disk."""
     for count in (1, 2):

@@ -370,6 +370,7 @@ def test_applied_entries_stay_for_exactly_the_keep_time() -> None:
     assert {now: trimming.target(log, 30, lambda _: 99, now) for now in targets} == targets
 
 
+@pytest.mark.medium
 @given(st.lists(st.one_of(st.just(0), st.integers(0, 9)), max_size=80))
 def test_applied_entries_are_kept_for_the_keep_time_and_at_most_an_eighth_longer(applied: list[int]) -> None:
     """`applied` has the number of entries that are applied in each second."""
@@ -381,6 +382,7 @@ def test_applied_entries_are_kept_for_the_keep_time_and_at_most_an_eighth_longer
         assert sum(time <= now - 18 for time in times) <= target <= sum(time <= now - 16 for time in times)
 
 
+@pytest.mark.medium
 @given(
     sizes=st.lists(st.integers(0, 50), min_size=1, max_size=40), applied=st.integers(0, 40), limit=st.integers(1, 600)
 )

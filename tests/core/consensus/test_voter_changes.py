@@ -326,6 +326,7 @@ def test_hashicorp_476_removed_node_does_not_depose_the_leader(log_class: type) 
     assert (world.leader(), world["1"].current_term) == ("1", 1)
 
 
+@pytest.mark.medium
 def test_hashicorp_476_node_that_applied_its_removal_starts_no_election(log_class: type) -> None:
     world = led(log_class, 4)
     world.enter("1", "DEL_VOTER 4")

@@ -10,6 +10,7 @@ NOBODY = b"f" * 40
 ADDRESS = b"10.0.0.9:7000@17000,,tls-port=0,shard-id=" + NOBODY
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "entry",
     [

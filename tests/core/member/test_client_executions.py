@@ -70,6 +70,7 @@ def test_client_sends_its_command_to_another_member_if_its_own_is_forgotten() ->
     assert client.machine.applied == [b"first", b"second"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("fails_at_once", [False, True])
 def test_client_does_not_make_members_repeat_a_snapshot_that_fails(fails_at_once: bool) -> None:
     world = Wiring("abc", trim_keep=1, trim_keep_time=0.0)  # so that no stored state is new enough

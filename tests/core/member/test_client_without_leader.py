@@ -30,6 +30,7 @@ def deny_leader(client: ClientHost) -> None:
         member.on_messages(source.info.link, [source.offer._replace(leader_id=None).encode()], client.clock())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("steady", [False, True])
 def test_calls_in_an_outage_have_no_effect(steady: bool) -> None:
     world, client = without_leader(steady=steady)

@@ -19,6 +19,7 @@ def term(world: Wiring) -> int:
     return max(host.member.raft.current_term for host in world.hosts.values())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("names", ["abc", "abcde"])
 def test_first_write_after_a_crash_of_the_leader_waits_for_no_timeout(names: str) -> None:
     world = cluster(names)
@@ -91,6 +92,7 @@ def test_one_closed_link_is_no_reason_to_campaign() -> None:
     assert not any(isinstance(message, PreVoteRequest) for _, _, message in world.passed)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("order", ["abc", "cba"])
 def test_proxy_that_cuts_all_links_again_and_again_causes_no_election(order: str) -> None:
     """The links between the followers come back first."""

@@ -45,6 +45,7 @@ def test_majority_that_cannot_connect_gets_a_new_leader_and_loses_no_call(names:
     assert attempts(world) == 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("names", "pairs"), [("abc", "ba"), ("abcde", "ba ca"), ("ab", "ba"), ("abc", "ba ca bc cb")])
 def test_leader_stays_if_its_followers_would_not_do_better(names: str, pairs: str) -> None:
     world = refusing(names, pairs)

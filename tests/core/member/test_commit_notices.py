@@ -136,6 +136,7 @@ def test_client_that_has_written_is_fed_while_its_member_pauses_for_a_snapshot()
         assert informed(world, command) == "abx"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("trim_keep_time", [0.0, 0.05])
 def test_client_whose_command_hangs_needs_no_snapshot(trim_keep_time: float, monkeypatch: pytest.MonkeyPatch) -> None:
     world, client = cluster_with_client("c", trim_keep_time=trim_keep_time)

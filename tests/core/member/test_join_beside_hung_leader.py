@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftfast import Config
 from raftfast.testing import Faults, Simulation
+
+pytestmark = pytest.mark.medium
 
 T = 1.0
 

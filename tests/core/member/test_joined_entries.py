@@ -109,6 +109,7 @@ def test_own_commands_leave_with_the_forwarded_entries() -> None:
     assert all(token.ok for token in tokens)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("size", [1, 100_000, 700_000])
 @pytest.mark.parametrize("disk_hangs", [False, True])
 def test_own_commands_that_wait_are_committed_in_order(size: int, *, disk_hangs: bool) -> None:

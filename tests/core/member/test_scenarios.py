@@ -42,6 +42,7 @@ def test_cluster_has_max_voters_and_keeps_voters_that_were_added_by_hand() -> No
     assert len(voters(world)) == 3, "a learner takes the place"
 
 
+@pytest.mark.medium
 def test_two_nodes_can_meet_even_if_their_links_break_at_any_moment() -> None:
     for lost in itertools.count():
         world, numbers = Wiring("ab"), itertools.count()

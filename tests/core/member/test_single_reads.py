@@ -93,6 +93,7 @@ def test_disks_that_hang_delay_no_read() -> None:
     assert all(read.ok for read in reads)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("steady", [True, False])
 def test_leader_and_one_of_five_voters_confirm_no_read(steady: bool) -> None:
     world = cluster("abcde", steady=steady)
@@ -105,6 +106,7 @@ def test_leader_and_one_of_five_voters_confirm_no_read(steady: bool) -> None:
     assert all(read.ok for read in reads)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("steady", [True, False])
 def test_leader_and_a_learner_confirm_no_read(steady: bool) -> None:
     world = Wiring("abcd", steady=steady, max_voters=3)

@@ -46,6 +46,7 @@ def test_blocked_event_loop_is_not_blamed_on_the_disk() -> None:
     assert not is_ready(world["a"].member)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("size", "stays", "goes"), [(1, 9, 3), (20_000, 2, 2)])
 def test_compaction_gets_more_time_while_the_log_has_memory(size: int, stays: int, goes: int) -> None:
     world = formed(max_log_bytes=10_000)
@@ -63,6 +64,7 @@ def test_compaction_gets_more_time_while_the_log_has_memory(size: int, stays: in
     world.until(lambda: is_ready(leader.member) and not leader.member.raft.writes.is_rewriting)
 
 
+@pytest.mark.medium
 def test_leader_with_a_hung_disk_serves_its_own_callers_until_it_hands_over_after_15_t() -> None:
     world = formed()
     leader = world["a"]
@@ -85,6 +87,7 @@ def test_leader_with_a_hung_disk_hands_over_at_once_if_its_log_is_overfull() -> 
     assert world.leader is not world["a"]
 
 
+@pytest.mark.medium
 def test_leader_with_a_hung_disk_stays_if_the_others_could_not_elect() -> None:
     world = formed()
     world["a"].disk_held = True
@@ -95,6 +98,7 @@ def test_leader_with_a_hung_disk_stays_if_the_others_could_not_elect() -> None:
     world.done(world["b"].barrier())
 
 
+@pytest.mark.medium
 def test_answers_do_not_pile_up_behind_a_term_that_cannot_be_stored() -> None:
     world = formed()
     world["a"].disk_held = True
@@ -159,6 +163,7 @@ def test_follower_with_a_hung_disk_takes_no_entries_beyond_its_limit() -> None:
     world.until(lambda: world["c"].machine.applied[-1] == b"last")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("slow", "seconds", "most_terms"), [("bc", 1.2, 1), ("bc", 2.5, 1), ("c", 2.5, 4)])
 def test_election_ends_although_a_sync_takes_longer_than_t(slow: str, seconds: float, most_terms: int) -> None:
     world = formed()
@@ -183,6 +188,7 @@ def test_election_ends_although_a_sync_takes_longer_than_t(slow: str, seconds: f
     assert raft.current_term <= term + most_terms
 
 
+@pytest.mark.medium
 def test_voters_whose_disks_have_hung_do_not_wait_for_a_candidate_that_has_gone() -> None:
     world = formed("abcde")
     for name in "cde":
@@ -211,6 +217,7 @@ def test_split_vote_on_hung_disks_is_repeated_soon_after_they_are_back() -> None
     world.until(lambda: any(world[name].member.raft.is_leader for name in "bc"), 2 * T)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("trouble", ["rival", "cut"])
 def test_nobody_gives_up_an_election_that_only_waits_for_a_disk(trouble: str) -> None:
     world = formed("abcde")

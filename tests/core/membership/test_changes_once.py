@@ -52,6 +52,7 @@ def skip_guards(host: Host) -> None:
     host.member._on_guarded = lambda info, message: None  # type: ignore[method-assign]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_old_leader", [False, True])
 @pytest.mark.parametrize("target", ["a", "c"])
 def test_entry_in_the_log_is_not_appended_again_after_a_new_link(target: str, is_old_leader: bool) -> None:
@@ -229,6 +230,7 @@ def paused_shard() -> tuple[Wiring, Data, Failover]:
     return world, data, Failover(q.id, p.id, p.shard, q.member.state.shard_epoch(p.shard))
 
 
+@pytest.mark.medium
 def test_primary_stays_paused_until_it_knows_the_outcome() -> None:
     world, data, entry = paused_shard()
     for name in "aqr":
@@ -245,6 +247,7 @@ def test_primary_stays_paused_until_it_knows_the_outcome() -> None:
     assert len(data.pauses) == count
 
 
+@pytest.mark.medium
 def test_primary_that_is_forgotten_before_it_hears_the_outcome_stays_paused_until_it_is_reset() -> None:
     world, data, entry = paused_shard()
     a, p = world["a"], world["p"]

@@ -77,6 +77,7 @@ def test_replica_with_the_most_data_replaces_a_failed_primary() -> None:
         assert world["p"].member.state == state
 
 
+@pytest.mark.medium
 def test_deposed_leader_does_not_repeat_its_failover_when_the_primary_has_recovered() -> None:
     """The old leader had only lost its own link with the primary, which has more data than the replicas."""
     world = shard(q=90, r=95)
@@ -101,6 +102,7 @@ def test_deposed_leader_does_not_repeat_its_failover_when_the_primary_has_recove
     assert owner(world) is world["p"]
 
 
+@pytest.mark.medium
 def test_replica_without_data_or_with_nofailover_does_not_take_over() -> None:
     world = shard(q=0, r=90)
     r = world["r"].member.identity
@@ -129,6 +131,7 @@ def test_all_members_learn_that_a_replica_has_lost_its_data() -> None:
     assert all(host.member.repl_offsets[world["q"].id] == 0 for host in world.hosts.values())
 
 
+@pytest.mark.medium
 def test_empty_replica_does_not_take_over_after_a_restart_of_all_members() -> None:
     """All have forgotten that the primary had data. It would come back as a replica, and copy the empty state."""
     world = shard(q=0, r=0)
@@ -187,6 +190,7 @@ def test_lagging_replica_hears_that_its_primary_leads_another_shard() -> None:
     assert [(primary.id, primary.shard_id) for primary in followed] == [(old.id, second)]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("by_snapshot", [False, True])
 def test_lagging_replica_hears_that_its_primary_was_replaced_and_has_returned(by_snapshot: bool) -> None:
     """The primary may have other data by then, so a failover must not trust the replica's offset."""

@@ -284,6 +284,7 @@ def test_late_entry_of_a_former_founder_is_ignored() -> None:
     world.until(lambda: is_one(world))
 
 
+@pytest.mark.medium
 def test_founder_that_lost_its_folder_joins_the_running_cluster_again() -> None:
     """The answer of any member shows that there is a cluster, so a free node founds none, and is invited."""
     world = begun()
@@ -298,6 +299,7 @@ def test_founder_that_lost_its_folder_joins_the_running_cluster_again() -> None:
     assert a.machine.applied == [b"x", b"y"]
 
 
+@pytest.mark.medium
 def test_cluster_continues_if_one_node_has_heard_its_first_leader() -> None:
     """Majorities decide from its first entry on, because that entry may have been acknowledged."""
     world = Wiring("abc", peers="abc")
@@ -323,6 +325,7 @@ def test_founding_member_is_not_reported_as_having_lost_its_folder() -> None:
     assert "lost" not in waits_for(a.member)
 
 
+@pytest.mark.medium
 def test_nodes_found_no_new_cluster_if_one_folder_is_left() -> None:
     world = begun()
     for name in "ab":
@@ -333,6 +336,7 @@ def test_nodes_found_no_new_cluster_if_one_folder_is_left() -> None:
     assert waits_for(world["c"].member).startswith("2 of 3 members have lost their folders (a:17000, b:17000): bring")
 
 
+@pytest.mark.medium
 def test_restored_folder_with_an_outdated_founding_is_given_up() -> None:
     """Its folder was moved away and back, and the process that had its name meanwhile is gone."""
     world = founded_without("c")
@@ -417,6 +421,7 @@ def test_new_cluster_is_founded_if_no_folder_is_left() -> None:
     assert world["b"].member.cluster_id != before
 
 
+@pytest.mark.medium
 def test_no_cluster_is_founded_while_unlisted_members_have_the_old_one() -> None:
     """All processes on the list have lost their folders. The members that are left still have the cluster."""
     world = Wiring("abcyz", peers="abc", max_voters=5)

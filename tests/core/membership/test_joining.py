@@ -52,6 +52,7 @@ def test_after_a_reset_a_node_has_new_ids() -> None:
     assert is_member_in_the_end(world, b)
 
 
+@pytest.mark.medium
 def test_joiner_that_gave_up_joins_again_with_new_ids() -> None:
     """PROTOCOL 3: the node may have acknowledged entries that it drops now."""
     world = Wiring("abd", max_append_bytes=1, max_inflight=1)
@@ -185,6 +186,7 @@ def test_joiner_that_is_a_voter_finds_the_others_after_it_has_moved() -> None:
 # ---------------------------------------------------------------------- forgotten nodes
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("restarted", [False, True])
 def test_joiner_that_was_forgotten_while_it_was_down_is_told_and_gives_up(restarted: bool) -> None:
     """Its own log names it, so it does not give up by itself, and no member dials it."""
@@ -217,6 +219,7 @@ def restarted_behind_their_states(world: Wiring, names: str) -> None:
         world.run(4.0)
 
 
+@pytest.mark.medium
 def test_restarted_members_tell_a_returning_node_that_it_was_forgotten() -> None:
     """Otherwise it would ask for votes forever."""
     world = Wiring("abc", trim_keep=1000)

@@ -33,6 +33,7 @@ def test_chain_of_fresh_nodes_becomes_one_cluster_without_a_timeout() -> None:
         assert world.now - began < world.config.node_timeout, order
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("ring", ["aba", "abca", "acba", "acbda", "adbca"])
 def test_ring_of_fresh_nodes_becomes_one_cluster(ring: str) -> None:
     world = Wiring("".join(sorted(set(ring))))

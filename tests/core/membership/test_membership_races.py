@@ -127,6 +127,7 @@ def test_slots_taken_in_the_turn_of_a_reset_belong_to_the_new_node() -> None:
     assert b.member.phase is Phase.ALONE
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("how", ["reset", "gives-up"])
 def test_crash_between_reset_and_founding_leaves_a_new_node(how: str) -> None:
     """The file is rewritten, but the founding is not appended. The node must not believe that it has a cluster."""

@@ -29,6 +29,7 @@ def test_empty_process_joins_under_the_name_that_a_moved_folder_had() -> None:
     assert names_of(world) == "acb"
 
 
+@pytest.mark.medium
 def test_member_whose_name_another_has_taken_takes_that_of_a_lost_one() -> None:
     world = untold()
     lead(world, a="c", b="a", c="b")
@@ -39,6 +40,7 @@ def test_member_whose_name_another_has_taken_takes_that_of_a_lost_one() -> None:
     assert names_of(world) == "bca"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_down", [False, True])
 @pytest.mark.parametrize(
     "late",

@@ -106,6 +106,7 @@ AFTER = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("phase", Phase, ids=lambda phase: phase.value)
 @pytest.mark.parametrize("trigger", Trigger, ids=lambda trigger: trigger.name.lower())
 def test_each_event_in_each_phase(trigger: Trigger, phase: Phase) -> None:

@@ -110,6 +110,7 @@ def test_new_member_may_be_listed_under_an_alias() -> None:
     assert world.leader.member.state.nodes[world["z"].id].name == "z:17000"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("member", ["a", "b"], ids=["leader", "follower"])
 def test_replacement_may_know_only_a_service_name(member: str) -> None:
     world = untold()
@@ -121,6 +122,7 @@ def test_replacement_may_know_only_a_service_name(member: str) -> None:
     assert names_of(world) == "abc"
 
 
+@pytest.mark.medium
 def test_replacement_that_can_dial_nobody_is_invited(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its name server is dead, and the members remember its address."""
     world = untold()
@@ -171,6 +173,7 @@ def test_name_that_a_member_has_only_in_the_log_is_not_taken() -> None:
     assert names_of(world, "b") == "b"
 
 
+@pytest.mark.medium
 def test_member_keeps_its_name_if_an_alias_leads_to_it_too() -> None:
     world = untold()
     lead(world, p="b")

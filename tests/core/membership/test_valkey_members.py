@@ -49,6 +49,7 @@ def take_many_slots(world: Mixed, name: str) -> None:
 # ---------------------------------------------------------------------- a common log
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("names", ["aVW", "VWa", "VaW"])
 @pytest.mark.parametrize("newest", [False, True])
 def test_each_member_can_lead_and_commit_entries_with_the_others(names: str, newest: bool) -> None:
@@ -110,6 +111,7 @@ def needs_a_snapshot() -> Mixed:
     return world
 
 
+@pytest.mark.medium
 def test_valkey_member_accepts_a_snapshot_and_the_entries_after_it() -> None:
     world = needs_a_snapshot()
     world["V"].start()
@@ -118,6 +120,7 @@ def test_valkey_member_accepts_a_snapshot_and_the_entries_after_it() -> None:
     world.agree()
 
 
+@pytest.mark.medium
 def test_valkey_member_gets_a_snapshot_only_after_it_has_answered() -> None:
     """Its answer has no round, so two open messages would let it confirm a read that it never heard of."""
     world = needs_a_snapshot()
@@ -446,6 +449,7 @@ def test_five_members_survive_kills_restarts_and_moving_replicas(seed: int) -> N
     world.agree()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("newest", [False, True])
 def test_leader_appends_no_entry_after_which_valkey_would_have_other_epochs(newest: bool) -> None:
     world = Mixed("abcV", newest=newest)

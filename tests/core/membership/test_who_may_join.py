@@ -12,6 +12,8 @@ from raftfast.core.metadata.entries import NodeJoin
 from raftfast.core.metadata.members import ClusterMember
 from wiring import Wiring
 
+pytestmark = pytest.mark.medium
+
 
 def admit(monkeypatch: pytest.MonkeyPatch, *ids: str) -> None:
     """Replaces the rule: only these nodes may join."""

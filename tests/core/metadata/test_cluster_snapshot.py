@@ -98,6 +98,7 @@ def test_parsed_state_has_only_the_flags_in_the_node_lines() -> None:
         assert not member.failed
 
 
+@pytest.mark.medium
 @given(st.lists(st.integers(0, len(APP)), max_size=8))
 def test_app_part_is_read_wherever_it_is_split(cuts: list[int]) -> None:
     bounds = [0, *sorted(cuts), len(APP)]

@@ -485,6 +485,7 @@ CHANGES: list[Entry] = [
 ]
 
 
+@pytest.mark.medium
 @given(wanted=st.lists(st.sampled_from(CHANGES), max_size=30))
 def test_state_has_the_same_voters_as_the_log(wanted: list[Entry]) -> None:
     """PROTOCOL 8: a leader appends only what passes the check against the state of the whole log."""

@@ -183,6 +183,7 @@ def test_invalid_entry_cannot_be_encoded(entry: Entry) -> None:
         entry.encode()
 
 
+@pytest.mark.medium
 @given(st.binary(max_size=80) | st.sampled_from([text for text, _ in FORMS]).flatmap(lambda text: _mutated(text)))
 def test_random_bytes_give_an_entry_or_entry_error(text: bytes) -> None:
     try:

@@ -23,6 +23,7 @@ PIECES = st.sampled_from(
 )
 
 
+@pytest.mark.medium
 @given(kind=st.sampled_from(sorted(ENTRY_TYPES)), pieces=st.lists(PIECES, max_size=7))
 def test_malformed_entry_does_not_change_the_state(kind: bytes, pieces: list[str]) -> None:
     """PROTOCOL 6.4: bytes that the codec accepts are an entry or raise EntryError. A refusal changes no state."""

@@ -244,6 +244,7 @@ def random_step(both: Both, choose: Callable[[Sequence[Any]], Any]) -> None:
         getattr(both, kind)()
 
 
+@pytest.mark.medium
 @settings(max_examples=60, deadline=None)
 @given(st.data(), st.tuples(st.integers(1, 6), st.integers(0, 12), st.integers(1, 3)))
 def test_table_behaves_as_the_simple_model(data: st.DataObject, limits: tuple[int, int, int]) -> None:
@@ -254,6 +255,7 @@ def test_table_behaves_as_the_simple_model(data: st.DataObject, limits: tuple[in
     both.end()
 
 
+@pytest.mark.medium
 def test_table_behaves_as_the_simple_model_in_long_runs() -> None:
     seen: Counter[str] = Counter()
     for seed in range(12):

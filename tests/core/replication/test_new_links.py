@@ -88,6 +88,7 @@ CALLS: dict[str, Callable[[Host], Token]] = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", CALLS)
 def test_call_is_sent_again_if_the_link_is_back_before_the_leader(world: Wiring, kind: str) -> None:
     term = world["a"].member.raft.current_term

@@ -167,6 +167,7 @@ def test_late_answer_to_another_snapshot_does_not_change_a_transfer() -> None:
     assert [read.offset for read in a.member.orders.piece_reads][:2] == [0, 50]
 
 
+@pytest.mark.medium
 def test_deposed_leader_keeps_its_written_snapshot_for_its_next_term() -> None:
     """If writing takes longer than T, the leader changes. If each leader started again, none would ever send one."""
     world = formed(trim_keep=5)

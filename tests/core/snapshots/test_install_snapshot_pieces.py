@@ -12,6 +12,8 @@ from raftfast.core.snapshots.sender import SnapshotTransfer
 from raftfast.messages import Message, SnapshotAck, SnapshotPiece
 from wiring import Wiring
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.mark.parametrize("inflight", [1, 3])
 def test_repeated_answers_do_not_cause_repeated_pieces(inflight: int) -> None:

@@ -86,6 +86,7 @@ def test_node_is_ready_only_during_its_lifespan(run, tmp_path: Path) -> None:
     run(main())
 
 
+@pytest.mark.medium
 def test_one_node_can_have_several_lifespans(new_loop, tmp_path: Path) -> None:
     """A test suite starts its application again and again, each time on another event loop."""
     file = tmp_path / "secret"

@@ -15,6 +15,8 @@ from recorder import CONFIG, HELLO, Recorder
 
 from raftfast.runtime.net import Dialer, PeerAuth, listen
 
+pytestmark = pytest.mark.medium
+
 HOST = "127.0.0.1"
 
 

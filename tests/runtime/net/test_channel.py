@@ -101,6 +101,7 @@ async def hang_up(writer: asyncio.StreamWriter) -> None:
         await writer.wait_closed()
 
 
+@pytest.mark.medium
 def test_messages_of_all_sizes_go_both_ways(run: Any) -> None:
     async def main() -> None:
         ours, theirs = Recorder(), Recorder()
@@ -140,6 +141,7 @@ def python_with(monkeypatch: pytest.MonkeyPatch, *kinds: str) -> set[str]:
     return used
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("kinds", "with_new", "with_old"),
     [
@@ -319,6 +321,7 @@ def test_client_without_tls_gets_no_bus_message(run: Any, first: bytes) -> None:
     run(main())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "frame",
     [

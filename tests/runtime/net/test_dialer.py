@@ -218,6 +218,7 @@ def test_delays_grow_until_the_owner_reports_success(run: Any) -> None:
     run(main())
 
 
+@pytest.mark.medium
 @given(
     failures=st.integers(0, 10_000),
     seed=st.integers(),
@@ -407,6 +408,7 @@ def test_dial_that_is_given_up_is_not_reported_to_the_owner(run: Any) -> None:
     run(main())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("turns", range(8))
 def test_owner_gets_no_link_to_a_target_that_was_removed(run: Any, turns: int) -> None:
     """The target is removed after each possible number of turns of the loop."""

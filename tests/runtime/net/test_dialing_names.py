@@ -84,6 +84,7 @@ def test_last_address_is_not_dialled_if_another_peer_has_it_now(run, fake_names)
     run(main())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("dials_in_meanwhile", [False, True])
 @pytest.mark.parametrize(
     ("look_up_errors", "dial_error", "other_host", "is_kept"),

@@ -61,6 +61,7 @@ def test_control_characters_from_a_peer_are_escaped_in_the_log(caplog: pytest.Lo
     ]
 
 
+@pytest.mark.medium
 @settings(max_examples=30)
 @given(st.lists(st.tuples(st.integers(0, 3000), st.floats(0, 2)), max_size=50), st.integers(1, 3000))
 def test_fault_log_remembers_a_limited_number_of_peers(steps: list[tuple[int, float]], flood: int) -> None:

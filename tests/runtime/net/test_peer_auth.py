@@ -29,6 +29,7 @@ VECTORS = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("secret", VECTORS)
 def test_key_and_proofs_match_the_vectors_of_the_protocol(secret: bytes) -> None:
     key, dialer, listener = VECTORS[secret]

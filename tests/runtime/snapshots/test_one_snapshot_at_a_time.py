@@ -93,6 +93,7 @@ def advance(host: Host, *uses: Iterator[object]) -> None:
             host.wiring.settle()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("first", "second"),
     [

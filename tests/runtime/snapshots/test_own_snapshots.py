@@ -190,6 +190,7 @@ def test_pieces_are_closed_if_the_disk_fails(monkeypatch: pytest.MonkeyPatch, co
     assert list(generator) == []
 
 
+@pytest.mark.medium
 def test_compaction_that_hangs_gets_a_warning_and_a_slow_one_does_not() -> None:
     host = member_with(Commands.snapshot)
     compact_during_a_command(host)

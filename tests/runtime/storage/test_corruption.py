@@ -117,6 +117,7 @@ def outcomes(made: Path, seed: int, sample: int | None) -> tuple[int, int]:
     return tried, refused
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("make", [small, ending_in_a_vote, without_a_log], ids=lambda make: make.__name__)
 def test_change_of_any_byte_is_refused_or_harmless(tmp_path: Path, shown_seed: int, make) -> None:
     make(tmp_path / "made")

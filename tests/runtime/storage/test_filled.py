@@ -154,6 +154,7 @@ def follows_a_rewrite(log: Log) -> Write:
 LAST_WRITES = [within_the_filler, adds_the_first_filler, passes_the_filler, follows_a_cut, follows_a_rewrite]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("last_write", LAST_WRITES)
 def test_storage_opens_whichever_sectors_of_the_last_write_were_written(log, last_write):
     """Tries each set of the sectors with text and of the first two with filler. The rest is all there or missing."""
@@ -183,6 +184,7 @@ def test_a_sector_may_end_at_any_byte_of_a_vote_a_line_or_a_seal():
         log.storage.close()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(40))
 def test_power_cut_after_random_steps_loses_nothing_that_was_synced(log, seed):
     rng = random.Random(seed)
@@ -204,6 +206,7 @@ def test_power_cut_after_random_steps_loses_nothing_that_was_synced(log, seed):
             assert number or rng.random() < 0.7 or read(image, "py") == read(image)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("last_write", LAST_WRITES)
 def test_write_may_end_at_any_byte(log, last_write):
     """A limit for the size of files ends a write at any byte. A reader beside a running node may see that too."""
@@ -226,6 +229,7 @@ def test_dropped_bytes_are_reported_but_filler_is_not(log, impl):
 # Damage.
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("last_write", [within_the_filler, follows_a_rewrite])
 def test_no_flipped_bit_loses_an_entry_unnoticed(log, last_write):
     """The last write has a sector of NULs in a command. It is not taken for unwritten, because filler was there."""
@@ -236,6 +240,7 @@ def test_no_flipped_bit_loses_an_entry_unnoticed(log, last_write):
             assert read(replaced(last.after, at, bytes([last.after[at] ^ 1 << bit]))) in (None, last.allowed[-1]), at
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "content",
     [b"\0" * SECTOR_BYTES, b"\n" * SECTOR_BYTES, random.Random(0).randbytes(SECTOR_BYTES)],
@@ -279,6 +284,7 @@ def test_seal_of_another_file_is_refused(log, impl):
     assert read(replaced(last.after, first.end - SEAL_BYTES, other), impl) is None
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(len(IMPLEMENTATIONS) < 2, reason="RAFTFAST_PURE_TESTS: there is one twin")
 def test_twins_agree_on_damaged_files(log):
     def outcome(impl: str, data: bytes) -> object:

@@ -824,6 +824,7 @@ def test_two_processes_cannot_share_a_folder(tmp_path):
     assert facts_of(tmp_path) is not None
 
 
+@pytest.mark.medium
 def test_error_mentions_reloaders_if_the_parent_process_uses_the_folder(tmp_path):
     """Flask and Django run a program twice during development."""
     storage = opened(tmp_path)

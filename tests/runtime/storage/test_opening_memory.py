@@ -19,6 +19,8 @@ from raftfast.records import Address, HardState
 from raftfast.runtime.opening import open_member
 from raftfast.runtime.storage import CONF_NAME, Storage, conffile, log_store
 
+pytestmark = pytest.mark.medium
+
 PART_BYTES = 8 << 10
 LOG_BYTES = 1 << 20
 

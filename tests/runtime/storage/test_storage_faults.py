@@ -88,6 +88,7 @@ HARMLESS = ("unlink", "names", "close")
 """If one of these calls fails, it only leaves an unused file or descriptor."""
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("case", CASES)
 def test_no_data_is_lost_if_any_system_call_fails(tmp_path, case, fault):
@@ -169,6 +170,7 @@ def assert_refuses_everything(storage: Storage, disk: FaultyDisk) -> None:
     assert disk.count == 0
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("fault", FAULTS)
 def test_no_data_is_lost_if_any_system_call_of_opening_fails(tmp_path, fault):
     """The error names the folder or the file, and the stored data is still there."""

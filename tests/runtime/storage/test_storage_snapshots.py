@@ -94,6 +94,7 @@ def taken(incoming: IncomingSnapshot, data: bytes, cuts: list[int]) -> None:
         assert incoming.write(start, data[start:stop]) == stop
 
 
+@pytest.mark.medium
 @settings(max_examples=60, deadline=None)
 @given(
     head=st.sampled_from([b"", HEAD, HEAD * 3]),

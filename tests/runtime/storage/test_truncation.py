@@ -58,6 +58,7 @@ def entries_of(data: bytes) -> list[bytes]:
     return [entry for _, _, entry in conf.entries]
 
 
+@pytest.mark.medium
 @FORMS
 @pytest.mark.parametrize("dropped", [[1], [700, 1, 1], [30, 5000, 30]], ids=str)
 @pytest.mark.parametrize("stride", [37, pytest.param(1, marks=pytest.mark.slow)])
@@ -109,6 +110,7 @@ def test_power_cut_after_a_short_write_loses_only_that_write(tmp_path, stride):
                 assert entries_of(left) in (lines[:1], lines)
 
 
+@pytest.mark.medium
 @FORMS
 @pytest.mark.parametrize(("damaged", "kept"), [(b"?\n", 1), (b"Z?", 2)], ids=["in the line", "its line end"])
 def test_interrupted_repair_can_be_repeated(tmp_path, form, damaged, kept):

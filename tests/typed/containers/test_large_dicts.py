@@ -41,6 +41,7 @@ def users(node: blocking.Node[None], request: pytest.FixtureRequest) -> blocking
     return users
 
 
+@pytest.mark.medium
 def test_dict_keeps_its_values_order_and_revisions_through_changes_and_restarts(tmp_path: Path) -> None:
     rng = Random(1)
     model: dict[str, User] = {}

@@ -47,6 +47,7 @@ def sleep_through_the_lease(node: Node[Any]) -> None:
     engine.lease_clock = lambda: awake() + TTL
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("way", ["caught", "replaced and caught", "dropped by a group"])
 @on_a_loop
@@ -91,6 +92,7 @@ async def test_own_error_of_a_body_stands(tmp_path: Path, kind: str) -> None:
                 await body(held)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("ends_it_itself", [False, True])
 @on_a_loop
@@ -200,6 +202,7 @@ def inside(block: Any) -> Iterator[Any]:
         yield held
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["lock", "lease", "take"])
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_block_ends_in_another_thread(node, threads, kind: str, is_lost: bool) -> None:
@@ -253,6 +256,7 @@ def test_each_block_of_one_lock_ends_its_own_lease(node, threads, order: tuple[i
     assert not tables_of(node._inner).table("lock:x")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("has_renewed", [False, True])
 @on_a_loop

@@ -30,6 +30,7 @@ def class_with(slash: int, star: int, optional: tuple[bool, ...]) -> Any:
     return type("Marked", (State,), {"f": command(names["f"])})
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("slash", "star"), list(combinations_with_replacement(range(4), 2)))
 def test_each_call_binds_as_in_python(slash: int, star: int) -> None:
     keywords = [names for count in range(4) for names in combinations((*NAMES, "self"), count)]

@@ -12,6 +12,7 @@ from client_cluster import on_a_loop, site
 from raftfast import NodeClosed, TimedOut, blocking
 
 
+@pytest.mark.medium
 @on_a_loop
 async def test_members_and_clients_wake_when_the_state_or_a_dict_changes(tmp_path: Path) -> None:
     async with site(tmp_path) as s:
@@ -28,6 +29,7 @@ async def test_members_and_clients_wake_when_the_state_or_a_dict_changes(tmp_pat
         assert list(map(dict, await keys)) == [{"ann": 7}] * 4
 
 
+@pytest.mark.medium
 @on_a_loop
 async def test_pending_wait_leaves_the_node_on_its_steady_path(tmp_path: Path) -> None:
     async with site(tmp_path) as s:

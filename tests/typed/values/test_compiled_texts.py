@@ -7,6 +7,7 @@ from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -35,6 +36,7 @@ class Index:
         return (7).to_bytes(length)
 
 
+@pytest.mark.medium
 @settings(max_examples=100)
 @given(st.uuids(), st.datetimes(timezones=st.sampled_from(ZONES)))
 @example(UUID(int=0), datetime.min)

@@ -112,6 +112,7 @@ class Spy:
         return getattr(self._transport, name)
 
 
+@pytest.mark.medium
 def test_output_for_a_client_that_does_not_read_stays_out_of_the_transport():
     """CPython 3.12 to 3.14 count all waiting pieces at each write: many of them would slow down the whole node."""
     message = b"x" * 100
@@ -176,6 +177,7 @@ def test_client_that_quits_without_reading_is_disconnected_at_the_limit():
     run(body, limits=Limits(max_held_bytes=8 * MIB))
 
 
+@pytest.mark.medium
 def test_long_pipeline_is_parsed_in_small_steps():
     """256 KiB can hold 130,000 commands. Parsing all of them in one step would block the loop."""
 

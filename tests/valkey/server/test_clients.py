@@ -151,6 +151,7 @@ def test_client_reads_info_and_settings_of_the_server(site, library, protocol):
         assert client.ping() is True
 
 
+@pytest.mark.medium
 @clients
 @protocols
 def test_a_cluster_client_starts_and_works(site, library, protocol):
@@ -201,6 +202,7 @@ def test_commands_that_change_the_cluster(threaded_site, library, protocol):
         assert site.node.calls[:2] == [("add_slots", [1, 2]), ("add_slots", [3, 4, 5])]
 
 
+@pytest.mark.medium
 @clients
 def test_asynchronous_clients_read_and_write_keys(library):
     plain = {"redis": redis.asyncio.Redis, "valkey": valkey.asyncio.Valkey}[library]
@@ -222,6 +224,7 @@ def test_asynchronous_clients_read_and_write_keys(library):
     asyncio.run(main())
 
 
+@pytest.mark.medium
 def test_client_port_works_under_uvloop():
     uvloop = pytest.importorskip("uvloop")
 

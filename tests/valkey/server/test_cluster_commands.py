@@ -119,6 +119,7 @@ EXACT = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("request_", "reply"), EXACT, ids=[repr(each[0])[2:60] for each in EXACT])
 def test_cluster_commands_that_change_nothing_have_exact_replies(request_, reply):
     async def body(site: ServerSite) -> None:

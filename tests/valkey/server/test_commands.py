@@ -100,6 +100,7 @@ EXACT = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("request_", "reply"), EXACT, ids=[repr(each[0])[2:50] for each in EXACT])
 def test_exact_replies(request_, reply):
     async def body(site: ServerSite) -> None:
@@ -424,6 +425,7 @@ KV = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("request_", "reply"), KV, ids=[repr(each[0])[2:50] for each in KV])
 def test_store_commands_have_exact_replies(request_, reply):
     async def body(site: ServerSite) -> None:

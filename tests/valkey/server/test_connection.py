@@ -255,6 +255,7 @@ def test_commands_of_a_client_that_does_not_read_replies_are_paused():
     run(body, limits=Limits(write_buffer_bytes=64 << 10))
 
 
+@pytest.mark.medium
 def test_port_stops_reading_from_a_client_with_a_full_backlog():
     async def body(site: ServerSite) -> None:
         site.node.held = True

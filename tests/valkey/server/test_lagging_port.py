@@ -54,6 +54,7 @@ def catches_up_to(node: FakeNode, records: list[NodeRecord]) -> None:
     node.barrier = barrier
 
 
+@pytest.mark.medium
 @each_case
 def test_old_state_refuses_no_valid_command(command, refusing, error, allowing):
     async def body(site: ServerSite) -> None:
@@ -66,6 +67,7 @@ def test_old_state_refuses_no_valid_command(command, refusing, error, allowing):
     run(body, *refusing, kv=False)
 
 
+@pytest.mark.medium
 @each_case
 def test_refusal_by_the_newer_state_has_its_exact_text(command, refusing, error, allowing):
     async def body(site: ServerSite) -> None:

@@ -149,6 +149,7 @@ EXACT = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("request_", "reply"), EXACT, ids=[repr(each[0])[2:50] for each in EXACT])
 def test_cluster_commands_get_valid_replies_but_change_nothing(request_, reply):
     async def body(site: ServerSite) -> None:

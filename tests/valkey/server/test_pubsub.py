@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+import pytest
 from server_site import Raw, ServerSite, run
 
 from raftfast.messages import Publish
@@ -132,6 +133,7 @@ def test_message_is_never_sent_in_the_middle_of_a_long_reply():
     run(body)
 
 
+@pytest.mark.medium
 def test_publisher_waits_while_many_messages_are_still_undelivered(monkeypatch):
     """Other clients are served meanwhile, and no message is lost. Messages from other members can't wait."""
     monkeypatch.setattr(pubsub, "_DELIVERIES_PER_TURN", 1)
@@ -155,6 +157,7 @@ def test_publisher_waits_while_many_messages_are_still_undelivered(monkeypatch):
     run(body)
 
 
+@pytest.mark.medium
 def test_publish_to_a_long_channel_works_with_many_patterns():
     async def body(site: ServerSite) -> None:
         listener, publisher, other = [await site.connect() for _ in range(3)]

@@ -23,6 +23,7 @@ def request(*arguments: bytes) -> bytes:
     return b"*%d\r\n" % len(arguments) + b"".join(b"$%d\r\n%b\r\n" % (len(each), each) for each in arguments)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("data", "commands"),
     [
@@ -93,6 +94,7 @@ def test_total_size_of_the_arguments_of_a_command_is_limited():
     assert (commands, fault) == ([[b"x"] * 3] * 2, None)
 
 
+@pytest.mark.medium
 @given(
     st.lists(st.lists(st.binary(max_size=40), min_size=1, max_size=5), max_size=5),
     st.lists(st.integers(0, 300), max_size=10),
@@ -110,6 +112,7 @@ def test_random_bytes_give_the_same_result_wherever_they_are_split(data, cut):
     assert parse(data, tuple(range(1, len(data)))) == whole or not data
 
 
+@pytest.mark.medium
 @given(st.lists(st.sampled_from([b"*", b"$", b"1", b"2", b"\r\n", b"\n", b"-", b"a", b'"', b" ", b"\\"]), max_size=40))
 def test_nearly_valid_requests_give_the_same_result_byte_by_byte(pieces):
     data = b"".join(pieces)

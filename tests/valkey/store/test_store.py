@@ -280,6 +280,7 @@ def test_makes_room_is_true_only_for_commands_that_add_no_data():
     assert not any(map(makes_room, (b"", b":", b"1,2,x:DEL", b"1,2", b"1,2,9:", b"\xff" * 100)))
 
 
+@pytest.mark.medium
 def test_expired_keys_are_found_in_parts_and_removed_by_touch():
     store = KeyValueStore()
     for number in range(5000):
@@ -404,6 +405,7 @@ def test_size_of_a_value_is_limited(monkeypatch):
         decode_result(store.apply(1, encode_command("APPEND", "a", "6")))
 
 
+@pytest.mark.medium
 def test_size_of_the_reply_to_an_entry_is_limited():
     store = store_of(a=b"x" * (1 << 20), end=b"1")
     at(store, 1, "PEXPIREAT", "end", 5)
@@ -417,6 +419,7 @@ def test_size_of_the_reply_to_an_entry_is_limited():
     assert replies[70] == b"OK"
 
 
+@pytest.mark.medium
 def test_transaction_stops_reading_when_its_reply_is_too_large(monkeypatch):
     """Otherwise a short command could block all members for minutes."""
     store = store_of(a=b"x" * (1 << 20))
@@ -477,6 +480,7 @@ def test_globs_match_as_in_redis(pattern, yes, no):
     assert sorted(store.keys(pattern)) == sorted(yes)
 
 
+@pytest.mark.medium
 @given(st.text("ab*?", max_size=8), st.lists(st.text("ab", max_size=6), max_size=5))
 def test_globs_without_brackets_match_as_in_fnmatch(pattern, keys):
     store = KeyValueStore()

@@ -88,6 +88,7 @@ def test_set_keeps_its_order_on_a_member_that_got_a_snapshot():
 WORDS = b"a b c d 0 1 2 5 -1 * - + (1 inf GET COUNT LIMIT MAXLEN REV LEFT RIGHT NX EX WITHSCORES STREAMS".split()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("group", sorted({row.group for row in COMMANDS.values()} - {"scripting", "transactions"}))
 def test_random_commands_have_the_same_effect_on_a_member_that_got_a_snapshot(group):
     random, store, other = Random(group), KeyValueStore(), KeyValueStore()
@@ -251,6 +252,7 @@ def test_set_command_does_not_read_a_repeated_key_each_time(command, monkeypatch
     assert len(seen) <= 6000
 
 
+@pytest.mark.medium
 def test_zadd_and_zrem_of_many_members_equal_single_changes():
     random, at_once, singly = Random(1), KeyValueStore(), KeyValueStore()
     for _ in range(20):

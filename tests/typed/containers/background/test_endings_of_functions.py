@@ -27,6 +27,8 @@ from raftfast.node.internals import tables_of
 from raftfast.runtime import tasks
 from raftfast.typed.containers.background.records import record_of
 
+pytestmark = pytest.mark.medium
+
 KINDS = ["worker", "periodic", "singleton", "lock", "take"]
 BLOCKS = ("lock", "take")
 

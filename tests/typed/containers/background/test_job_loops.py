@@ -54,6 +54,7 @@ async def test_worker_logs_errors_goes_on_and_keeps_to_its_concurrency(
     caplog.clear()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("in_threads", [False, True])
 @pytest.mark.parametrize("in_time", [False, True])
 @on_a_loop

@@ -25,6 +25,7 @@ async def end_leases(node: Node[Any]) -> None:
     await tables.end([(name, key, item.rev) for name in held for key, item in tables.table(name).items()])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("way", ["node closes", "task is cancelled first", "lease ends"])
 def test_stops_count_as_starts_but_not_toward_the_limit(run, tmp_path: Path, way: str) -> None:
     async def work(node: Node[Any], begun: asyncio.Future[int]) -> None:
@@ -129,6 +130,7 @@ def test_job_that_raised_before_a_stop_keeps_its_pause(run, tmp_path: Path, monk
     run(main())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("error", "counts"), [(SystemExit(143), 0), (KeyboardInterrupt(), 0), (SystemExit(1), 1)])
 def test_signal_in_a_thread_is_a_stop(tmp_path: Path, error: BaseException, counts: int) -> None:
     with blocking.Node(tmp_path, bus_port=0) as node:

@@ -6,6 +6,8 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from node_cluster import CONFIG
 from raftfast import Node
 from raftfast.node.internals import tables_of
@@ -32,6 +34,7 @@ def count_fetches(monkeypatch) -> list[int]:
     return counts
 
 
+@pytest.mark.medium
 def test_only_the_first_in_line_asks_and_a_dead_one_is_passed(run, tmp_path: Path, monkeypatch) -> None:
     fetches = count_fetches(monkeypatch)
     monkeypatch.setattr(queue_turns, "_PATIENCE", 1000.0)

@@ -71,6 +71,7 @@ def test_waiting_tasks_of_one_process_get_the_lock_in_order_with_few_entries(run
     run(main())
 
 
+@pytest.mark.medium
 def test_next_holder_sees_a_write_for_which_the_last_one_did_not_wait(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with Cluster(3, directory=tmp_path, config=CONFIG) as cluster:
@@ -91,6 +92,7 @@ def test_next_holder_sees_a_write_for_which_the_last_one_did_not_wait(run, tmp_p
     run(main())
 
 
+@pytest.mark.medium
 def test_failed_release_frees_the_lock_only_for_the_next_in_the_queue(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with Cluster(3, directory=tmp_path, config=CONFIG) as cluster:
@@ -150,6 +152,7 @@ def test_node_that_closes_removes_an_entry_whose_release_is_held_back(run, tmp_p
     run(main())
 
 
+@pytest.mark.medium
 def test_members_are_told_at_once_only_if_the_lock_passes_to_another_process(run, tmp_path: Path) -> None:
     async def main() -> None:
         async with Cluster(3, directory=tmp_path, config=CONFIG) as cluster:
