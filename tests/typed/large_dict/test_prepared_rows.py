@@ -21,7 +21,7 @@ from updated_members import Members
 
 @pytest.fixture(autouse=True)
 def _no_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(written, "_BATCH_BYTES", 1)
+    monkeypatch.setattr(written, "_BATCH_BYTES", 0)
 
 
 def shop(*, has_note: bool, container: Any = LargeDict, tag: Any = list[str]) -> type[State]:
@@ -70,6 +70,14 @@ def test_row_takes_memory_only_while_the_agreement_would_change_it(line: str) ->
     assert kept_keys(members[0].state) == ([1], [])
     members.call(members[0], "run", line)
     assert members[0].state.orders._pages.written.prepared == {}
+
+
+def test_long_row_is_not_converted_at_each_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(written, "_BATCH_BYTES", 50)
+    members = updated("s.orders[1].note = 'a' * 99", "s.orders[1].note = 'b' * 99")
+    assert kept_keys(members[0].state) == ([], [])
+    members.agree()
+    members.assert_equal()
 
 
 def test_replaced_large_dict_stops_preparing() -> None:
