@@ -24,6 +24,7 @@ PUBLIC_TESTS = (
 )
 
 RENAMED: dict[str, str] = {
+    r"\._unused_sessions\b": ".unused_sessions",
     r"testing\.drawing\b": "testing.user_state.random_commands",
     r"testing\.power_cut\b": "testing.world.power_cut",
     r"testing\.restores\b": "testing.user_state.restore_warnings",
