@@ -11,6 +11,7 @@ import errno
 import itertools
 import os
 import select
+import threading
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -65,6 +66,13 @@ def write(storage: Storage, first_index: int, lines: Sequence[bytes]) -> None:
     writer.write(*storage.begin_append(first_index, lines))
     select.select([writer], [], [])
     storage.finish_append(writer.take_result())
+
+
+def wait_until_freed() -> None:
+    """Waits until all old files are freed, without hurrying that."""
+    for thread in threading.enumerate():
+        if thread.name == "raftfast-free":
+            thread.join()
 
 
 CALLS = (

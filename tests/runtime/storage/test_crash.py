@@ -26,13 +26,15 @@ from storage_disks import (
     facts_of_image,
     line,
     state_of,
+    wait_until_freed,
     write,
 )
 
+from platforms import linux_only
 from raftfast.errors import StorageError
 from raftfast.hot import nodesconf
 from raftfast.records import AppFile, HardState
-from raftfast.runtime.storage import Storage
+from raftfast.runtime.storage import Storage, old_files
 
 pytestmark = pytest.mark.medium
 
@@ -61,6 +63,7 @@ class Run:
         self.facts: Facts = None
 
     def _done(self, under_way: list[Facts]) -> None:
+        wait_until_freed()
         self.steps.append((len(self.disk.notes), self._told(), [self.facts, *under_way, self._told()]))
         self.facts = self._told()
 
@@ -322,6 +325,20 @@ def test_comparison_notices_a_missing_sync(tmp_path, call, scenario: Callable[[R
     run = Run(tmp_path / "live", frozenset({call}))
     scenario(run)
     assert any(faults(run, coarse=True))
+
+
+@linux_only
+@pytest.mark.parametrize("scenario", [cut_behind_the_vote, rewrites_with_app_state, install, reset])
+def test_no_data_is_lost_if_the_node_crashes_while_old_files_shrink(tmp_path, monkeypatch, scenario):
+    monkeypatch.setattr(old_files, "STEP_BYTES", 200)
+    run = Run(tmp_path / "live")
+    run.disk.is_on_device = lambda folder: True
+    run.storage.free_in_steps(0)
+    run.rewrite(0, HardState(1, MY_ID), body=b"x" * 500)
+    scenario(run)
+    run.rewrite(0, body=b"last")
+    assert sum(note[::2] == ("truncate", 200) for note in run.disk.notes) >= 3
+    assert list(faults(run, coarse=True)) == []
 
 
 def test_comparison_notices_a_cut_that_removes_the_vote(tmp_path, monkeypatch):

@@ -12,7 +12,7 @@ import sys
 import time
 
 LINUX_NAMES = {
-    fcntl: "F_GETPIPE_SZ F_SETPIPE_SZ",
+    fcntl: "F_GETPIPE_SZ F_SETLEASE F_SETPIPE_SZ F_SETSIG",
     mmap: "MADV_HUGEPAGE MAP_POPULATE",
     os: "O_DIRECT O_NOATIME O_PATH O_TMPFILE copy_file_range eventfd eventfd_read eventfd_write fdatasync getrandom "
     "getxattr listxattr memfd_create pidfd_open pipe2 posix_fadvise posix_fallocate sched_getaffinity "

@@ -1,7 +1,8 @@
 """Stores a node's data in its folder: `nodes.conf`, the lock file and the app state files.
 
 `Storage` in `log_store` is the entry point. It builds on `conffile` and `folder`. `snapshot_files` reads and writes
-snapshots, `backup_file` and `repair` serve the command line, and `disk` makes the system calls.
+snapshots, `backup_file` and `repair` serve the command line, `old_files` frees large files, and `disk` makes the system
+calls.
 """
 
 from __future__ import annotations
