@@ -10,7 +10,6 @@ from scenario import COMMANDS, Scenario
 STORIES = sorted((Path(__file__).parent / "testdata").glob("*.txt"))
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("story", STORIES, ids=lambda path: path.stem)
 def test_story(story: Path, log_class: type, request: pytest.FixtureRequest) -> None:
     told = story.read_text(encoding="utf-8")
