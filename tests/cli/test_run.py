@@ -32,12 +32,13 @@ def test_wrong_usage_gives_one_line_and_exit_code_2(arguments, line, capsys):
     assert err.count("\n") == 1
 
 
-def test_missing_command_gives_the_help_and_exit_code_2(capsys):
-    assert run([]) == 2
+@pytest.mark.parametrize(("arguments", "names"), [([], ("demo", "inspect", "serve")), (["jobs"], ("retry",))])
+def test_missing_command_gives_the_help_and_exit_code_2(capsys, arguments, names):
+    assert run(arguments) == 2
     out, err = capsys.readouterr()
     assert out == ""
     assert err.startswith("Usage: raftfast")
-    for name in ("demo", "inspect", "serve"):
+    for name in names:
         assert re.search(rf"^  {name} ", err, re.M)
 
 
