@@ -24,11 +24,8 @@ PUBLIC_TESTS = (
 )
 
 RENAMED: dict[str, str] = {
-    r"\._unused_sessions\b": ".unused_sessions",
-    r"testing\.drawing\b": "testing.user_state.random_commands",
-    r"testing\.power_cut\b": "testing.world.power_cut",
-    r"testing\.restores\b": "testing.user_state.restore_warnings",
-    r"testing\.workload\b": "testing.checks.workload",
+    r'load_twin\((\S+), "dispatch"\)(?!\.Spec|\n.*\n\n    class Spec)': r'load_twin(\1, "table_set")',
+    '"dispatch": "typed.state"': r'\g<0>, "table_set": "typed.containers.tables"',
 }
 """Patterns for internal names of the last release, and their replacements. A public name must never be listed."""
 
