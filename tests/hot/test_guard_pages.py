@@ -40,7 +40,8 @@ def _case(where: Path) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("module", "least"), [("batch", 2_000), ("wire", 50_000), ("log", 2_000), ("nodesconf", 20_000)]
+    ("module", "least"),
+    [("batch", 2_000), ("wire", 50_000), ("log", 2_000), ("nodesconf", 20_000), ("codec", 20_000), ("tables", 8_000)],
 )
 def test_compiled_module_reads_no_byte_outside_its_input(module: str, least: int, tmp_path: Path) -> None:
     where = tmp_path / "case"
