@@ -11,10 +11,12 @@ import pytest
 from node_cluster import CONFIG
 from raftfast import LargeDict, State, command
 from raftfast.testing import Cluster
+from raftfast.typed.containers.texts import values_of
 from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.router import OWN
 from raftfast.typed.values import codec, codec_py
 from raftfast.typed.values.encoding import Form
+from raftfast.version import LEVEL
 from updated_members import Members
 
 pytestmark = pytest.mark.parametrize("container", [dict, LargeDict])
@@ -103,6 +105,34 @@ def test_member_that_goes_back_before_the_agreement_equals_the_others(container:
     first.compact()
     first.restart(flags_of(container, Old))
     members.assert_equal()
+
+
+@pytest.mark.parametrize("source", ["shared container", "model_copy"])
+def test_members_stay_equal_if_an_old_program_passes_on_the_name_of_a_new_field(container: Any, source: str) -> None:
+    def desk_of(record: Any) -> type[State]:
+        class Desk(State):
+            changed: container[int, list[str]]
+
+            @command
+            def patch(self, first: record, others: list[record | None]) -> None:
+                for number, patch in enumerate([first, *others]):
+                    self.changed[number] = list(patch.model_dump(exclude_unset=True))
+
+        return Desk
+
+    if source == "model_copy":
+        patch = Old(share=5).model_copy(update={"owner": ""})
+    else:
+        patch = values_of(Old).read(values_of(New).write(New(share=5, owner=""), LEVEL))
+    assert patch.model_fields_set == {"share", "owner"}
+    members = Members(desk_of(Old))
+    members[0].restart(desk_of(New))
+    members.call(members[1], "patch", patch, [patch])
+    members[1].compact()
+    for member in members[1:]:
+        member.restart(desk_of(New))
+    members.agree()
+    assert [list(member.state.changed.values()) for member in members] == [[["share"]] * 2] * 3
 
 
 def test_agreement_takes_the_names_out_that_an_older_raftfast_has_stored(container: Any) -> None:
