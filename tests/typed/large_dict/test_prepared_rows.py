@@ -13,6 +13,7 @@ from node_cluster import CONFIG
 from raftfast import LargeDict, State, command
 from raftfast.testing import Cluster
 from raftfast.typed.large_dict import written
+from raftfast.typed.large_dict.budget import TimeBudget
 from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.large_dict.pages import Pages
 from raftfast.version import since
@@ -20,11 +21,11 @@ from updated_members import Members
 
 
 @pytest.fixture(autouse=True)
-def _no_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(written, "_BATCH_BYTES", 0)
+def _stopped_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(written, "PROCESS_BUDGET", TimeBudget(lambda: 0.0))
 
 
-def shop(*, has_note: bool, container: Any = LargeDict, tag: Any = list[str]) -> type[State]:
+def shop(*, has_note: bool, container: Any = LargeDict, tag: Any = list[str], key: Any = int) -> type[State]:
     @dataclass
     class Order:
         tags: tag
@@ -35,7 +36,7 @@ def shop(*, has_note: bool, container: Any = LargeDict, tag: Any = list[str]) ->
             """Makes the form of this class depend on the level."""
 
     class Shop(State):
-        orders: container[int, Order]
+        orders: container[key, Order]
         days: list[dict[int, Order]]
 
         @command
@@ -72,12 +73,24 @@ def test_row_takes_memory_only_while_the_agreement_would_change_it(line: str) ->
     assert members[0].state.orders._pages.written.prepared == {}
 
 
-def test_long_row_is_not_converted_at_each_write(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(written, "_BATCH_BYTES", 50)
-    members = updated("s.orders[1].note = 'a' * 99", "s.orders[1].note = 'b' * 99")
-    assert kept_keys(members[0].state) == ([], [])
+def test_long_row_is_left_to_the_agreement() -> None:
+    members = updated("s.orders[1].note = 'a'", "s.orders[1].note = 'b' * 20_000")
+    assert kept_keys(members[0].state) == ([], [1])
     members.agree()
     members.assert_equal()
+
+
+@pytest.mark.parametrize("prepared", [(), (0,), (1, 2), (0, 1, 2)])
+def test_keys_that_are_read_as_one_end_alike_whichever_rows_are_prepared(prepared: tuple[int, ...]) -> None:
+    members = Members(shop(has_note=False, key=float))
+    first = members[0]
+    del members[1:]
+    first.restart(shop(has_note=True, key=float))
+    for number, key in enumerate(["nan", "nan", "1"]):
+        first.state.orders._pages.written.is_preparing = number in prepared
+        members.call(first, "run", f"s.orders[float('{key}')] = Order(['{number}'], 'a')")
+    members.agree()
+    assert [(*order.tags, order.note) for order in first.state.orders.values()] == [("0", ""), ("1", ""), ("2", "")]
 
 
 def test_replaced_large_dict_stops_preparing() -> None:
