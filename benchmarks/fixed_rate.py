@@ -1,6 +1,6 @@
 """Sends writes at a fixed rate, whether or not earlier ones have been answered. Prints Markdown tables.
 
-    python benchmarks/fixed_rate.py [--only ordinary,overload,compaction,update] [--then read,delete,join]
+    python benchmarks/fixed_rate.py [--only ordinary,overload,compaction,update] [--members 1,3] [--then read,delete,join]
 
 Three members have a secret and default settings, and each gets a third of the requests. A request is timed from the
 moment at which it was due, so a pause counts for every request that it delays.
@@ -11,7 +11,10 @@ moment at which it was due, so a pause counts for every request that it delays.
     update      the same rate, while each member gets a program that adds a field to the orders in a `LargeDict`.
                 `agreement_delay` holds the agreement until a command has set that field in every order
 
-With `--then`, the cluster of each `LargeDict` in `compaction` takes more steps at that rate, and compares its digests:
+`compaction` also runs with one member, which gets all requests and has the cores to itself. `--members` chooses.
+To measure another release, run this file with the Python of its environment.
+
+With `--then`, three members with a `LargeDict` in `compaction` take more steps at that rate, and compare their digests:
 
     read        the leader reads all values with `async for`, while each member compacts
     delete      each write deletes a key and adds it again, until CPython has rebuilt the index of each member
@@ -67,7 +70,7 @@ ORDINARY_RECORDS = 10_000
 OVERLOAD_RATES = (1000, 1500, 4000, 20_000, 1000)
 """The last rate shows whether the cluster has recovered."""
 COMPACTION_TIMES = (0.2, 0.5, 0.8)
-"""When each member compacts, as a share of the run."""
+"""When the members compact by turns, as shares of the run."""
 RECOVERY_SECONDS = 2.0
 """How long the load goes on after a step, so that the calls which it has delayed count."""
 PARTS = ("ordinary", "overload", "compaction", "update")
@@ -399,15 +402,17 @@ KINDS = {
 def fill_and_age(group: Group, records: int) -> None:
     group.ask(group.leader(), "fill", 0, records)
     group.ask(group.leader(), "age", records)
-    group.ask_all(MEMBERS, "catch_up", records)
-    group.ask_all(MEMBERS, "compact")
+    group.ask_all(group.founders, "catch_up", records)
+    group.ask_all(group.founders, "compact")
+    group.ask_all(group.founders, "wait_until_freed", records)
 
 
 def begin_load(
     group: Group, rate: int, seconds: float, new_keys: range = range(1, 4), members: Sequence[int] = MEMBERS
 ) -> None:
     share = rate / len(members)
-    group.ask_each({number: ("begin_load", share, seconds, new_keys[number :: len(MEMBERS)]) for number in members})
+    stride = len(group.founders)
+    group.ask_each({number: ("begin_load", share, seconds, new_keys[number::stride]) for number in members})
 
 
 def end_load(group: Group, members: Sequence[int] = MEMBERS) -> list[Outcomes]:
@@ -561,29 +566,30 @@ def take_steps(group: Group, steps: Collection[str], records: int, rate: int) ->
 
 
 def compaction(
-    kinds: Iterable[Kind], records: int | None, seconds: float, rate: int, steps: Collection[str] = ()
+    kinds: Iterable[Kind], records: int | None, seconds: float, rate: int, steps: Collection[str] = (), members: int = 3
 ) -> Iterator[list[str]]:
-    """Each state grows to `records`, or to its limit. Each member is told to compact once, and may do so by itself.
+    """Each state grows to `records`, or to its limit. The members compact three times by turns, and also by themselves.
 
-    The cluster of a `LargeDict` then takes the `steps`.
+    Three members with a `LargeDict` then take the `steps`.
     """
     times = ["median, ms", "99th percentile, ms", "longest call, ms"]
-    yield ["records in", "records", "snapshot, MB", "seconds", *times, "compactions", "failed calls", "elections"]
+    heading = f"{members} member{'s' * (members > 1)}, records in"
+    yield [heading, "records", "snapshot, MB", "seconds", *times, "compactions", "failed calls", "elections"]
     for kind in kinds:
         size = records or kind.limit
         present = max(size - int(rate * seconds / 2), size // 2)
-        with Group("replica", None, kind.member, Setup(record=kind.record, make=kind.make)) as group:
+        with Group("replica", None, kind.member, Setup(record=kind.record, make=kind.make), members=members) as group:
             fill_and_age(group, present)
-            measurement = Measurement(group)
-            begin_load(group, rate, seconds, range(present, size))
-            for number, share in zip(MEMBERS, COMPACTION_TIMES, strict=True):
+            measurement = Measurement(group, group.founders)
+            begin_load(group, rate, seconds, range(present, size), group.founders)
+            for number, share in zip(itertools.cycle(group.founders), COMPACTION_TIMES):
                 sleep_until(measurement.began + share * seconds)
                 group.ask(number, "compact")
             sleep_until(measurement.began + seconds)
             cells = measurement.end()
             _, stored_bytes = group.ask(group.leader(), "compact")
             yield [kind.title, f"{size:,}", f"{stored_bytes / 1e6:,.0f}", *cells]
-            if steps and kind.member is LoadedLargeDictMember:
+            if steps and group.founders == MEMBERS and kind.member is LoadedLargeDictMember:
                 yield from take_steps(group, steps, size, rate)
 
 
@@ -655,6 +661,7 @@ def main() -> None:
     parser.add_argument("--only", type=lambda text: text.split(","), default=PARTS, help="parts, with commas")
     parser.add_argument("--seconds", type=float, default=8.0, help="of each load in `ordinary` and `overload` (8)")
     parser.add_argument("--kinds", type=lambda text: text.split(","), default=list(KINDS), help=",".join(KINDS))
+    parser.add_argument("--members", type=lambda text: text.split(","), default="1,3", help="in `compaction` (1,3)")
     parser.add_argument("--then", type=lambda text: text.split(","), default=[], help=",".join(STEPS))
     parser.add_argument("--records", type=int, help="the final size of each state (its limit)")
     parser.add_argument("--rate", type=int, default=6000, help="writes a second in the other parts (6,000)")
@@ -665,6 +672,10 @@ def main() -> None:
         parser.error(f"the kinds are {','.join(KINDS)}")
     if not set(options.then) <= set(STEPS):
         parser.error(f"the steps are {','.join(STEPS)}")
+    if not set(options.members) <= {"1", "3"}:
+        parser.error("--members must be 1, 3 or 1,3")
+    if options.then and "3" not in options.members:
+        parser.error("--then needs three members")
     if min(options.seconds, options.rate) <= 0 or (options.records is not None and options.records < 2 * len(MEMBERS)):
         parser.error(f"--seconds and --rate must be positive, and --records at least {2 * len(MEMBERS)}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # so that the clusters are ended
@@ -674,7 +685,8 @@ def main() -> None:
         print_table(overload(options.seconds))
     if "compaction" in options.only:
         kinds = [KINDS[name] for name in options.kinds]
-        print_table(compaction(kinds, options.records, 30, options.rate, options.then))
+        for members in map(int, options.members):
+            print_table(compaction(kinds, options.records, 30, options.rate, options.then, members))
     if "update" in options.only:
         print_table(update(options.records or KINDS["large"].limit, options.rate))
 

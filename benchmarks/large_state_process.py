@@ -32,6 +32,12 @@ POLL_SECONDS = 0.003
 BATCH = 10_000
 """Records that are written together while a state is filled."""
 
+CLOSE_SECONDS_PER_RECORD = 0.5e-6
+"""The time allowed for the last `close` of a file, which frees it after its descriptor is gone.
+
+That is about 4 ms for each MB. A disk with the mount option `discard` took up to 1 ms.
+"""
+
 PR_SET_PDEATHSIG = 1
 
 RECORD_BYTES = 104
@@ -100,6 +106,17 @@ def memory_mb(pid: int, name: str) -> float:
     """Returns a line of the status of a process: VmRSS for its present memory, or VmHWM for the peak."""
     (kib,) = re.findall(rf"{name}:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
     return int(kib) * 1024 / 1e6
+
+
+def has_removed_file(pid: int, folder: str) -> bool:
+    """Returns whether a process has a file of this folder open that has no name. Linux can't free such a file yet."""
+    real_folder = Path(folder).resolve()
+    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):  # it was closed meanwhile
+            file = descriptor.readlink()
+            if file.is_relative_to(real_folder) and file.name.endswith(" (deleted)"):
+                return True
+    return False
 
 
 class Replica(Process):
@@ -182,6 +199,19 @@ class Replica(Process):
     async def end_tasks(self) -> None:
         while self.tasks:
             self.tasks.pop().cancel()
+
+    async def has_old_files(self) -> bool:
+        return has_removed_file(self.pid, self.folder)
+
+    async def wait_until_freed(self, records: int) -> None:
+        """Waits until the old files of a state with so many records are freed."""
+        last_seen = time.monotonic()
+        while True:
+            await asyncio.sleep(0.05)
+            if await self.has_old_files():
+                last_seen = time.monotonic()
+            elif time.monotonic() - last_seen >= records * CLOSE_SECONDS_PER_RECORD:
+                return
 
     async def take_longest_call(self) -> float:
         """Returns the seconds of the longest call since the last request, including a call that still waits."""
@@ -407,10 +437,17 @@ class ValkeyServer(Replica):
             return await self.client.dbsize()
         return None
 
+    async def _is_saving(self) -> bool:
+        return bool((await self.client.info("persistence"))["rdb_bgsave_in_progress"])
+
+    async def has_old_files(self) -> bool:
+        """Also counts the child process of BGSAVE, whose `rename` frees the old file."""
+        return await self._is_saving() or await super().has_old_files()
+
     async def compact(self) -> tuple[float, int]:
         """Times BGSAVE until the file is replaced, because the server itself looks only ten times a second."""
         file = Path(self.folder, "dump.rdb")
-        while (await self.client.info("persistence"))["rdb_bgsave_in_progress"]:
+        while await self._is_saving():
             await asyncio.sleep(POLL_SECONDS)
         file.touch()
         old = file.stat()

@@ -98,6 +98,7 @@ class Group(contextlib.ExitStack):
 
     Each process is an object of the class `kind`. Its first request is `start_<system>`, with the `arguments`.
     With `apart`, each message takes that many seconds, and `delay` is what holds it back.
+    A cluster begins with so many `members`.
     """
 
     def __init__(
@@ -107,6 +108,7 @@ class Group(contextlib.ExitStack):
         kind: type[Process] = Process,
         *arguments: object,
         apart: float = 0.0,
+        members: int = 3,
     ) -> None:
         super().__init__()
         self._path = sys.path if build is None else [str(build.resolve()), *sys.path]
@@ -114,7 +116,8 @@ class Group(contextlib.ExitStack):
         self._kind = kind
         self._arguments = arguments
         self._apart = apart
-        self._ports = unused_ports(4)
+        self.founders = range(members)
+        self._ports = unused_ports(members + 1)
         self._running: dict[int, tuple[Any, Any]] = {}
 
     def __enter__(self) -> Self:
@@ -131,14 +134,14 @@ class Group(contextlib.ExitStack):
                 self._arguments = (self._public_ports[0],)
                 self.start([0])
             else:
-                self.start([0, 1, 2])
+                self.start(list(self.founders))
             self.push(stack.pop_all())
         return self
 
     def start(self, numbers: list[int]) -> None:
         """Starts processes, and waits until they are ready."""
         for number in numbers:
-            peers = [f"{HOST}:{port}" for port in self._public_ports[: max(number + 1, 3)]]
+            peers = [f"{HOST}:{port}" for port in self._public_ports[: max(number + 1, len(self.founders))]]
             self._spawn(number, f"{HOST}:{self._ports[number]}", peers, self._public_ports[number])
         self.ask_all(numbers, f"start_{self._system}", *self._arguments)
 
