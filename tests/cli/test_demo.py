@@ -133,7 +133,7 @@ def test_demo_compares_the_counter_with_the_number_of_additions(
         monkeypatch.setattr(process, "ask", partial(process.values.append, value))
     shown._processes[0].unanswered = unsure
     if wrong is None:
-        assert str(values[0]) in shown._compare()
+        assert shown._compare() == f"all hold {values[0]}: 3 answered additions, {unsure + kills} unanswered, none lost"
     else:
         with pytest.raises(DemoFailed, match=wrong):
             shown._compare()
@@ -219,6 +219,14 @@ def test_report_on_a_terminal_is_live_and_ends_with_all_steps_shown():
     for text in ("1/2  the first thing is done", "2/2  DID NOT HOLD: the second thing"):
         assert f"{text}\n" in final or f"{text}  " in final
     assert final.rfind("\x1b[?25h") > final.rfind("\x1b[?25l") >= 0, "the cursor is shown again"
+
+
+@pytest.mark.slow
+def test_lines_of_the_demo_fit_80_columns(capsys):
+    assert run(["demo"]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert len(lines) == 1 + len(Demo.STEPS)
+    assert [line for line in lines if len(line) > 80] == []
 
 
 def test_titles_of_the_demo_steps_are_ascii():
