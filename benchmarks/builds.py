@@ -43,8 +43,8 @@ LOADS = {
     "1": ("commands", 1),
     "64 one by one": ("commands", 64),
     "1,024 one by one": ("commands", 1024),
-    "64 in lists": ("lists", 64),
-    "1,024 in lists": ("lists", 1024),
+    "64 in batches": ("batches", 64),
+    "1,024 in batches": ("batches", 1024),
 }
 RATIOS = {
     "secret: this / other": ("secret", "other secret"),

@@ -48,7 +48,7 @@ TWINS = ("compiled", "pure", "secret")
 MEMBER = (sys.executable, __file__, "--member")
 RANDOM_MEMBER = (sys.executable, __file__, "--random", "--member")  # its commands have bytes that the log must escape
 SECRET = "only for this benchmark"
-WHAT = ("commands", "lists", "reads")
+WHAT = ("commands", "batches", "reads")
 
 
 # ---------------------------------------------------------------------- a member, in its own process
@@ -80,10 +80,10 @@ async def load(
     clock = time.perf_counter
     calls = {
         "commands": lambda: node.submit(command),
-        "lists": lambda: node.propose_many([command] * outstanding),
+        "batches": lambda: node.propose_many([command] * outstanding),
         "reads": node.barrier,
     }
-    a_call = outstanding if what == "lists" else 1
+    a_call = outstanding if what == "batches" else 1
     call = calls[what]
     turns = iter(range(0, count, a_call))
     waits = []
@@ -313,7 +313,7 @@ class Cluster:
         return sorted(range(len(self._members)), key=lambda n: not self.ask(n, "facts")["leads"])
 
     def run(self, what: str, outstanding: int, payload: int, count: int, through: str = "leader") -> Row:
-        """Runs `count` commands, lists of commands, or reads. See `load`."""
+        """Runs `count` commands, batches of commands, or reads. See `load`."""
         order = self.by_role()
         before = [self.ask(n, "facts")["cpu"] for n in order]
         member = order[-1 if through == "follower" else 0]
@@ -387,7 +387,7 @@ def loads(given: argparse.Namespace, payload: int) -> Iterator[tuple[str, int]]:
     """Yields what to measure, and how many calls are outstanding."""
     for what in given.what:
         for outstanding in dict.fromkeys(min(each, most(payload)) for each in given.outstanding):
-            if what != "lists" or outstanding > 1:
+            if what != "batches" or outstanding > 1:
                 yield what, outstanding
 
 
@@ -440,7 +440,7 @@ def parsed(arguments: list[str] | None = None) -> argparse.Namespace:
         "--through", choices=("leader", "follower"), default="leader", help="the member that the callers use"
     )
     parser.add_argument(
-        "--what", choices=WHAT, nargs="+", default=WHAT, help="lists: all outstanding commands in one call"
+        "--what", choices=WHAT, nargs="+", default=WHAT, help="batches: all outstanding commands in one call"
     )
     parser.add_argument(
         "--twin",

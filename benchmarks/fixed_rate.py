@@ -1,6 +1,6 @@
 """Sends writes at a fixed rate, whether or not earlier ones have been answered. Prints Markdown tables.
 
-    python benchmarks/fixed_rate.py [--only ordinary,overload,compaction,update] [--members 1,3] [--then read,delete,join]
+    python benchmarks/fixed_rate.py [--only ordinary,overload,compaction,update] [--then read,delete,join]
 
 Three members have a secret and default settings, and each gets a third of the requests. A request is timed from the
 moment at which it was due, so a pause counts for every request that it delays.

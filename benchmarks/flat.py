@@ -28,11 +28,11 @@ Point = tuple[int, Row]
 def by_length(longest: int) -> Iterator[Point]:
     """Measures one cluster while its log grows. Each point is at ten times the length of the one before."""
     with Cluster() as cluster:
-        cluster.run("lists", OUTSTANDING, 64, 4 * OUTSTANDING)  # warms up
+        cluster.run("batches", OUTSTANDING, 64, 4 * OUTSTANDING)  # warms up
         done = 0
         length = 1000
         while length <= longest:
-            yield length, cluster.run("lists", OUTSTANDING, 64, length - done)
+            yield length, cluster.run("batches", OUTSTANDING, 64, length - done)
             done = length
             length = length * 10
 

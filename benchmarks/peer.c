@@ -137,7 +137,7 @@ static void answer(struct raft_apply *request, int status, void *result)
 static void begin(const char *what, unsigned outstanding, unsigned payload, size_t count)
 {
     load = (struct load){.payload = payload};
-    load.commands_per_call = strcmp(what, "lists") == 0 ? outstanding : 1;
+    load.commands_per_call = strcmp(what, "batches") == 0 ? outstanding : 1;
     load.calls = (count + load.commands_per_call - 1) / load.commands_per_call;
     load.callers = calloc(outstanding, sizeof *load.callers);
     load.commands = calloc(load.commands_per_call, sizeof *load.commands);

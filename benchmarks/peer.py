@@ -6,8 +6,8 @@ and libuv1, `--prefix` names the folder with their `include` and `lib`.
 Both sides do the same work. The callers run in the leader's own process, and each waits for an answer before its next
 call. A command is synced on a majority before it is answered. The state machine counts the commands. The C library
 treats all bytes alike, so its commands need not be random.
-"One by one" is one `raft_apply` or `submit` for each command. "In lists" is one `raft_apply` or `propose_many` for all
-outstanding commands. The C library gets larger log segments and writes fewer snapshots than by default, because its
+"One by one" is one `raft_apply` or `submit` for each command. "In batches" is one `raft_apply` or `propose_many` for
+all outstanding commands. The C library gets larger log segments and writes fewer snapshots than by default, because its
 defaults make it slower. On both sides, the election timeout is 5 seconds, so that the leaders keep their role. All
 other settings of raftfast are its defaults. It runs on uvloop if that is installed.
 """

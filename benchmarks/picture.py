@@ -24,11 +24,11 @@ ROW_HEIGHT = 22
 
 
 def draw(rates: Rates) -> str:
-    """Returns an SVG with single calls above lists. Each column has its own scale, which begins at 0."""
+    """Returns an SVG with single calls above batches. Each column has its own scale, which begins at 0."""
     counts = sorted({count for _, _, count in rates})
     pieces = []
     height = 0
-    for title, bars in (("Records written a second", BARS), ("The same in lists, by one caller", LIST_BARS)):
+    for title, bars in (("Records written a second", BARS), ("The same in batches, by one caller", LIST_BARS)):
         tops = {bar: height + TOP + row * ROW_HEIGHT for row, bar in enumerate(bars)}
         pieces.append(text(10, height + 22, title, 'font-weight="bold"'))
         for bar, (name, remark, _) in bars.items():
@@ -37,7 +37,7 @@ def draw(rates: Rates) -> str:
             if any((*bar, count) not in rates for bar in bars):
                 continue
             x = LEFT + column * PANEL_WIDTH
-            heading = f"{count:,} caller{'s' * (count > 1)}" if bars is BARS else f"lists of {count:,}"
+            heading = f"{count:,} caller{'s' * (count > 1)}" if bars is BARS else f"batches of {count:,}"
             pieces.append(text(x, height + 22, heading, 'font-weight="bold"'))
             highest = max(rates.get((*bar, count), 0) for bar in BARS | LIST_BARS)
             for bar, (_, _, colour) in bars.items():

@@ -216,9 +216,9 @@ def rates_table(rates: Rates) -> Iterator[list[str]]:
             yield [title, *[f"{rate:,.0f} ({rate / raw:.2g})" for rate, raw in pairs]]
 
 
-def lists_table(rates: Rates) -> Iterator[list[str]]:
+def batches_table(rates: Rates) -> Iterator[list[str]]:
     lengths = sorted({count for _, call, count in rates if call == "list"})
-    yield ["records a second, one caller", *[f"lists of {length:,}" for length in lengths]]
+    yield ["records a second, one caller", *[f"batches of {length:,}" for length in lengths]]
     for row, title in LIST_ROWS.items():
         if (*row, lengths[0]) in rates:
             yield [title, *[f"{rates[*row, length]:,.0f}" for length in lengths]]
@@ -282,7 +282,7 @@ def main() -> None:
     if options.picture:
         options.picture.write_text(picture.draw(rates), encoding="utf-8")
     print(markdown(rates_table(rates)), flush=True)
-    print(markdown(lists_table(rates)), flush=True)
+    print(markdown(batches_table(rates)), flush=True)
     print(markdown(threads_table(2 * options.rounds + 1)))
 
 

@@ -2,7 +2,7 @@
 
     python benchmarks/ways.py [--against OTHER] [--only timeout,keywords] [--rounds 20]
 
-Prints a Markdown table. The callers are in the leader's process, and each waits for its answer. A list has one
+Prints a Markdown table. The callers are in the leader's process, and each waits for its answer. A batch has one
 caller with as many records, and `blocking.Node` has 8 threads. `--against` adds the gain over another build, which is
 imported from the folder OTHER: see `builds.py`.
 
@@ -112,7 +112,7 @@ def parsed(arguments: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--only", type=lambda text: text.split(","), default=list(WAYS), help=", ".join(WAYS))
     parser.add_argument("--rounds", type=int, default=20, help="how often each way is measured (20)")
     parser.add_argument("--seconds", type=float, default=0.15, help="the time of one turn in a round (0.15)")
-    parser.add_argument("--callers", type=int, default=1024, help="callers, or records in a list (1024)")
+    parser.add_argument("--callers", type=int, default=1024, help="callers, or records in a batch (1024)")
     options = parser.parse_args(arguments)
     if unknown := [name for name in options.only if name not in WAYS]:
         parser.error(f"--only has no way {unknown[0]!r}: choose from {', '.join(WAYS)}")
