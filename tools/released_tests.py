@@ -24,6 +24,7 @@ PUBLIC_TESTS = (
 )
 
 RENAMED: dict[str, str] = {
+    r"\b_BATCH_BYTES\b": "_MAX_ROW_BYTES",
     r'load_twin\((\S+), "dispatch"\)(?!\.Spec|\n.*\n\n    class Spec)': r'load_twin(\1, "table_set")',
     '"dispatch": "typed.state"': r'\g<0>, "table_set": "typed.containers.tables"',
 }
