@@ -63,6 +63,12 @@ class Storm:
             simulation.network.block(pairs)
             self._end_in(self._time(2.0, 6.0), simulation.network.unblock, pairs)
 
+    def delay_proposals(self, node: SimulatedNode, seconds: float) -> None:
+        """Holds back the proposals of a node, so that they can arrive after its leases have ended. See `deafen`."""
+        if self.is_active:
+            node.note("delayed", f"its proposals for {seconds:.2f} s")
+            self.simulation.network.delay_proposals(node, seconds)
+
     def _wait(self) -> None:
         if self.is_active:
             timeline = self.simulation.timeline

@@ -2,7 +2,7 @@
 
 | flag of `python -m raftfast.testing` | scenario | its parts |
 |---|---|---|
-| `--locks` | `callers` | `service`, `guarded_data`, `job_callers`, `queue_model` |
+| `--locks` | `callers` | `service`, `guarded_data`, `leased_writes`, `late_writes`, `job_callers`, `queue_model` |
 | `--changes` | `administrators` | `change_history` |
 | `--clients` | `client_runs` | `client_readiness`, `restores` |
 | `--overload` | `overload` | `service` |

@@ -137,6 +137,8 @@ class Network:
         self._rng = rng
         self._faults = faults
         self._count = 0
+        self._delayed: dict[int, list[tuple[End, Propose]]] = {}
+        """The proposals that are held back, by the number of their sender."""
         self._slow_paths: dict[tuple[int, int], SlowPath[End]] = {}
 
     def delay(self) -> float:
@@ -217,6 +219,11 @@ class Network:
         """Sends the messages of one write."""
         if end.swallows:
             return
+        if self._delayed and end.site.number in self._delayed:
+            self._delayed[end.site.number] += [(end, each) for each in messages if isinstance(each, Propose)]
+            messages = [each for each in messages if not isinstance(each, Propose)]
+            if not messages:
+                return
         if end.backlog or (self.blocked and end.pair in self.blocked):
             end.backlog.append(messages)
             return
@@ -228,6 +235,17 @@ class Network:
             self._buffer(end, messages)
         else:
             self._travel(end, messages, _NO_BYTES)
+
+    def delay_proposals(self, member: SimulatedNode, seconds: float) -> None:
+        """Holds back each PROPOSE of a member for a while. Its other messages pass, so its links stay open."""
+        if member.number not in self._delayed:
+            self._delayed[member.number] = []
+            self._timeline.at(self._timeline.now + seconds, self._send_delayed, member.number)
+
+    def _send_delayed(self, number: int) -> None:
+        for end, proposal in self._delayed.pop(number):
+            if not end.closed:
+                self.send(end, [proposal])
 
     def _travel(self, end: End, messages: list[Message], part: memoryview) -> None:
         arrival = self._timeline.now + self.delay()
