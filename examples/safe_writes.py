@@ -1,4 +1,4 @@
-"""Two commands that are safe in an outage: one may be repeated, and the other refuses a former holder of a lock.
+"""Writes that are safe in an outage: one may be repeated, and two refuse a former holder of a lock.
 
 RAFTFAST_DIR=safe-writes-1 python safe_writes.py          # web_service.py shows how to start three processes
 """
@@ -52,9 +52,16 @@ async def buy(node: raftfast.Node[Tickets], request_id: str) -> int:
     return await node.state.sell(request_id)
 
 
+async def publish_report(node: raftfast.Node[Tickets]) -> None:
+    """Raises LeaseLost if the lock is lost. A late report never replaces that of the next holder."""
+    async with node.lock("report", ttl=10) as lease, node.dict("report", int).transaction(lease=lease) as report:
+        report["sold"] = node.state.sold
+
+
 async def publish_price(node: raftfast.Node[Tickets], price: int) -> bool:
     async with node.lock("price", ttl=10) as lease:
         # An outage can delay this command until another process has got the lock and has set a newer price.
+        # A command can't be part of a transaction, so it checks the token itself.
         return await node.state.set_price(price, lease.token)
 
 
@@ -64,6 +71,7 @@ async def main() -> None:
         request_id = str(uuid.uuid4())  # a web service takes it from its client, as in an Idempotency-Key header
         for _ in range(2):
             print(f"ticket {await buy(node, request_id)} costs {node.state.price}")
+        await publish_report(node)
 
 
 if __name__ == "__main__":

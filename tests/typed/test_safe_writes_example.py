@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import raftfast
+from raftfast.node.internals import tables_of
 
 pytestmark = pytest.mark.medium
 
@@ -76,5 +77,31 @@ def test_late_write_of_a_former_holder_is_refused(run, program: Any) -> None:
             assert not await deliver()
             assert node.state.price == 20
             assert await node.state.set_price(30, node.state.price_token)  # one holder may write several times
+
+    run(main())
+
+
+def test_late_report_of_a_former_holder_is_refused(run, program: Any) -> None:
+    node = raftfast.Node.from_env(state=program.Tickets())
+
+    async def main() -> None:
+        async with node:
+            inner = tables_of(node)._inner
+            submit = inner.submit_command
+            delayed = []
+
+            def delay_first_report(command: bytes) -> Awaitable[object]:
+                if b"dict:report" in command and not delayed:
+                    delayed.append(command)
+                    raise raftfast.Expired
+                return submit(command)
+
+            inner.submit_command = delay_first_report
+            with pytest.raises(raftfast.Expired):
+                await program.publish_report(node)
+            await program.buy(node, "ann")
+            await program.publish_report(node)
+            await submit(delayed[0])
+            assert node.dict("report", int)["sold"] == 1
 
     run(main())
