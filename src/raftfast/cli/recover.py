@@ -35,6 +35,9 @@ def command(directory: Path, understood: bool) -> int:
 
     The node becomes a single-node cluster with a new cluster id. It forgets all other members and takes over their
     slots. Acknowledged writes that this node does not have are lost. Stop the node first.
+
+    If several members survive, run this command on each without the long flag. Recover the one whose log ends with the
+    highest term, and among those with the highest index.
     """
     if not understood:
         plan = plan_of_folder(str(directory))
