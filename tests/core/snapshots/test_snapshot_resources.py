@@ -85,7 +85,8 @@ def test_piece_that_is_larger_than_both_windows_is_accepted_if_nothing_waits() -
     world = Wiring("abc", **LIMITS)
     c = left_behind(world)
     before = c.member.counters["snapshots_installed"]
-    c.member.snapshot_receiver._max_waiting = PIECE // 2
+    context = c.member.snapshot_receiver._context
+    context.config = replace(context.config, snapshot_inflight=1, snapshot_piece_bytes=PIECE // 4)
     world.heal()
     world.until(lambda: c.member.counters["snapshots_installed"] > before)
 
