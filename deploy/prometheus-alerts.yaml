@@ -18,8 +18,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer; it is down, or waits for the others at its start"
+      # A ready process has a leader, even if its job has only clients.
       - alert: RaftfastNoLeader
-        expr: sum by (job) (raftfast_leader) < 1
+        expr: sum by (job) (raftfast_leader) < 1 unless on (job) raftfast_ready == 1
         for: 1m
         labels: {severity: critical}
         annotations:
