@@ -125,6 +125,18 @@ def test_each_kind_of_large_file_is_freed_in_steps(storage, disk, remove, count)
     storage.check()
 
 
+def test_each_step_syncs_one_byte_at_the_cut_and_not_the_whole_file(storage, disk) -> None:
+    snapshot = storage.write_outgoing(b"nodes\n", [BODY])
+    writes = []
+    disk.fsync = disk.fdatasync = fail
+    disk.pwrite = lambda fd, data, offset: writes.append(
+        (offset, len(data), fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_SYNC)
+    )
+    snapshot.close()
+    wait_until_freed()
+    assert writes == [(size, 1, os.O_SYNC) for size in STEPS]
+
+
 def test_running_node_frees_its_old_state_and_log_in_steps(run, tmp_path, disk, monkeypatch) -> None:
     monkeypatch.setattr(folder, "Disk", lambda: disk)
     disk.writer = Disk().writer
