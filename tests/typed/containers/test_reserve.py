@@ -1,4 +1,4 @@
-"""Which commands of the ready-made types may use the reserve of a disk that is short of space."""
+"""Which commands of the shared containers may use the reserve of a disk that is short of space."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The ready-made counter."""
+"""The shared counter."""
 
 from __future__ import annotations
 

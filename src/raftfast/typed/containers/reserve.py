@@ -1,4 +1,4 @@
-"""Which commands of the ready-made types are still accepted while the disks are short of space.
+"""Which commands of the shared containers are still accepted while the disks are short of space.
 
 The rule: a command may use the reserve unless it adds data of the user. So deletions may, and so may all steps of
 workers and of the holders of locks, because they lead to deletions. Each command of `JobTables` needs a row here.

@@ -24,7 +24,7 @@ _ORIGINAL = "__raftfast_original__"
 
 
 class Gate:
-    """Stands before the local reads of the ready-made types. The node's own reads of the tables go around it.
+    """Stands before the local reads of the shared containers. The node's own reads of the tables go around it.
 
     A reader calls `on_closed` if `is_open[0]` is 0. That is a byte of memory, which the kernel can clear at a fork.
     """
