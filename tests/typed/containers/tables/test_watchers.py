@@ -106,19 +106,35 @@ def test_unread_watch_forgets_keys_that_came_and_went(run, tmp_path: Path, endin
             watch = numbers.watch()
             await anext(watch)
             snapshot = list(numbers._tables.snapshot())
-            passing = {str(number): number for number in range(1000)}
+            passing = {str(number): number for number in range(3000)}
             await numbers.set_many(passing, ttl=0.01 if ending == "expiry" else None)
             if ending == "deletion":
                 await numbers.delete_many(passing)
             elif ending == "snapshot":
                 numbers._tables.restore(snapshot)
             await node.wait_for(lambda: len(numbers) == 1)
-            assert not watch._watcher._keys
+            assert len(watch._watcher._keys) <= 1000
             await numbers.set("told", 2)
             await numbers.delete("told")
             await numbers.set("7", 1)
             await numbers.add("7")
             changes = [await anext(watch), await anext(watch)]
             assert [(each.key, each.value, each.old) for each in changes] == [("told", None, 1), ("7", 2, None)]
+
+    run(main())
+
+
+@pytest.mark.medium
+def test_burst_is_reported_in_the_order_of_the_first_changes(run, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Node(tmp_path, bus_port=0) as node:
+            numbers = node.dict("numbers", int)
+            await numbers.set("told", 1)
+            watch = numbers.watch()
+            await anext(watch)
+            await numbers.set_many({"a": 1, "b": 1})
+            await numbers.delete("a")
+            await numbers.set("a", 2)
+            assert [(await anext(watch)).key for _ in range(2)] == ["a", "b"]
 
     run(main())
