@@ -169,7 +169,8 @@ async def test_repair_drops_only_the_last_log_line(tmp_path: Path, stop: Stop, c
         assert "nothing to repair" in await command("inspect --repair-tail server-0")
         file = Path("server-0", "nodes.conf")
         damaged = bytearray(file.read_bytes())
-        damaged[damaged.rindex(b"\n") - 2] ^= 1
+        last_line = damaged.rindex(b"\nvars " if stop is Node.close else b"\nlog ")  # a seal and filler may follow it
+        damaged[damaged.index(b"\n", last_line + 1) - 2] ^= 1
         file.write_bytes(damaged)
         assert ": line " in await command("inspect server-0", 1)
         if stop is Node.close:  # it leaves no log, so the damaged line belongs to the stored state
