@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -49,17 +48,13 @@ def test_status_of_a_web_server_says_that_it_is_no_bus_port(tmp_path: Path, caps
         ("inspect --repair-tail {}", "stop the node first"),
     ],
 )
-def test_command_in_the_folder_of_a_running_node_says_what_to_do(
+async def test_command_in_the_folder_of_a_running_node_says_what_to_do(
     words: str, advice: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
-
-    async def main() -> None:
-        async with Cluster(2, directory=tmp_path) as cluster:
-            await cluster.nodes[0].save_backup("backup")
-            folder = next(tmp_path.glob("*/nodes.conf")).parent.name
-            assert run(words.format(folder).split()) == 1
-        in_use = f"{folder} is in use by another process (pid {os.getpid()})"
-        assert capsys.readouterr().err == f"raftfast: {in_use}: {advice}\n"
-
-    asyncio.run(main())
+    async with Cluster(2, directory=tmp_path) as cluster:
+        await cluster.nodes[0].save_backup("backup")
+        folder = next(tmp_path.glob("*/nodes.conf")).parent.name
+        assert run(words.format(folder).split()) == 1
+    in_use = f"{folder} is in use by another process (pid {os.getpid()})"
+    assert capsys.readouterr().err == f"raftfast: {in_use}: {advice}\n"

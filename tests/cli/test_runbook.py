@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import raftfast
-from client_cluster import Site, on_a_loop, site, until
+from client_cluster import Site, site, until
 from node_cluster import ELECTIONS, PATIENCE, running
 from raftfast import Node, NodeClosed, StorageError, cli
 
@@ -99,7 +99,6 @@ async def end_of_log(command: Command, number: int) -> tuple[int, int]:
     return int(term), int(index)
 
 
-@on_a_loop
 async def test_chosen_survivor_has_all_writes(tmp_path: Path, stop: Stop, command: Command) -> None:
     async with members(tmp_path, 5) as s:
         *lost, stale, best = await leader_first(s)
@@ -116,7 +115,6 @@ async def test_chosen_survivor_has_all_writes(tmp_path: Path, stop: Stop, comman
         assert (await start_empty(s, stale)).state.entries == ["early", "late"]
 
 
-@on_a_loop
 async def test_former_leader_with_unacknowledged_entries_is_not_chosen(
     tmp_path: Path, stop: Stop, command: Command
 ) -> None:
@@ -136,7 +134,6 @@ async def test_former_leader_with_unacknowledged_entries_is_not_chosen(
         assert (await s.server(best)).state.entries == ["acknowledged"]
 
 
-@on_a_loop
 async def test_status_tells_whether_a_damaged_folder_is_needed(tmp_path: Path, stop: Stop, command: Command) -> None:
     assert "If `raftfast status` shows a leader, move the folder away" in RUNBOOK
     async with members(tmp_path) as s:
@@ -160,7 +157,6 @@ async def test_status_tells_whether_a_damaged_folder_is_needed(tmp_path: Path, s
         assert (await start_empty(s, damaged)).state.entries == ["kept"]
 
 
-@on_a_loop
 async def test_repair_drops_only_the_last_log_line(tmp_path: Path, stop: Stop, command: Command) -> None:
     async with members(tmp_path, 1) as s:
         await write("kept", *s.members)
@@ -181,7 +177,6 @@ async def test_repair_drops_only_the_last_log_line(tmp_path: Path, stop: Stop, c
             assert (await s.server(0)).state.entries[0] == "kept"
 
 
-@on_a_loop
 async def test_node_that_was_restored_by_mistake_leads_one_member(tmp_path: Path, stop: Stop, command: Command) -> None:
     assert "`leads 1 member`" in RUNBOOK
     async with members(tmp_path) as s:
@@ -202,7 +197,6 @@ async def test_node_that_was_restored_by_mistake_leads_one_member(tmp_path: Path
         assert (await start_empty(s, odd)).state.entries == ["today"]
 
 
-@on_a_loop
 async def test_copies_from_one_stop_have_all_writes(tmp_path: Path, stop: Stop, command: Command) -> None:
     async with members(tmp_path) as s:
         await s.members[0].state.add("kept")
@@ -222,7 +216,6 @@ def lacks_a_module(entry: str) -> str:
     return entry
 
 
-@on_a_loop
 async def test_member_that_has_applied_a_fatal_command_never_logs_it(
     tmp_path: Path, stop: Stop, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -243,7 +236,6 @@ async def test_member_that_has_applied_a_fatal_command_never_logs_it(
         assert [node.state.entries for node in nodes] == [["fatal", "next"]] * 3
 
 
-@on_a_loop
 async def test_command_that_each_member_has_logged_is_skipped_for_good(
     tmp_path: Path, stop: Stop, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -287,7 +279,6 @@ async def test_command_that_each_member_has_logged_is_skipped_for_good(
         assert [node.state.entries for node in nodes] == [["before", "after"]] * 3
 
 
-@on_a_loop
 async def test_digests_single_out_the_wrong_member(
     tmp_path: Path, stop: Stop, command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -536,7 +536,7 @@ class Odd(BaseException):
 
 
 @pytest.mark.parametrize("error", [ValueError("of its own"), StopIteration(3), KeyError("x"), Unprintable(), Busy("b")])
-def test_exception_of_a_command_becomes_its_answer(batch: ModuleType, error: Exception) -> None:
+async def test_exception_of_a_command_becomes_its_answer(batch: ModuleType, error: Exception) -> None:
     """The answer is an error that a future accepts, unlike a StopIteration. The commands after it are still applied."""
     seen: list[tuple[int, bytes]] = []
 
@@ -555,16 +555,12 @@ def test_exception_of_a_command_becomes_its_answer(batch: ModuleType, error: Exc
         assert failed.may_take_effect
         assert failed.__cause__ is error
         assert str(failed).startswith(type(error).__name__)
-
-    async def told() -> None:
-        future = asyncio.get_running_loop().create_future()
-        made = batch.Batch()
-        made.add(future, [b"bad"], 11)
-        made.set_result([results[1]])
-        with pytest.raises(CommandFailed):
-            await future
-
-    asyncio.run(told())
+    future = asyncio.get_running_loop().create_future()
+    made = batch.Batch()
+    made.add(future, [b"bad"], 11)
+    made.set_result([results[1]])
+    with pytest.raises(CommandFailed):
+        await future
 
 
 @pytest.mark.parametrize("answer", ["text", bytearray(b"x"), 5, True, memoryview(b"x")])

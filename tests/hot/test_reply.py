@@ -254,26 +254,23 @@ def test_future_of_a_command_behaves_like_an_asyncio_future(run: Callable[[Make,
 
 
 @pytest.mark.skipif(len(IMPLEMENTATIONS) < 2, reason="the pure twin uses asyncio's own future")
-def test_compiled_future_names_the_tasks_that_await_it() -> None:
+async def test_compiled_future_names_the_tasks_that_await_it() -> None:
     """`asyncio.capture_call_graph` of Python 3.14 reads this attribute."""
 
     async def wait(future: Any) -> None:
         await future
 
-    async def main() -> None:
-        future = load_twin("c", "batch").future_factory(asyncio.get_running_loop())()
-        assert future._asyncio_awaited_by is None
-        tasks = {asyncio.create_task(wait(future)) for _ in range(2)}
-        future.add_done_callback([].append)
-        await asyncio.sleep(0)
-        assert future._asyncio_awaited_by == tasks
-        if sys.version_info >= (3, 14):
-            assert {graph.future for graph in asyncio.capture_call_graph(future).awaited_by} == tasks
-        future.set_result(None)
-        await asyncio.gather(*tasks)
-        assert future._asyncio_awaited_by is None
-
-    asyncio.run(main())
+    future = load_twin("c", "batch").future_factory(asyncio.get_running_loop())()
+    assert future._asyncio_awaited_by is None
+    tasks = {asyncio.create_task(wait(future)) for _ in range(2)}
+    future.add_done_callback([].append)
+    await asyncio.sleep(0)
+    assert future._asyncio_awaited_by == tasks
+    if sys.version_info >= (3, 14):
+        assert {graph.future for graph in asyncio.capture_call_graph(future).awaited_by} == tasks
+    future.set_result(None)
+    await asyncio.gather(*tasks)
+    assert future._asyncio_awaited_by is None
 
 
 def filled(batch: ModuleType, count: int) -> tuple[Any, list[Any]]:
@@ -285,37 +282,30 @@ def filled(batch: ModuleType, count: int) -> tuple[Any, list[Any]]:
     return made, futures
 
 
-def test_callbacks_run_in_order_after_set_result_has_returned(batch: ModuleType) -> None:
+async def test_callbacks_run_in_order_after_set_result_has_returned(batch: ModuleType) -> None:
     """A callback may submit commands or close the node, so none is called inside `set_result`."""
-
-    async def main() -> None:
-        made, futures = filled(batch, 5)
-        seen: list[Any] = []
-        for future in futures[:1] + futures[2:]:
-            future.add_done_callback(lambda future: seen.append(future.exception() or future.result()))
-        futures[1].cancel()
-        error = KeyError("failed")
-        made.set_result([b"0", b"1", error, b"3", b"4"])
-        assert all(future.done() for future in futures)
-        assert seen == []
-        await asyncio.sleep(0)
-        assert seen == [b"0", error, b"3", b"4"]
-
-    asyncio.run(main())
+    made, futures = filled(batch, 5)
+    seen: list[Any] = []
+    for future in futures[:1] + futures[2:]:
+        future.add_done_callback(lambda future: seen.append(future.exception() or future.result()))
+    futures[1].cancel()
+    error = KeyError("failed")
+    made.set_result([b"0", b"1", error, b"3", b"4"])
+    assert all(future.done() for future in futures)
+    assert seen == []
+    await asyncio.sleep(0)
+    assert seen == [b"0", error, b"3", b"4"]
 
 
-def test_answered_future_is_woken_even_if_the_next_answer_is_missing(batch: ModuleType) -> None:
-    async def main() -> None:
-        made, (first, second) = filled(batch, 2)
-        seen: list[Any] = []
-        first.add_done_callback(seen.append)
-        with pytest.raises(IndexError):
-            made.set_result([b"1"])
-        await asyncio.sleep(0)
-        assert seen == [first]
-        assert not second.done()
-
-    asyncio.run(main())
+async def test_answered_future_is_woken_even_if_the_next_answer_is_missing(batch: ModuleType) -> None:
+    made, (first, second) = filled(batch, 2)
+    seen: list[Any] = []
+    first.add_done_callback(seen.append)
+    with pytest.raises(IndexError):
+        made.set_result([b"1"])
+    await asyncio.sleep(0)
+    assert seen == [first]
+    assert not second.done()
 
 
 def test_an_event_loop_runs_until_a_future_is_answered(batch: ModuleType) -> None:

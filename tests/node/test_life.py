@@ -95,81 +95,73 @@ def test_node_leaves_nothing_open_if_the_loop_ends_during_its_start_or_end(tmp_p
 
 @pytest.mark.medium
 @pytest.mark.parametrize("again", [False, True])
-def test_cancelled_close_returns_only_after_everything_is_closed(run_on_both, tmp_path: Path, again: bool) -> None:
-    async def main() -> None:
-        me, is_over = asyncio.current_task(), False
-        for count in turns_until_over():
-            node = Node(tmp_path / "n", bus_port=0, state_machine=Journal(), config=CONFIG)
-            await node.start()
-            await node.propose(b"x")
-            closing = asyncio.ensure_future(node.close())
-            await turns(count)
-            is_over = closing.done()
-            while not closing.done():
-                for task in asyncio.all_tasks() - {me}:
-                    task.cancel()
-                await (asyncio.sleep(0) if again else asyncio.wait([closing]))
-            await node.close()  # not cancelled, though the close that it waits for was
-            if is_over:
-                break
-
-    run_on_both(main())
+@pytest.mark.both_loops
+async def test_cancelled_close_returns_only_after_everything_is_closed(tmp_path: Path, again: bool) -> None:
+    me, is_over = asyncio.current_task(), False
+    for count in turns_until_over():
+        node = Node(tmp_path / "n", bus_port=0, state_machine=Journal(), config=CONFIG)
+        await node.start()
+        await node.propose(b"x")
+        closing = asyncio.ensure_future(node.close())
+        await turns(count)
+        is_over = closing.done()
+        while not closing.done():
+            for task in asyncio.all_tasks() - {me}:
+                task.cancel()
+            await (asyncio.sleep(0) if again else asyncio.wait([closing]))
+        await node.close()  # not cancelled, though the close that it waits for was
+        if is_over:
+            break
 
 
 @pytest.mark.parametrize("part", ["_run._listener", "_engine.dialer"])
-def test_close_can_be_cancelled_while_it_waits_for_listener_or_dialer(run_on_both, tmp_path: Path, part: str) -> None:
-    async def main() -> None:
-        node = Node(tmp_path / "n", bus_port=0, state_machine=Journal(), config=CONFIG)
-        await node.start()
-        waited_for, waiting = operator.attrgetter(part)(node), asyncio.Event()
-        close = waited_for.close
+@pytest.mark.both_loops
+async def test_close_can_be_cancelled_while_it_waits_for_listener_or_dialer(tmp_path: Path, part: str) -> None:
+    node = Node(tmp_path / "n", bus_port=0, state_machine=Journal(), config=CONFIG)
+    await node.start()
+    waited_for, waiting = operator.attrgetter(part)(node), asyncio.Event()
+    close = waited_for.close
 
-        async def close_and_wait(*reason: str) -> None:
-            await close(*reason)
-            waiting.set()
-            await asyncio.get_running_loop().create_future()
+    async def close_and_wait(*reason: str) -> None:
+        await close(*reason)
+        waiting.set()
+        await asyncio.get_running_loop().create_future()
 
-        waited_for.close = close_and_wait
-        closing = asyncio.ensure_future(node.close())
-        await asyncio.wait_for(waiting.wait(), PATIENCE)
-        waited_for.close = close
-        for task in (closing, node._run._closing):  # first the caller's task, then the one that closes the node
-            task.cancel()
-            await asyncio.wait([task], timeout=PATIENCE)
-            assert task.cancelled()
-        assert opened_in(tmp_path) == []
-
-    run_on_both(main())
+    waited_for.close = close_and_wait
+    closing = asyncio.ensure_future(node.close())
+    await asyncio.wait_for(waiting.wait(), PATIENCE)
+    waited_for.close = close
+    for task in (closing, node._run._closing):  # first the caller's task, then the one that closes the node
+        task.cancel()
+        await asyncio.wait([task], timeout=PATIENCE)
+        assert task.cancelled()
+    assert opened_in(tmp_path) == []
 
 
-def test_wait_uncancelled_returns_only_at_the_end_however_often_it_is_cancelled(run_on_both) -> None:
-    async def main() -> None:
-        given_back = asyncio.get_running_loop().create_future()
-        waiting = asyncio.ensure_future(wait_uncancelled(given_back))
-        for _ in range(5):
-            await asyncio.sleep(0)
-            waiting.cancel()
-        await turns(5)
-        assert not waiting.done()
-        given_back.set_result(None)
-        await asyncio.wait([waiting])
-        assert waiting.cancelled()
-        await wait_uncancelled(given_back)
-
-    run_on_both(main())
+@pytest.mark.both_loops
+async def test_wait_uncancelled_returns_only_at_the_end_however_often_it_is_cancelled() -> None:
+    given_back = asyncio.get_running_loop().create_future()
+    waiting = asyncio.ensure_future(wait_uncancelled(given_back))
+    for _ in range(5):
+        await asyncio.sleep(0)
+        waiting.cancel()
+    await turns(5)
+    assert not waiting.done()
+    given_back.set_result(None)
+    await asyncio.wait([waiting])
+    assert waiting.cancelled()
+    await wait_uncancelled(given_back)
 
 
-def test_failed_start_leaves_no_unhandled_error_if_its_caller_is_cancelled(run_on_both, tmp_path: Path) -> None:
-    async def main() -> None:
-        with socket.create_server((HOST, 0)) as taken:
-            node = Node(tmp_path / "n", bus_port=taken.getsockname()[1], config=CONFIG)
-            task = asyncio.ensure_future(node.start())
-            await asyncio.sleep(0)
-            node._run._starting.add_done_callback(lambda _: task.cancel())
-            await asyncio.wait([task])
-            assert task.cancelled()
-
-    run_on_both(main())
+@pytest.mark.both_loops
+async def test_failed_start_leaves_no_unhandled_error_if_its_caller_is_cancelled(tmp_path: Path) -> None:
+    with socket.create_server((HOST, 0)) as taken:
+        node = Node(tmp_path / "n", bus_port=taken.getsockname()[1], config=CONFIG)
+        task = asyncio.ensure_future(node.start())
+        await asyncio.sleep(0)
+        node._run._starting.add_done_callback(lambda _: task.cancel())
+        await asyncio.wait([task])
+        assert task.cancelled()
 
 
 class Exits(Journal):
@@ -203,45 +195,41 @@ def test_sys_exit_in_the_state_machine_ends_the_loop_and_the_node(tmp_path: Path
 
 @pytest.mark.medium
 @pytest.mark.parametrize("mode", ["member", "auto"])
-def test_failed_node_frees_folder_and_port_without_being_closed(run_on_both, tmp_path: Path, mode: str) -> None:
-    async def main() -> None:
-        node = Node(tmp_path / "n", mode=mode, bus_port=0, config=CONFIG)
-        await node.start()
-        await node.counter("n").add(7)
-        node._engine.driver.fail(StorageError("the disk is gone"))
-        while opened_in(tmp_path):
-            await asyncio.sleep(0.01)
-        async with Node(tmp_path / "n", bus_port=node.bus_port, config=CONFIG) as again:
-            assert await again.counter("n").get() == 7
-            with pytest.raises(NodeClosed, match="the disk is gone"):
-                await node.barrier()
-            await node.close()
-            assert await again.counter("n").add() == 8
-
-    run_on_both(main())
+@pytest.mark.both_loops
+async def test_failed_node_frees_folder_and_port_without_being_closed(tmp_path: Path, mode: str) -> None:
+    node = Node(tmp_path / "n", mode=mode, bus_port=0, config=CONFIG)
+    await node.start()
+    await node.counter("n").add(7)
+    node._engine.driver.fail(StorageError("the disk is gone"))
+    while opened_in(tmp_path):
+        await asyncio.sleep(0.01)
+    async with Node(tmp_path / "n", bus_port=node.bus_port, config=CONFIG) as again:
+        assert await again.counter("n").get() == 7
+        with pytest.raises(NodeClosed, match="the disk is gone"):
+            await node.barrier()
+        await node.close()
+        assert await again.counter("n").add() == 8
 
 
 # ---------------------------------------------------------------------- while others write
 
 
-def test_close_does_not_wait_for_clients_that_keep_writing(run_on_both, tmp_path: Path) -> None:
-    async def main() -> None:
-        node = Node(tmp_path / "n", bus_port=0, state_machine=Journal(), config=CONFIG)
-        await node.start()
-        engine = node._engine
-        write_on(engine)
-        await node.propose(b"first")
-        async with asyncio.timeout(PATIENCE):
-            await settled(engine)
-            applied = engine.member.raft.last_applied
-            await node.close()
-        assert engine.driver.storage.stored_index >= applied
-        journal = Journal()
-        async with Node(tmp_path / "n", bus_port=0, state_machine=journal, config=CONFIG) as again:
-            await again.barrier()
-            assert journal.commands[:2] == [b"first", b"0"]
-
-    run_on_both(main())
+@pytest.mark.both_loops
+async def test_close_does_not_wait_for_clients_that_keep_writing(tmp_path: Path) -> None:
+    node = Node(tmp_path / "n", bus_port=0, state_machine=Journal(), config=CONFIG)
+    await node.start()
+    engine = node._engine
+    write_on(engine)
+    await node.propose(b"first")
+    async with asyncio.timeout(PATIENCE):
+        await settled(engine)
+        applied = engine.member.raft.last_applied
+        await node.close()
+    assert engine.driver.storage.stored_index >= applied
+    journal = Journal()
+    async with Node(tmp_path / "n", bus_port=0, state_machine=journal, config=CONFIG) as again:
+        await again.barrier()
+        assert journal.commands[:2] == [b"first", b"0"]
 
 
 # ---------------------------------------------------------------------- the end of events
@@ -258,39 +246,33 @@ async def listening(node: Node) -> asyncio.Task[list[Event]]:
 
 
 @pytest.mark.parametrize("how", ["never started", "refused", "cancelled"])
-def test_events_end_if_the_node_never_runs(run, tmp_path: Path, how: str) -> None:
-    async def main() -> None:
-        async with cluster_of(tmp_path, 1):
-            node = Node(tmp_path / ("node-0" if how == "refused" else "n"), bus_port=0, config=CONFIG)
-            task = await listening(node)
-            if how == "refused":
-                assert isinstance(await error_of(node.start()), StorageError)
-            elif how == "cancelled":
-                asyncio.get_running_loop().set_task_factory(None)  # an eager start may already have elected a leader
-                starting = asyncio.ensure_future(node.start())
-                await asyncio.sleep(0)
-                node._run._starting.cancel()  # before its first step
-                assert isinstance(await error_of(starting), NodeClosed)
-            else:
-                await node.close()
-            assert await asyncio.wait_for(task, PATIENCE) == []
-            assert await asyncio.wait_for(listen(node), PATIENCE) == []
-
-    run(main())
+async def test_events_end_if_the_node_never_runs(tmp_path: Path, how: str) -> None:
+    async with cluster_of(tmp_path, 1):
+        node = Node(tmp_path / ("node-0" if how == "refused" else "n"), bus_port=0, config=CONFIG)
+        task = await listening(node)
+        if how == "refused":
+            assert isinstance(await error_of(node.start()), StorageError)
+        elif how == "cancelled":
+            asyncio.get_running_loop().set_task_factory(None)  # an eager start may already have elected a leader
+            starting = asyncio.ensure_future(node.start())
+            await asyncio.sleep(0)
+            node._run._starting.cancel()  # before its first step
+            assert isinstance(await error_of(starting), NodeClosed)
+        else:
+            await node.close()
+        assert await asyncio.wait_for(task, PATIENCE) == []
+        assert await asyncio.wait_for(listen(node), PATIENCE) == []
 
 
-def test_events_end_for_earlier_and_later_listeners_if_the_node_fails(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        async with cluster_of(tmp_path, 1) as cluster:
-            node = cluster[0]
-            before = await listening(node)
-            node._engine.driver.fail(RuntimeError("a fault"))
-            at_once = await listening(node)
-            assert await asyncio.wait_for(before, PATIENCE) == []
-            assert await asyncio.wait_for(at_once, PATIENCE) == []
-            assert await asyncio.wait_for(listen(node), PATIENCE) == []
-
-    run(main())
+async def test_events_end_for_earlier_and_later_listeners_if_the_node_fails(tmp_path: Path) -> None:
+    async with cluster_of(tmp_path, 1) as cluster:
+        node = cluster[0]
+        before = await listening(node)
+        node._engine.driver.fail(RuntimeError("a fault"))
+        at_once = await listening(node)
+        assert await asyncio.wait_for(before, PATIENCE) == []
+        assert await asyncio.wait_for(at_once, PATIENCE) == []
+        assert await asyncio.wait_for(listen(node), PATIENCE) == []
 
 
 # ---------------------------------------------------------------------- SIGTERM

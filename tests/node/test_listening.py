@@ -90,20 +90,14 @@ def test_ipv6_needs_a_secret_and_a_peer_there(run, tmp_path, fake_names, asked, 
     assert caplog.text.count("the bus can't listen on IPv6: Address already in use") == len(expected) - 1
 
 
-def test_node_follows_the_address_of_a_peer_that_it_does_not_dial(run, tmp_path, fake_names) -> None:
-    async def main() -> None:
-        async with waiting_node(tmp_path):
-            for ip in (IPV4, IPV6):
-                fake_names.addresses["b"] = [ip]
-                await until(lambda: names.last_addresses("b") == fake_names.addresses["b"])
-
-    run(main())
+async def test_node_follows_the_address_of_a_peer_that_it_does_not_dial(tmp_path, fake_names) -> None:
+    async with waiting_node(tmp_path):
+        for ip in (IPV4, IPV6):
+            fake_names.addresses["b"] = [ip]
+            await until(lambda: names.last_addresses("b") == fake_names.addresses["b"])
 
 
-def test_node_warns_if_the_name_in_listen_leads_to_loopback(run, tmp_path, fake_names, caplog) -> None:
-    async def main() -> None:
-        fake_names.addresses["a"] = [HOST]
-        async with waiting_node(tmp_path, listen="a", **SECRET):
-            await until(lambda: f"peers on other machines can't reach {HOST}: listen on 0.0.0.0" in caplog.messages)
-
-    run(main())
+async def test_node_warns_if_the_name_in_listen_leads_to_loopback(tmp_path, fake_names, caplog) -> None:
+    fake_names.addresses["a"] = [HOST]
+    async with waiting_node(tmp_path, listen="a", **SECRET):
+        await until(lambda: f"peers on other machines can't reach {HOST}: listen on 0.0.0.0" in caplog.messages)

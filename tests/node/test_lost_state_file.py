@@ -28,48 +28,41 @@ async def store(node: Node[None]) -> None:
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_lone_member_comes_back_from_a_backup(damage: str, run, tmp_path: Path) -> None:
+async def test_lone_member_comes_back_from_a_backup(damage: str, tmp_path: Path) -> None:
     folder = tmp_path / "data"
-
-    async def main() -> None:
-        async with Node(folder) as node:
-            await store(node)
-            await node.save_backup(tmp_path / "backup")
-        DAMAGES[damage](*folder.glob("app-*"))
-        with pytest.raises(StorageError, match=r"move the folder away; .* no others, use `raftfast restore`"):
-            await Node(folder).start()
-        folder.rename(tmp_path / "old")
-        assert run_command(["restore", str(tmp_path / "backup"), "--dir", str(folder)]) == 0
-        async with Node(folder) as node:
-            assert node.dict("users", int)["ann"] == 8
-
-    run(main())
+    async with Node(folder) as node:
+        await store(node)
+        await node.save_backup(tmp_path / "backup")
+    DAMAGES[damage](*folder.glob("app-*"))
+    with pytest.raises(StorageError, match=r"move the folder away; .* no others, use `raftfast restore`"):
+        await Node(folder).start()
+    folder.rename(tmp_path / "old")
+    assert run_command(["restore", str(tmp_path / "backup"), "--dir", str(folder)]) == 0
+    async with Node(folder) as node:
+        assert node.dict("users", int)["ann"] == 8
 
 
 @pytest.mark.slow
-def test_member_gets_the_state_from_the_others(run, tmp_path: Path) -> None:
+async def test_member_gets_the_state_from_the_others(tmp_path: Path) -> None:
     peers = [f"{HOST}:{port}" for port in unused_ports(3)]
     folder = tmp_path / "0"
 
     def member(number: int) -> Node[None]:
         return Node(tmp_path / str(number), peers=peers, listen=peers[number], config=Config(node_timeout=0.3))
 
-    async def main() -> None:
-        nodes = [member(number) for number in range(3)]
-        await asyncio.gather(*(node.start() for node in nodes))
-        try:
-            await store(nodes[0])
-            await nodes[0].close()
-            DAMAGES["missing"](*folder.glob("app-*"))
-            with pytest.raises(StorageError, match="move the folder away; then start with an empty folder"):
-                await member(0).start()
-            folder.rename(tmp_path / "old")
-            async with member(0) as node:
-                assert await node.dict("users", int).get("ann") == 8
-        finally:
-            await asyncio.gather(*(node.close() for node in nodes))
-
-    run(main())
+    nodes = [member(number) for number in range(3)]
+    await asyncio.gather(*(node.start() for node in nodes))
+    try:
+        await store(nodes[0])
+        await nodes[0].close()
+        DAMAGES["missing"](*folder.glob("app-*"))
+        with pytest.raises(StorageError, match="move the folder away; then start with an empty folder"):
+            await member(0).start()
+        folder.rename(tmp_path / "old")
+        async with member(0) as node:
+            assert await node.dict("users", int).get("ann") == 8
+    finally:
+        await asyncio.gather(*(node.close() for node in nodes))
 
 
 def test_file_that_may_not_be_read_is_no_reason_to_give_the_folder_up(run, tmp_path: Path) -> None:

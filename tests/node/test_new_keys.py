@@ -7,14 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from client_cluster import on_a_loop, site, until
+from client_cluster import site, until
 from raftfast.runtime.net import cipher
 
 LIMIT = 100_000
 
 
 @pytest.mark.medium
-@on_a_loop
 async def test_no_key_of_a_member_or_client_encrypts_much_more_than_the_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

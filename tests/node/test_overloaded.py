@@ -15,7 +15,6 @@ from typing import Any
 import httpx
 import pytest
 
-from client_cluster import on_a_loop
 from node_cluster import CONFIG, PATIENCE, Journal
 from raftfast import Busy, Node, blocking
 from raftfast.metrics import NodeCollector
@@ -29,7 +28,6 @@ def counts(node: Any) -> tuple[float, float]:
     return values["raftfast_overloaded_checks_total"], values["raftfast_unsent_commands_total"]
 
 
-@on_a_loop
 async def test_node_is_overloaded_only_while_it_runs_and_has_no_room(tmp_path: Path) -> None:
     node = Node(tmp_path, state_machine=Journal(), config=NARROW)
     assert node.overloaded is False

@@ -60,110 +60,92 @@ WAITING = """
 """
 
 
-def test_reset_node_is_like_new_and_stays_so_after_a_restart(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        async with cluster_of(tmp_path, 3) as cluster:
-            follower = (await cluster.followers())[0]
-            await follower.propose(b"one")
-            before = follower.status()
-            await follower.reset()
-            after = follower.status()
-            assert after.node_id != before.node_id
-            assert after.shard_id != before.shard_id
-            assert (after.standing, after.term, after.last_index) == ("member", 1, 1)
-            assert after.cluster_id != before.cluster_id
-            assert list(follower.cluster.nodes) == [after.node_id]
-            assert cluster.journal(follower).commands == []
-            number = next(n for n, node in cluster.nodes.items() if node is follower)
-            await cluster.kill(number)
-            (again,) = await cluster.start(number)
-            assert list(again.cluster.nodes) == [again.node_id]
-            assert (again.status().node_id, again.status().shard_id) == (after.node_id, after.shard_id)
-
-    run(main())
+async def test_reset_node_is_like_new_and_stays_so_after_a_restart(tmp_path: Path) -> None:
+    async with cluster_of(tmp_path, 3) as cluster:
+        follower = (await cluster.followers())[0]
+        await follower.propose(b"one")
+        before = follower.status()
+        await follower.reset()
+        after = follower.status()
+        assert after.node_id != before.node_id
+        assert after.shard_id != before.shard_id
+        assert (after.standing, after.term, after.last_index) == ("member", 1, 1)
+        assert after.cluster_id != before.cluster_id
+        assert list(follower.cluster.nodes) == [after.node_id]
+        assert cluster.journal(follower).commands == []
+        number = next(n for n, node in cluster.nodes.items() if node is follower)
+        await cluster.kill(number)
+        (again,) = await cluster.start(number)
+        assert list(again.cluster.nodes) == [again.node_id]
+        assert (again.status().node_id, again.status().shard_id) == (after.node_id, after.shard_id)
 
 
-def test_reset_node_can_join_again_at_once_under_its_new_id(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        async with cluster_of(tmp_path, 3) as cluster:
-            leader, (follower, _) = await cluster.leader(), await cluster.followers()
-            await leader.propose(b"kept")
-            before = follower.node_id
-            await follower.reset()
-            await meet(leader, follower)
-            await cluster.until(lambda: follower.status().standing == "member", "it is a member again")
-            await leader.forget(before)
-            assert set(leader.cluster.nodes) == {node.node_id for node in cluster.live}
-            await follower.barrier()
-            assert cluster.journal(follower).commands == [b"kept"]
-
-    run(main())
+async def test_reset_node_can_join_again_at_once_under_its_new_id(tmp_path: Path) -> None:
+    async with cluster_of(tmp_path, 3) as cluster:
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        await leader.propose(b"kept")
+        before = follower.node_id
+        await follower.reset()
+        await meet(leader, follower)
+        await cluster.until(lambda: follower.status().standing == "member", "it is a member again")
+        await leader.forget(before)
+        assert set(leader.cluster.nodes) == {node.node_id for node in cluster.live}
+        await follower.barrier()
+        assert cluster.journal(follower).commands == [b"kept"]
 
 
-def test_pending_read_fails_if_its_node_is_reset_before_the_answer(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        async with cluster_of(tmp_path, 1) as cluster:
-            (node,) = cluster.nodes.values()
-            await node.propose(b"one")
+async def test_pending_read_fails_if_its_node_is_reset_before_the_answer(tmp_path: Path) -> None:
+    async with cluster_of(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes.values()
+        await node.propose(b"one")
 
-            loop, member = asyncio.get_running_loop(), node._engine.member
-            read = asyncio.Task(node.barrier())  # never eager, or the turn would come first
-            await asyncio.sleep(0)  # the read has begun, and the turn that would answer it is due
-            stored = loop.create_future()
-            loop.call_soon(member.reset, stored, loop.time())
-            assert isinstance(await error_of(read), ClusterReset)
-            node._engine.schedule()
-            await stored
-
-    run(main())
+        loop, member = asyncio.get_running_loop(), node._engine.member
+        read = asyncio.Task(node.barrier())  # never eager, or the turn would come first
+        await asyncio.sleep(0)  # the read has begun, and the turn that would answer it is due
+        stored = loop.create_future()
+        loop.call_soon(member.reset, stored, loop.time())
+        assert isinstance(await error_of(read), ClusterReset)
+        node._engine.schedule()
+        await stored
 
 
-def test_pending_command_fails_if_its_node_is_reset(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        async with cluster_of(tmp_path, 3) as cluster:
-            follower = (await cluster.followers())[0]
-            for number, node in cluster.nodes.items():
-                if node is not follower:
-                    await cluster.kill(number)
-            waiting = follower.submit(b"nobody takes it")
-            await follower.reset()
-            assert isinstance(await error_of(waiting), ClusterReset)
-
-    run(main())
+async def test_pending_command_fails_if_its_node_is_reset(tmp_path: Path) -> None:
+    async with cluster_of(tmp_path, 3) as cluster:
+        follower = (await cluster.followers())[0]
+        for number, node in cluster.nodes.items():
+            if node is not follower:
+                await cluster.kill(number)
+        waiting = follower.submit(b"nobody takes it")
+        await follower.reset()
+        assert isinstance(await error_of(waiting), ClusterReset)
 
 
-def test_a_leader_hands_over_before_it_is_reset(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        async with cluster_of(tmp_path, 3) as cluster:
-            leader = await cluster.leader()
-            term = leader.status().term
-            await leader.propose(b"kept")
-            await leader.reset()
-            others = [node for node in cluster.live if node is not leader]
-            await cluster.until(lambda: any(node.status().leader_id for node in others), "a leader")
-            await others[0].barrier()
-            assert others[0].status().term > term
-            assert cluster.journal(others[0]).commands == [b"kept"]
-
-    run(main())
+async def test_a_leader_hands_over_before_it_is_reset(tmp_path: Path) -> None:
+    async with cluster_of(tmp_path, 3) as cluster:
+        leader = await cluster.leader()
+        term = leader.status().term
+        await leader.propose(b"kept")
+        await leader.reset()
+        others = [node for node in cluster.live if node is not leader]
+        await cluster.until(lambda: any(node.status().leader_id for node in others), "a leader")
+        await others[0].barrier()
+        assert others[0].status().term > term
+        assert cluster.journal(others[0]).commands == [b"kept"]
 
 
 @pytest.mark.parametrize("how", ["fails", "is aborted"])
-def test_a_leader_that_ends_while_it_hands_over_is_not_reset(run, tmp_path: Path, how: str) -> None:
-    async def main() -> None:
-        async with cluster_of(tmp_path, 3) as cluster:
-            leader = await cluster.leader()
-            await leader.propose(b"kept")
-            reset = asyncio.ensure_future(leader.reset())
-            await asyncio.sleep(0)
-            if how == "fails":
-                leader._engine.driver.fail(StorageError("the disk is gone"))
-            else:
-                await leader.abort()
-            assert isinstance(await error_of(reset), NodeClosed)
-            assert cluster.journal(leader).commands == [b"kept"]
-
-    run(main())
+async def test_a_leader_that_ends_while_it_hands_over_is_not_reset(tmp_path: Path, how: str) -> None:
+    async with cluster_of(tmp_path, 3) as cluster:
+        leader = await cluster.leader()
+        await leader.propose(b"kept")
+        reset = asyncio.ensure_future(leader.reset())
+        await asyncio.sleep(0)
+        if how == "fails":
+            leader._engine.driver.fail(StorageError("the disk is gone"))
+        else:
+            await leader.abort()
+        assert isinstance(await error_of(reset), NodeClosed)
+        assert cluster.journal(leader).commands == [b"kept"]
 
 
 class Read(Journal):
@@ -189,52 +171,45 @@ class Read(Journal):
         super().restore(pieces)
 
 
-def test_reset_waits_until_no_thread_reads_the_state_machine(run, tmp_path: Path) -> None:
+async def test_reset_waits_until_no_thread_reads_the_state_machine(tmp_path: Path) -> None:
     """Only `apply` may run while a snapshot is read. No other two methods of a state machine run at the same time."""
-
-    async def main() -> None:
-        async with cluster_of(tmp_path, 0) as cluster:
-            (node,) = await cluster.start(0)
-            await node.close()  # only the first start takes a snapshot
-            machine = Read()
-            (node,) = await cluster.start(0, state_machine=machine)
-            try:
-                await node.propose(b"one")
-                assert node._engine.driver.compaction.start()
-                assert await asyncio.to_thread(machine.began.acquire, timeout=PATIENCE)
-                reset = asyncio.ensure_future(node.reset())
-                await asyncio.sleep(0)
-                backup = asyncio.ensure_future(node.backup())  # also reads it, after what the reset waits for
-                for _ in range(3):
-                    await next_turn(node._engine)
-                machine.go_on.release()
-                assert await asyncio.to_thread(machine.began.acquire, timeout=PATIENCE)
-                for _ in range(3):
-                    await next_turn(node._engine)
-                assert not reset.done()
-            finally:
-                machine.go_on.release(2)
-            await reset
-            (await backup).close()
-            assert not machine.replaced_meanwhile
-            assert machine.commands == []
-            assert node.failure is None
-
-    run(main())
+    async with cluster_of(tmp_path, 0) as cluster:
+        (node,) = await cluster.start(0)
+        await node.close()  # only the first start takes a snapshot
+        machine = Read()
+        (node,) = await cluster.start(0, state_machine=machine)
+        try:
+            await node.propose(b"one")
+            assert node._engine.driver.compaction.start()
+            assert await asyncio.to_thread(machine.began.acquire, timeout=PATIENCE)
+            reset = asyncio.ensure_future(node.reset())
+            await asyncio.sleep(0)
+            backup = asyncio.ensure_future(node.backup())  # also reads it, after what the reset waits for
+            for _ in range(3):
+                await next_turn(node._engine)
+            machine.go_on.release()
+            assert await asyncio.to_thread(machine.began.acquire, timeout=PATIENCE)
+            for _ in range(3):
+                await next_turn(node._engine)
+            assert not reset.done()
+        finally:
+            machine.go_on.release(2)
+        await reset
+        (await backup).close()
+        assert not machine.replaced_meanwhile
+        assert machine.commands == []
+        assert node.failure is None
 
 
-def test_forgotten_node_accepts_commands_again_after_a_reset(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        async with cluster_of(tmp_path, 3) as cluster:
-            leader, (follower, _) = await cluster.leader(), await cluster.followers()
-            await leader.forget(follower.node_id)
-            await cluster.until(lambda: follower.status().standing == "removed", "it knows that it was forgotten")
-            with pytest.raises(Rejected, match="RESET"):
-                follower.submit(b"no")
-            await follower.reset()
-            assert await follower.propose(b"alone") == b"1"
-
-    run(main())
+async def test_forgotten_node_accepts_commands_again_after_a_reset(tmp_path: Path) -> None:
+    async with cluster_of(tmp_path, 3) as cluster:
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        await leader.forget(follower.node_id)
+        await cluster.until(lambda: follower.status().standing == "removed", "it knows that it was forgotten")
+        with pytest.raises(Rejected, match="RESET"):
+            follower.submit(b"no")
+        await follower.reset()
+        assert await follower.propose(b"alone") == b"1"
 
 
 @pytest.mark.parametrize("service", [ON_ASYNCIO, IN_THREADS, WAITING], ids=["asyncio", "threads", "waiting"])

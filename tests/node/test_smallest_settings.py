@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from client_cluster import on_a_loop, site, until
+from client_cluster import site, until
 from node_cluster import HOST, PATIENCE
 from raftfast import Config, Rejected, StateMachine
 from raftfast.cli import run
@@ -63,24 +63,20 @@ async def write_and_add_a_member(folder: Path, settings: dict[str, float], lengt
 
 
 @pytest.mark.parametrize("name", SMALLEST)
-@on_a_loop
 async def test_largest_command_works_with_one_size_at_its_minimum(tmp_path: Path, name: str) -> None:
     await write_and_add_a_member(tmp_path, {name: SMALLEST[name]}, [MAX_COMMAND_BYTES])
 
 
-@on_a_loop
 async def test_largest_command_works_with_all_sizes_at_their_minimum(tmp_path: Path) -> None:
     settings = {**SMALLEST, "max_client_nodes": 1, "max_voters": 3}
     await write_and_add_a_member(tmp_path, settings, [MAX_COMMAND_BYTES])
 
 
-@on_a_loop
 async def test_burst_may_be_larger_than_the_link_buffer(tmp_path: Path) -> None:
     """A follower sends all its pending commands in one write, also on each new link."""
     await write_and_add_a_member(tmp_path, {"max_link_buffer": 9 << 20}, [5_000_000] * 6)
 
 
-@on_a_loop
 async def test_large_state_reaches_a_backup_and_a_client_through_the_smallest_link_buffer(tmp_path: Path) -> None:
     async with site(tmp_path, 1, settings={"max_link_buffer": SMALLEST["max_link_buffer"]}) as s:
         await s.members[0].state.add("x" * 3_000_000)
@@ -89,7 +85,6 @@ async def test_large_state_reaches_a_backup_and_a_client_through_the_smallest_li
         await until(lambda: client.state.entries == s.members[0].state.entries)
 
 
-@on_a_loop
 async def test_leader_with_the_smallest_log_takes_a_command_of_each_member_at_once(tmp_path: Path) -> None:
     settings = {"node_timeout": 5.0, "max_log_bytes": 1, "max_pending_bytes": 1}
     async with site(tmp_path, 3, settings=settings, each=lambda: {"state_machine": Total()}) as s:
@@ -98,7 +93,6 @@ async def test_leader_with_the_smallest_log_takes_a_command_of_each_member_at_on
         assert not any(node.status().counters.get("proposals_over_limit") for node in s.members)
 
 
-@on_a_loop
 async def test_large_state_is_not_sent_byte_by_byte(tmp_path: Path) -> None:
     settings = {"node_timeout": 5.0, "snapshot_piece_bytes": 1, "trim_keep": 0, "trim_keep_time": 0.0}
     async with site(tmp_path, 1, settings=settings) as s, asyncio.timeout(PATIENCE):

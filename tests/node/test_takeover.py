@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import raftfast
-from client_cluster import Ledger, on_a_loop, site, until
+from client_cluster import Ledger, site, until
 from node_cluster import HOST, PATIENCE, Journal
 from raftfast import Node, Rejected, StorageError
 from raftfast.cli.node_process import unused_ports
@@ -21,7 +21,6 @@ pytestmark = pytest.mark.medium
 
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("end", ["close", "abort"])
-@on_a_loop
 async def test_client_takes_over_with_its_calls_lock_and_watch(tmp_path: Path, size: int, end: str) -> None:
     async with site(tmp_path, size, settings={"node_timeout": 1.0}, mode="auto") as s:
         first = s.members[0]
@@ -61,7 +60,6 @@ async def test_client_takes_over_with_its_calls_lock_and_watch(tmp_path: Path, s
         assert (second.node_id, len(second.members)) == (node_id, size)
 
 
-@on_a_loop
 async def test_state_of_the_client_is_stored_by_the_member_that_it_becomes(tmp_path: Path) -> None:
     journals = [Journal() for _ in range(3)]
     first, second, third = (Node(tmp_path / "n", mode="auto", state_machine=journal) for journal in journals)
@@ -74,7 +72,6 @@ async def test_state_of_the_client_is_stored_by_the_member_that_it_becomes(tmp_p
         assert journals[2].commands == [b"a", b"b"]
 
 
-@on_a_loop
 async def test_folder_that_is_newer_than_the_client_is_restored(tmp_path: Path) -> None:
     async with site(tmp_path, 1, settings={"node_timeout": 20.0}, mode="auto") as s:
         (first,) = s.members
@@ -90,7 +87,6 @@ async def test_folder_that_is_newer_than_the_client_is_restored(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("has_more", [False, True], ids=["before it has caught up", "afterwards"])
-@on_a_loop
 async def test_worker_keeps_its_copy_if_it_starts_over_in_a_lost_folder(tmp_path: Path, has_more: bool) -> None:
     settings = {"node_timeout": 0.5, "replace_after": 1, "disk_reserve_bytes": 0}  # so no member writes its folder anew
     async with site(tmp_path, settings=settings, mode="auto") as s:
@@ -124,7 +120,6 @@ async def test_worker_keeps_its_copy_if_it_starts_over_in_a_lost_folder(tmp_path
 
 
 @pytest.mark.parametrize("has_peers", [True, False])
-@on_a_loop
 async def test_workers_go_on_if_their_folder_is_removed(tmp_path: Path, has_peers: bool) -> None:
     peers = [f"{HOST}:{unused_ports(1)[0]}"] * has_peers
     first, second, third = (Node(tmp_path / "n", mode="auto", peers=peers) for _ in range(3))
@@ -140,7 +135,6 @@ async def test_workers_go_on_if_their_folder_is_removed(tmp_path: Path, has_peer
         assert second.is_member
 
 
-@on_a_loop
 async def test_port_of_another_program_ends_a_start_but_no_running_worker(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -158,14 +152,12 @@ async def test_port_of_another_program_ends_a_start_but_no_running_worker(
         assert await worker.state.add("b") == 2
 
 
-@on_a_loop
 async def test_error_about_a_folder_in_use_names_the_other_modes(tmp_path: Path) -> None:
     async with Node(tmp_path / "n"):
         with pytest.raises(StorageError, match=r'mode="auto".*mode="client"'):
             await Node(tmp_path / "n").start()
 
 
-@on_a_loop
 async def test_damaged_folder_ends_the_start(tmp_path: Path) -> None:
     (tmp_path / "nodes.conf").write_text("no line of a node\n")
     with pytest.raises(StorageError, match=r"nodes\.conf"):
@@ -191,7 +183,6 @@ async def is_agreed(node: Node[NewLedger]) -> bool:
     return True
 
 
-@on_a_loop
 async def test_old_worker_delays_the_new_program_and_never_takes_the_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -221,7 +212,6 @@ async def test_old_worker_delays_the_new_program_and_never_takes_the_folder(
             await asyncio.sleep(0.05)
 
 
-@on_a_loop
 async def test_old_worker_takes_the_folder_in_the_end_if_the_update_is_withdrawn(tmp_path: Path) -> None:
     async with site(tmp_path, 1, settings={"node_timeout": 0.15}, mode="auto") as s:
         (first,) = s.members
@@ -234,7 +224,6 @@ async def test_old_worker_takes_the_folder_in_the_end_if_the_update_is_withdrawn
         assert old.is_member
 
 
-@on_a_loop
 async def test_old_client_ends_alone_after_the_grace(tmp_path: Path) -> None:
     async with site(tmp_path, 1, settings={"node_timeout": 0.5, "client_grace": 0.5}) as s:
         old = await s.client()
@@ -247,7 +236,6 @@ async def test_old_client_ends_alone_after_the_grace(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@on_a_loop
 async def test_rolling_update_of_servers_with_several_workers_fails_no_call(tmp_path: Path) -> None:
     async with site(tmp_path, settings={"node_timeout": 1.0}, mode="auto") as s:
         written: list[str] = []

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import raftfast
-from client_cluster import Ledger, on_a_loop, site, until
+from client_cluster import Ledger, site, until
 from node_cluster import HOST
 from raftfast import Node, NodeClosed, TimedOut, blocking
 from raftfast.cli.node_process import unused_ports
@@ -46,7 +46,6 @@ def test_local_reads_raise_before_the_start(tmp_path: Path, kind: Any, mode: str
 
 
 @pytest.mark.parametrize("mode", ["member", "auto", "client"])
-@on_a_loop
 async def test_local_reads_raise_while_the_start_waits_and_after_it_has_failed(tmp_path: Path, mode: str) -> None:
     peers = [f"{HOST}:{port}" for port in unused_ports(2)]
     folder = None if mode == "client" else tmp_path
@@ -62,7 +61,6 @@ async def test_local_reads_raise_while_the_start_waits_and_after_it_has_failed(t
 @pytest.mark.medium
 @pytest.mark.parametrize("mode", ["member", "auto"])
 @pytest.mark.parametrize("has_crashed", [False, True])
-@on_a_loop
 async def test_whole_stored_copy_is_read_while_the_start_waits(tmp_path: Path, mode: str, has_crashed: bool) -> None:
     async with site(tmp_path, 2, settings={"node_timeout": 0.5}) as s:
         first, second = s.members
@@ -87,7 +85,6 @@ async def test_whole_stored_copy_is_read_while_the_start_waits(tmp_path: Path, m
         await starting
 
 
-@on_a_loop
 async def test_closed_node_keeps_its_copy_until_it_is_started_again(tmp_path: Path) -> None:
     node = Node(tmp_path, state=Ledger())
     async with node.lifespan():
@@ -99,7 +96,6 @@ async def test_closed_node_keeps_its_copy_until_it_is_started_again(tmp_path: Pa
         assert node.state.entries == ["a"]
 
 
-@on_a_loop
 async def test_start_can_apply_a_log_and_call_the_methods_of_the_state(tmp_path: Path) -> None:
     class Sized(Ledger):
         def snapshot_bytes(self) -> int:

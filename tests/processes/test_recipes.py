@@ -163,7 +163,7 @@ def test_cluster_shrinks_from_six_members_to_three(peers: list[str], start: Star
     assert nodes[0].counter("steps").get() == 6
 
 
-def test_only_the_member_of_a_server_exports_metrics(tmp_path: Path) -> None:
+async def test_only_the_member_of_a_server_exports_metrics(tmp_path: Path) -> None:
     page = (EXAMPLES.parent / "docs" / "workers.md").read_text(encoding="utf-8")
     recipe = page.split("### Metrics of several workers")[1]
     (block,) = re.findall(r"^```python\n(.*?)^```", recipe, re.MULTILINE | re.DOTALL)
@@ -178,17 +178,14 @@ def test_only_the_member_of_a_server_exports_metrics(tmp_path: Path) -> None:
         with urlopen(f"http://{HOST}:{port}/metrics", timeout=PATIENCE) as answer:
             return str(answer.read().decode())
 
-    async def main() -> None:
-        async with Node(tmp_path, mode="auto") as first, Node(tmp_path, mode="auto") as second:
-            exporting = export(second)
-            await second.counter("runs").add(1)
-            assert not exporting.done()
-            await first.close()
-            await exporting
-            await second.counter("runs").add(1)
-            assert "raftfast_leader 1.0" in await asyncio.to_thread(scrape)
-
-    asyncio.run(main())
+    async with Node(tmp_path, mode="auto") as first, Node(tmp_path, mode="auto") as second:
+        exporting = export(second)
+        await second.counter("runs").add(1)
+        assert not exporting.done()
+        await first.close()
+        await exporting
+        await second.counter("runs").add(1)
+        assert "raftfast_leader 1.0" in await asyncio.to_thread(scrape)
 
 
 @pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from client_cluster import on_a_loop, site, until
+from client_cluster import site, until
 from node_cluster import running
 from raftfast import Node
 from raftfast.metrics import NodeCollector
@@ -66,7 +66,6 @@ class Prometheus:
         assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
-@on_a_loop
 async def test_alerts_fire_only_while_members_are_dead(tmp_path: Path) -> None:
     async with site(tmp_path, settings={"node_timeout": 4.0}) as s:
         client = await s.client()

@@ -101,101 +101,88 @@ async def compare_files(engines: list[Engine]) -> None:
 
 
 @pytest.mark.medium
-def test_node_aborted_while_its_link_was_offloaded_still_has_its_id(run_on_both, tmp_path):
-    async def main() -> None:
-        async with loaded(tmp_path) as (_, node):
-            node_id = node.node_id
-            await until_offloaded(node)
-            await node.abort()
-            assert not is_offloaded(node)
-            assert (node.node_id, node.is_leader) == (node_id, False)
-
-    run_on_both(main())
+@pytest.mark.both_loops
+async def test_node_aborted_while_its_link_was_offloaded_still_has_its_id(tmp_path):
+    async with loaded(tmp_path) as (_, node):
+        node_id = node.node_id
+        await until_offloaded(node)
+        await node.abort()
+        assert not is_offloaded(node)
+        assert (node.node_id, node.is_leader) == (node_id, False)
 
 
 @pytest.mark.medium
 @pytest.mark.parametrize("links", ["encrypted"], indirect=True)
-def test_offloaded_link_ends_when_its_keys_are_used_up(run_on_both, tmp_path):
-    async def main() -> None:
-        async with loaded(tmp_path) as (_, node):
-            await until_offloaded(node)
-            link = node._engine._offloaded
-            link.cipher._left = 0  # the leader's end of the link has bytes left
-            await link.wait_released()
-            assert link.close_reason == "it is time for new TLS keys"
-            await until_offloaded(node)
-            assert node._engine._offloaded.cipher is not link.cipher
-
-    run_on_both(main())
+@pytest.mark.both_loops
+async def test_offloaded_link_ends_when_its_keys_are_used_up(tmp_path):
+    async with loaded(tmp_path) as (_, node):
+        await until_offloaded(node)
+        link = node._engine._offloaded
+        link.cipher._left = 0  # the leader's end of the link has bytes left
+        await link.wait_released()
+        assert link.close_reason == "it is time for new TLS keys"
+        await until_offloaded(node)
+        assert node._engine._offloaded.cipher is not link.cipher
 
 
 @pytest.mark.medium
-def test_a_procedure_begins_after_the_link_was_taken_back(run, tmp_path):
+async def test_a_procedure_begins_after_the_link_was_taken_back(tmp_path):
     """A reset changes the log in its first step."""
 
     def procedure(node: Node) -> Generator[None, None, bool]:
         yield from ()
         return is_offloaded(node)
 
-    async def main() -> None:
-        async with loaded(tmp_path) as (_, node):
-            await until_offloaded(node)
-            assert node._engine is not None
-            assert not await node._engine.run_procedure(procedure(node))
-            await until_offloaded(node)
-            await node.reset()
-            assert node.failure is None
-            await node.abort()
-
-    run(main())
+    async with loaded(tmp_path) as (_, node):
+        await until_offloaded(node)
+        assert node._engine is not None
+        assert not await node._engine.run_procedure(procedure(node))
+        await until_offloaded(node)
+        await node.reset()
+        assert node.failure is None
+        await node.abort()
 
 
 @pytest.mark.medium
-def test_each_message_is_counted_once(run, tmp_path):
-    async def main() -> None:
-        async with cluster_of(tmp_path, 3) as cluster:
-            leader = await cluster.leader()
-            was_offloaded = False
-            for _ in range(100):
-                await leader.submit(b"x")
-                was_offloaded |= any(map(is_offloaded, cluster.live))
-            assert was_offloaded
+async def test_each_message_is_counted_once(tmp_path):
+    async with cluster_of(tmp_path, 3) as cluster:
+        leader = await cluster.leader()
+        was_offloaded = False
+        for _ in range(100):
+            await leader.submit(b"x")
+            was_offloaded |= any(map(is_offloaded, cluster.live))
+        assert was_offloaded
 
-            def are_equal() -> bool:
-                mine = leader.status().counters
-                theirs = [node.status().counters for node in cluster.live if node is not leader]
-                return all(
-                    mine[f"messages_{one}_{kind}"] == sum(each[f"messages_{other}_{kind}"] for each in theirs)
-                    for one, other, kind in (("out", "in", "AppendEntries"), ("in", "out", "AppendEntriesAck"))
-                )
+        def are_equal() -> bool:
+            mine = leader.status().counters
+            theirs = [node.status().counters for node in cluster.live if node is not leader]
+            return all(
+                mine[f"messages_{one}_{kind}"] == sum(each[f"messages_{other}_{kind}"] for each in theirs)
+                for one, other, kind in (("out", "in", "AppendEntries"), ("in", "out", "AppendEntriesAck"))
+            )
 
-            await cluster.until(are_equal, "what was sent has arrived")
-
-    run(main())
+        await cluster.until(are_equal, "what was sent has arrived")
 
 
 @pytest.mark.medium
-def test_late_events_of_an_offloaded_link_change_nothing(run_on_both, tmp_path):
+@pytest.mark.both_loops
+async def test_late_events_of_an_offloaded_link_change_nothing(tmp_path):
     """When the link is taken back, the event loop may have seen the thread's call already, or may still have to read
     what the thread left."""
-
-    async def main() -> None:
-        async with loaded(tmp_path) as (_, node):
-            engine = node._engine
-            assert engine is not None
-            for _ in range(20):
-                await until_offloaded(node)
-                link = engine._offloaded
-                assert link is not None
-                engine.driver.end_offload()
-                engine._on_written()
-                assert link.begin_offload() == -1
-
-    run_on_both(main())
+    async with loaded(tmp_path) as (_, node):
+        engine = node._engine
+        assert engine is not None
+        for _ in range(20):
+            await until_offloaded(node)
+            link = engine._offloaded
+            assert link is not None
+            engine.driver.end_offload()
+            engine._on_written()
+            assert link.begin_offload() == -1
 
 
 @pytest.mark.medium
-def test_a_node_without_a_free_descriptor_goes_on_without_offloading(run, tmp_path, monkeypatch):
+async def test_a_node_without_a_free_descriptor_goes_on_without_offloading(tmp_path, monkeypatch):
     refused = 0
 
     def refuse(*_: object) -> int:
@@ -203,35 +190,30 @@ def test_a_node_without_a_free_descriptor_goes_on_without_offloading(run, tmp_pa
         refused += 1
         raise OSError(errno.EMFILE, "Too many open files")
 
-    async def main() -> None:
-        async with loaded(tmp_path) as (_, node):
-            with monkeypatch.context() as patch:
-                patch.setattr(os, "dup", refuse)
-                await until(lambda: refused > 20, pause=0)
-            await until_offloaded(node)
-
-    run(main())
+    async with loaded(tmp_path) as (_, node):
+        with monkeypatch.context() as patch:
+            patch.setattr(os, "dup", refuse)
+            await until(lambda: refused > 20, pause=0)
+        await until_offloaded(node)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_all_logs_are_equal_after_links_were_cut_while_they_were_offloaded(run_on_both, tmp_path, seed):
-    async def main() -> None:
-        rng = random.Random(seed)
-        async with loaded(tmp_path) as (cluster, _):
-            for _ in range(20):
-                node = rng.choice(await cluster.followers())
-                await until_offloaded(node)
-                for _ in range(rng.randrange(20)):
-                    await asyncio.sleep(0)
-                assert node._engine is not None
-                rng.choice(list(node._engine.links.values())).abort("cut by the test")
-
-    run_on_both(main())
+@pytest.mark.both_loops
+async def test_all_logs_are_equal_after_links_were_cut_while_they_were_offloaded(tmp_path, seed):
+    rng = random.Random(seed)
+    async with loaded(tmp_path) as (cluster, _):
+        for _ in range(20):
+            node = rng.choice(await cluster.followers())
+            await until_offloaded(node)
+            for _ in range(rng.randrange(20)):
+                await asyncio.sleep(0)
+            assert node._engine is not None
+            rng.choice(list(node._engine.links.values())).abort("cut by the test")
 
 
 @pytest.mark.medium
-def test_commands_go_on_beside_a_thread_that_computes(run, tmp_path):
+async def test_commands_go_on_beside_a_thread_that_computes(tmp_path):
     """The disk's thread then waits for the GIL while it has the offload's lock, and the event loop for that lock."""
     is_over = threading.Event()
 
@@ -239,16 +221,13 @@ def test_commands_go_on_beside_a_thread_that_computes(run, tmp_path):
         while not is_over.is_set():
             pass
 
-    async def main() -> None:
-        async with loaded(tmp_path) as (_, node):
-            await until_offloaded(node)
-            first = node.status().last_applied
-            thread = threading.Thread(target=compute)
-            thread.start()
-            try:
-                await until(lambda: node.status().last_applied > first + 5, pause=0)
-            finally:
-                is_over.set()
-                thread.join()
-
-    run(main())
+    async with loaded(tmp_path) as (_, node):
+        await until_offloaded(node)
+        first = node.status().last_applied
+        thread = threading.Thread(target=compute)
+        thread.start()
+        try:
+            await until(lambda: node.status().last_applied > first + 5, pause=0)
+        finally:
+            is_over.set()
+            thread.join()

@@ -90,92 +90,73 @@ class YieldingAccount(Account):
         return "1", self.snapshot()
 
 
-def test_snapshots_with_yield_are_compared_at_the_same_entry() -> None:
-    async def main() -> None:
-        async with Cluster(2, state=YieldingAccount) as cluster:
-            await compare(cluster, lambda: cluster.nodes[0].state.pay(1))
-            assert counted(cluster, "states_different") == 0
-
-    asyncio.run(main())
+async def test_snapshots_with_yield_are_compared_at_the_same_entry() -> None:
+    async with Cluster(2, state=YieldingAccount) as cluster:
+        await compare(cluster, lambda: cluster.nodes[0].state.pay(1))
+        assert counted(cluster, "states_different") == 0
 
 
-def test_different_states_are_logged_with_both_members(caplog) -> None:
-    async def main() -> None:
-        async with Cluster(3, state=Account) as cluster:
-            state = cluster.nodes[0].state
-            await compare(cluster, lambda: state.pay(1))
-            assert counted(cluster, "states_different") == 0
-            assert min(counted(cluster, "module_bytes_out"), counted(cluster, "module_bytes_in")) > 0
-            await state.mistake()
-            await cluster.wait_until(lambda: counted(cluster, "states_different") > 0)
-            places = [member.place for member in cluster.nodes[0]._member().state.nodes.values()]
-            lines = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
-            assert lines
-            for line in lines:
-                assert re.search(r"have different states after log entry \d+: find the command", line)
-                assert sum(place in line for place in places) == 2
-
-    asyncio.run(main())
+async def test_different_states_are_logged_with_both_members(caplog) -> None:
+    async with Cluster(3, state=Account) as cluster:
+        state = cluster.nodes[0].state
+        await compare(cluster, lambda: state.pay(1))
+        assert counted(cluster, "states_different") == 0
+        assert min(counted(cluster, "module_bytes_out"), counted(cluster, "module_bytes_in")) > 0
+        await state.mistake()
+        await cluster.wait_until(lambda: counted(cluster, "states_different") > 0)
+        places = [member.place for member in cluster.nodes[0]._member().state.nodes.values()]
+        lines = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
+        assert lines
+        for line in lines:
+            assert re.search(r"have different states after log entry \d+: find the command", line)
+            assert sum(place in line for place in places) == 2
 
 
-def test_new_members_get_the_state_of_a_leader_that_was_restarted() -> None:
+async def test_new_members_get_the_state_of_a_leader_that_was_restarted() -> None:
     """This is how docs/runbook.md repairs members with different states."""
-
-    async def main() -> None:
-        async with Cluster(3, state=Account) as cluster:
-            await cluster.nodes[0].state.mistake()
-            await cluster.nodes[0].state.mistake()
-            for node in cluster.nodes.copy():
-                await cluster.restart(node)
-            leader = await cluster.leader()
-            balance = leader.state.balance
-            assert {node.state.balance for node in cluster.nodes} != {balance}
-            assert (await cluster.add_node()).state.balance == balance
-
-    asyncio.run(main())
+    async with Cluster(3, state=Account) as cluster:
+        await cluster.nodes[0].state.mistake()
+        await cluster.nodes[0].state.mistake()
+        for node in cluster.nodes.copy():
+            await cluster.restart(node)
+        leader = await cluster.leader()
+        balance = leader.state.balance
+        assert {node.state.balance for node in cluster.nodes} != {balance}
+        assert (await cluster.add_node()).state.balance == balance
 
 
-def test_busy_cluster_with_equal_states_reports_no_difference() -> None:
-    async def main() -> None:
-        async with Cluster(3, state=Account) as cluster:
-            dicts = [node.dict("notes", int) for node in cluster.nodes]
+async def test_busy_cluster_with_equal_states_reports_no_difference() -> None:
+    async with Cluster(3, state=Account) as cluster:
+        dicts = [node.dict("notes", int) for node in cluster.nodes]
 
-            async def many() -> None:
-                pays = [node.state.pay(1) for node in cluster.nodes for _ in range(50)]
-                await asyncio.gather(*pays, *(notes.set(str(n), n) for n, notes in enumerate(dicts)))
+        async def many() -> None:
+            pays = [node.state.pay(1) for node in cluster.nodes for _ in range(50)]
+            await asyncio.gather(*pays, *(notes.set(str(n), n) for n, notes in enumerate(dicts)))
 
-            await compare(cluster, many, 12)
-            assert counted(cluster, "states_different") == 0
-
-    asyncio.run(main())
+        await compare(cluster, many, 12)
+        assert counted(cluster, "states_different") == 0
 
 
-def test_the_store_is_compared() -> None:
-    async def main() -> None:
-        async with Cluster(3, state_machine=KeyValueStore) as cluster:
-            await compare(cluster, lambda: cluster.nodes[0].propose(encode_command("INCR", "a"), wait=True))
-            assert counted(cluster, "states_different") == 0
-
-    asyncio.run(main())
+async def test_the_store_is_compared() -> None:
+    async with Cluster(3, state_machine=KeyValueStore) as cluster:
+        await compare(cluster, lambda: cluster.nodes[0].propose(encode_command("INCR", "a"), wait=True))
+        assert counted(cluster, "states_different") == 0
 
 
 @pytest.mark.parametrize(("kind", "differs"), [(Bytes, False), (Compared, True), (Changing, False)])
-def test_state_machine_is_compared_only_if_it_has_compared_state(kind, differs) -> None:
-    async def main() -> None:
-        async with Cluster(3, state_machine=kind) as cluster:
-            if differs:
-                await compare(cluster, lambda: cluster.nodes[0].propose(b"", wait=True), 1)
-            else:
-                for _ in range(10):
-                    await cluster.nodes[0].propose(b"", wait=True)
-                    await asyncio.sleep(0.05)
-            assert (counted(cluster, "states_different") > 0) is differs
-            assert (counted(cluster, "states_compared") > 0) is differs
-
-    asyncio.run(main())
+async def test_state_machine_is_compared_only_if_it_has_compared_state(kind, differs) -> None:
+    async with Cluster(3, state_machine=kind) as cluster:
+        if differs:
+            await compare(cluster, lambda: cluster.nodes[0].propose(b"", wait=True), 1)
+        else:
+            for _ in range(10):
+                await cluster.nodes[0].propose(b"", wait=True)
+                await asyncio.sleep(0.05)
+        assert (counted(cluster, "states_different") > 0) is differs
+        assert (counted(cluster, "states_compared") > 0) is differs
 
 
-def test_warning_about_a_value_of_a_wrong_type_names_the_field(run, caplog) -> None:
+async def test_warning_about_a_value_of_a_wrong_type_names_the_field(caplog) -> None:
     class Halved(raftfast.State):
         balances: dict[str, int]
 
@@ -183,11 +164,8 @@ def test_warning_about_a_value_of_a_wrong_type_names_the_field(run, caplog) -> N
         def halve(self) -> None:
             self.balances["ann"] = 1 / 2  # type: ignore[assignment]
 
-    async def main() -> None:
-        async with Cluster(2, state=Halved) as cluster:
-            await cluster.nodes[0].state.halve()
-            while "can't be compared" not in caplog.text:
-                await asyncio.sleep(0.02)
-            assert "balances" in next(line for line in caplog.messages if "can't be compared" in line)
-
-    run(main())
+    async with Cluster(2, state=Halved) as cluster:
+        await cluster.nodes[0].state.halve()
+        while "can't be compared" not in caplog.text:
+            await asyncio.sleep(0.02)
+        assert "balances" in next(line for line in caplog.messages if "can't be compared" in line)

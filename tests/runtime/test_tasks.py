@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import raftfast
-from client_cluster import on_a_loop, until
+from client_cluster import until
 from raftfast import Node
 from raftfast.runtime import tasks
 from raftfast.runtime.background import NODE_LOG, Errands
@@ -32,7 +32,6 @@ def test_library_creates_its_tasks_in_one_place() -> None:
     assert creating == {"tasks.py"}
 
 
-@on_a_loop
 async def test_task_factory_of_the_program_starts_no_task_of_the_node(tmp_path: Path) -> None:
     made = []
 
@@ -57,7 +56,6 @@ async def test_task_factory_of_the_program_starts_no_task_of_the_node(tmp_path: 
     assert made == []
 
 
-@on_a_loop
 async def test_task_factory_of_the_program_makes_the_tasks_of_its_functions(tmp_path: Path) -> None:
     """Tracers and error trackers prepare each task in a factory."""
     made = []
@@ -85,7 +83,6 @@ def _plain_task(loop: asyncio.AbstractEventLoop, work: Any) -> asyncio.Task[Any]
     return asyncio.Task(work, loop=loop)
 
 
-@on_a_loop
 async def test_kept_task_is_logged_and_started_again_until_it_returns(caplog: pytest.LogCaptureFixture) -> None:
     errors = [BaseException("panic"), asyncio.CancelledError()]
     returned = asyncio.Event()
@@ -105,7 +102,6 @@ async def test_kept_task_is_logged_and_started_again_until_it_returns(caplog: py
     caplog.clear()
 
 
-@on_a_loop
 async def test_keys_expire_after_the_program_has_cancelled_all_tasks(tmp_path: Path) -> None:
     async with Node(tmp_path) as node:
         for task in asyncio.all_tasks() - {asyncio.current_task()}:

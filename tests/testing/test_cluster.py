@@ -103,22 +103,19 @@ def test_cluster_can_have_more_nodes_than_voters() -> None:
         assert [node.cluster.size for node in cluster.nodes] == [1, 1, 1]
 
 
-def test_restarted_node_takes_another_port_if_its_own_is_in_use(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Cluster(3, state_machine=Sum, directory=tmp_path, config=CONFIG) as cluster:
-            follower = (await cluster.followers())[0]
-            await follower.close()
-            async with contextlib.AsyncExitStack() as stack:
-                with contextlib.suppress(OSError):  # then another process has taken the port, which is just as good
-                    taken = asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", follower.bus_port)
-                    await stack.enter_async_context(await taken)
-                again = await cluster.restart(follower)
-                assert again.bus_port not in (0, follower.bus_port)
-                async with again.session() as session:
-                    await session.propose(b"1")
-                await cluster.wait_until(cluster.converged)
-
-    asyncio.run(main())
+async def test_restarted_node_takes_another_port_if_its_own_is_in_use(tmp_path: Path) -> None:
+    async with Cluster(3, state_machine=Sum, directory=tmp_path, config=CONFIG) as cluster:
+        follower = (await cluster.followers())[0]
+        await follower.close()
+        async with contextlib.AsyncExitStack() as stack:
+            with contextlib.suppress(OSError):  # then another process has taken the port, which is just as good
+                taken = asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", follower.bus_port)
+                await stack.enter_async_context(await taken)
+            again = await cluster.restart(follower)
+            assert again.bus_port not in (0, follower.bus_port)
+            async with again.session() as session:
+                await session.propose(b"1")
+            await cluster.wait_until(cluster.converged)
 
 
 def test_invalid_calls_raise_errors_with_a_reason() -> None:

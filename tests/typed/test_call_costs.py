@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 import raftfast
-from client_cluster import on_a_loop
 from python_calls import called_functions
 
 pytestmark = [
@@ -54,7 +53,6 @@ async def functions_of(call: Callable[[], Awaitable[object]]) -> list[str]:
     return min(runs, key=len)
 
 
-@on_a_loop
 async def test_list_runs_at_most_one_function_for_each_record(tmp_path: Path) -> None:
     async with raftfast.Node(tmp_path, state=Users(), config=CONFIG) as node:
         users = node.dict("users", User)
@@ -64,7 +62,6 @@ async def test_list_runs_at_most_one_function_for_each_record(tmp_path: Path) ->
         assert len(await functions_of(lambda: users.set_many(records))) < 2 * COUNT
 
 
-@on_a_loop
 async def test_transaction_adds_few_functions_to_its_two_round_trips(tmp_path: Path) -> None:
     async with raftfast.Node(tmp_path, config=CONFIG) as node:
         users = node.dict("users", User)
@@ -83,7 +80,6 @@ async def test_transaction_adds_few_functions_to_its_two_round_trips(tmp_path: P
         assert await count(transaction) - await count(round_trips) < 20
 
 
-@on_a_loop
 async def test_command_of_a_session_needs_no_whole_turn(tmp_path: Path) -> None:
     async with raftfast.Node(tmp_path, state_machine=Nothing(), config=CONFIG) as node, node.session() as session:
         names = await functions_of(lambda: session.propose(b"a"))

@@ -356,23 +356,20 @@ def bank(*, slots: bool) -> Any:
     return Bank()
 
 
-def test_adding_slots_is_a_rolling_update_that_can_go_back(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        has_slots = False
-        async with Cluster(3, state=lambda: bank(slots=has_slots), directory=tmp_path, config=CONFIG) as cluster:
-            await cluster.nodes[0].state.open(0, 3000)
-            balances = count(1)
-            for member, has_slots in (0, True), (0, False), (0, True), (1, True), (2, True), (2, False):
-                await cluster.nodes[member].compact()
-                await cluster.nodes[member].state.open(3000, 3010)  # these are read from the log
-                node = await cluster.restart(cluster.nodes[member])
-                await cluster.wait_until(lambda: all(each.ready for each in cluster.nodes))
-                for each in cluster.nodes:
-                    assert (await each.state.pay(7)).balance == next(balances)
-                await cluster.wait_until(cluster.converged)
-                assert [hasattr(each, "__dict__") for each in node.state.accounts.values()] == [not has_slots] * 3010
-
-    run(main())
+async def test_adding_slots_is_a_rolling_update_that_can_go_back(tmp_path: Path) -> None:
+    has_slots = False
+    async with Cluster(3, state=lambda: bank(slots=has_slots), directory=tmp_path, config=CONFIG) as cluster:
+        await cluster.nodes[0].state.open(0, 3000)
+        balances = count(1)
+        for member, has_slots in (0, True), (0, False), (0, True), (1, True), (2, True), (2, False):
+            await cluster.nodes[member].compact()
+            await cluster.nodes[member].state.open(3000, 3010)  # these are read from the log
+            node = await cluster.restart(cluster.nodes[member])
+            await cluster.wait_until(lambda: all(each.ready for each in cluster.nodes))
+            for each in cluster.nodes:
+                assert (await each.state.pay(7)).balance == next(balances)
+            await cluster.wait_until(cluster.converged)
+            assert [hasattr(each, "__dict__") for each in node.state.accounts.values()] == [not has_slots] * 3010
 
 
 @pytest.fixture
@@ -393,7 +390,7 @@ def releases(monkeypatch) -> Iterator[list[Any]]:
 
 
 @pytest.mark.slow
-def test_example_moves_a_field_into_a_dict_beside_writes(run, tmp_path: Path, releases: list[Any]) -> None:
+async def test_example_moves_a_field_into_a_dict_beside_writes(tmp_path: Path, releases: list[Any]) -> None:
     old, new = releases
     expected = {str(number): old.Flag(0) for number in range(2500)}
 
@@ -401,58 +398,55 @@ def test_example_moves_a_field_into_a_dict_beside_writes(run, tmp_path: Path, re
         expected[name] = old.Flag(expected[name].share + 1)
         await new.put(node, name, expected[name])
 
-    async def main() -> None:
-        release = old
-        async with Cluster(3, state=lambda: release.Flags(), directory=tmp_path, config=CONFIG) as cluster:
-            nodes = cluster.nodes
-            await nodes[0].call_many(old.Flags.put.call(*pair) for pair in expected.items())
-            release = new
-            for member in range(2):
+    release = old
+    async with Cluster(3, state=lambda: release.Flags(), directory=tmp_path, config=CONFIG) as cluster:
+        nodes = cluster.nodes
+        await nodes[0].call_many(old.Flags.put.call(*pair) for pair in expected.items())
+        release = new
+        for member in range(2):
+            await cluster.restart(nodes[member])
+            await cluster.wait_until(lambda: all(each.ready for each in nodes))
+            await write(nodes[member], "1")
+            assert isinstance(await error_of(new.move(nodes[member])), Rejected)
+            await nodes[2].barrier()
+            assert nodes[2].state.flags == expected
+
+        # The move begins on a follower that has not heard of the last update yet.
+        if (leader := await cluster.leader()) is not nodes[1]:
+            await leader.transfer_leadership(nodes[1].node_id)
+        await nodes[0].barrier()
+        transports = [link._transport for link in nodes[0]._known().links.values()]
+        for transport in transports:
+            transport.pause_reading()
+        await cluster.restart(nodes[2])
+        await cluster.wait_until(lambda: nodes[2].ready)
+        await write(nodes[2], "1")
+        interrupted = asyncio.create_task(new.move(nodes[0]))
+        for transport in transports:
+            transport.resume_reading()
+        await cluster.wait_until(lambda: nodes[1].state.is_moving or interrupted.done())
+        if not interrupted.cancel():
+            await interrupted
+        await write(nodes[1], "2499")
+        moving = asyncio.create_task(new.move(nodes[0]))
+        for name in ("0", "1200", "2400") * 5:
+            await write(nodes[1], name)
+            assert await new.get(nodes[2], name) == expected[name]
+            assert await new.get(nodes[2], "2300") == old.Flag(0)
+        await moving
+
+        await nodes[2].barrier()
+        assert nodes[2].state.flags == {}
+        assert dict(nodes[2].dict("flags", old.Flag).items()) == expected
+
+        class Flags(State, version=2):
+            is_moving: bool = False
+
+        for release in new, SimpleNamespace(Flags=Flags):  # noqa: B007  (the first round cuts the logs)
+            for member in range(3):
                 await cluster.restart(nodes[member])
                 await cluster.wait_until(lambda: all(each.ready for each in nodes))
-                await write(nodes[member], "1")
-                assert isinstance(await error_of(new.move(nodes[member])), Rejected)
-                await nodes[2].barrier()
-                assert nodes[2].state.flags == expected
-
-            # The move begins on a follower that has not heard of the last update yet.
-            if (leader := await cluster.leader()) is not nodes[1]:
-                await leader.transfer_leadership(nodes[1].node_id)
-            await nodes[0].barrier()
-            transports = [link._transport for link in nodes[0]._known().links.values()]
-            for transport in transports:
-                transport.pause_reading()
-            await cluster.restart(nodes[2])
-            await cluster.wait_until(lambda: nodes[2].ready)
-            await write(nodes[2], "1")
-            interrupted = asyncio.create_task(new.move(nodes[0]))
-            for transport in transports:
-                transport.resume_reading()
-            await cluster.wait_until(lambda: nodes[1].state.is_moving or interrupted.done())
-            if not interrupted.cancel():
-                await interrupted
-            await write(nodes[1], "2499")
-            moving = asyncio.create_task(new.move(nodes[0]))
-            for name in ("0", "1200", "2400") * 5:
-                await write(nodes[1], name)
-                assert await new.get(nodes[2], name) == expected[name]
-                assert await new.get(nodes[2], "2300") == old.Flag(0)
-            await moving
-
-            await nodes[2].barrier()
-            assert nodes[2].state.flags == {}
-            assert dict(nodes[2].dict("flags", old.Flag).items()) == expected
-
-            class Flags(State, version=2):
-                is_moving: bool = False
-
-            for release in new, SimpleNamespace(Flags=Flags):  # noqa: B007  (the first round cuts the logs)
-                for member in range(3):
-                    await cluster.restart(nodes[member])
-                    await cluster.wait_until(lambda: all(each.ready for each in nodes))
-            await cluster.wait_until(lambda: all(each._inner.forms.agreed.version == 2 for each in cluster.machines))
-            await cluster.restart(nodes[0])
-            await nodes[0].barrier()
-            assert dict(nodes[0].dict("flags", old.Flag).items()) == expected
-
-    run(main())
+        await cluster.wait_until(lambda: all(each._inner.forms.agreed.version == 2 for each in cluster.machines))
+        await cluster.restart(nodes[0])
+        await nodes[0].barrier()
+        assert dict(nodes[0].dict("flags", old.Flag).items()) == expected

@@ -32,7 +32,7 @@ def test_program_prints_one_ticket_twice(run, program: Any, capsys: pytest.Captu
     assert capsys.readouterr().out == "ticket 1 costs 25\n" * 2
 
 
-def test_call_whose_answer_is_lost_sells_one_ticket(run, program: Any) -> None:
+async def test_call_whose_answer_is_lost_sells_one_ticket(program: Any) -> None:
     node = raftfast.Node.from_env(state=program.Tickets())
     answers = []
 
@@ -43,13 +43,10 @@ def test_call_whose_answer_is_lost_sells_one_ticket(run, program: Any) -> None:
             raise raftfast.Expired
         return answers[-1]
 
-    async def main() -> None:
-        async with node:
-            assert await program.buy(with_commands(node, sell=lose_first_answer), "ann") == 1
-            assert answers == [1, 1]
-            assert node.state.sold == 2
-
-    run(main())
+    async with node:
+        assert await program.buy(with_commands(node, sell=lose_first_answer), "ann") == 1
+        assert answers == [1, 1]
+        assert node.state.sold == 2
 
 
 def test_only_the_newest_answers_are_kept(program: Any) -> None:
@@ -60,7 +57,7 @@ def test_only_the_newest_answers_are_kept(program: Any) -> None:
     assert list(tickets.answers) == request_ids[2:]
 
 
-def test_late_write_of_a_former_holder_is_refused(run, program: Any) -> None:
+async def test_late_write_of_a_former_holder_is_refused(program: Any) -> None:
     node = raftfast.Node.from_env(state=program.Tickets())
     delayed: list[Callable[[], Awaitable[bool]]] = []
 
@@ -68,40 +65,33 @@ def test_late_write_of_a_former_holder_is_refused(run, program: Any) -> None:
         delayed.append(partial(node.state.set_price, price, token))
         raise raftfast.Expired
 
-    async def main() -> None:
-        async with node:
-            with pytest.raises(raftfast.Expired):
-                await program.publish_price(with_commands(node, set_price=delay), 10)
-            assert await program.publish_price(node, 20)
-            (deliver,) = delayed
-            assert not await deliver()
-            assert node.state.price == 20
-            assert await node.state.set_price(30, node.state.price_token)  # one holder may write several times
-
-    run(main())
+    async with node:
+        with pytest.raises(raftfast.Expired):
+            await program.publish_price(with_commands(node, set_price=delay), 10)
+        assert await program.publish_price(node, 20)
+        (deliver,) = delayed
+        assert not await deliver()
+        assert node.state.price == 20
+        assert await node.state.set_price(30, node.state.price_token)  # one holder may write several times
 
 
-def test_late_report_of_a_former_holder_is_refused(run, program: Any) -> None:
+async def test_late_report_of_a_former_holder_is_refused(program: Any) -> None:
     node = raftfast.Node.from_env(state=program.Tickets())
+    async with node:
+        inner = tables_of(node)._inner
+        submit = inner.submit_command
+        delayed = []
 
-    async def main() -> None:
-        async with node:
-            inner = tables_of(node)._inner
-            submit = inner.submit_command
-            delayed = []
+        def delay_first_report(command: bytes) -> Awaitable[object]:
+            if b"dict:report" in command and not delayed:
+                delayed.append(command)
+                raise raftfast.Expired
+            return submit(command)
 
-            def delay_first_report(command: bytes) -> Awaitable[object]:
-                if b"dict:report" in command and not delayed:
-                    delayed.append(command)
-                    raise raftfast.Expired
-                return submit(command)
-
-            inner.submit_command = delay_first_report
-            with pytest.raises(raftfast.Expired):
-                await program.publish_report(node)
-            await program.buy(node, "ann")
+        inner.submit_command = delay_first_report
+        with pytest.raises(raftfast.Expired):
             await program.publish_report(node)
-            await submit(delayed[0])
-            assert node.dict("report", int)["sold"] == 1
-
-    run(main())
+        await program.buy(node, "ann")
+        await program.publish_report(node)
+        await submit(delayed[0])
+        assert node.dict("report", int)["sold"] == 1

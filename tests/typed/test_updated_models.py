@@ -74,21 +74,18 @@ def update_with_older_call(container: Any) -> Members:
 
 
 @pytest.mark.medium
-def test_new_field_is_unset_on_all_nodes_after_the_agreement(run, tmp_path: Path, container: Any) -> None:
-    async def main() -> None:
-        release = flags_of(container, Old)
-        async with Cluster(3, state=lambda: release(), directory=tmp_path, config=CONFIG) as cluster:
-            release = flags_of(container, New, owner="ann")
-            for at in range(3):
-                await cluster.nodes[at].state.fill(str(at))
-                await cluster.restart(cluster.nodes[at])
-                await cluster.wait_until(lambda: all(node.ready for node in cluster.nodes))
-            await cluster.nodes[2].state.put("last", New(owner="bob"))
-            for node in cluster.nodes:
-                await node.barrier()
-                assert [flag.model_fields_set for flag in node.state.flags.values()] == [{"share"}] * 3 + [{"owner"}]
-
-    run(main())
+async def test_new_field_is_unset_on_all_nodes_after_the_agreement(tmp_path: Path, container: Any) -> None:
+    release = flags_of(container, Old)
+    async with Cluster(3, state=lambda: release(), directory=tmp_path, config=CONFIG) as cluster:
+        release = flags_of(container, New, owner="ann")
+        for at in range(3):
+            await cluster.nodes[at].state.fill(str(at))
+            await cluster.restart(cluster.nodes[at])
+            await cluster.wait_until(lambda: all(node.ready for node in cluster.nodes))
+        await cluster.nodes[2].state.put("last", New(owner="bob"))
+        for node in cluster.nodes:
+            await node.barrier()
+            assert [flag.model_fields_set for flag in node.state.flags.values()] == [{"share"}] * 3 + [{"owner"}]
 
 
 @pytest.mark.slow

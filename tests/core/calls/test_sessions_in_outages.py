@@ -12,7 +12,6 @@ from unittest import mock
 
 import pytest
 
-from client_cluster import on_a_loop
 from client_wiring import cluster_with_client
 from raftfast import NodeClosed, Session, UnknownOutcome
 from raftfast.messages import AppendEntries, Propose
@@ -64,7 +63,6 @@ async def outage(world: Wiring, host: Host, call: Coroutine[Any, Any, Any], *, a
 
 @pytest.mark.parametrize("arrives", [False, True])
 @pytest.mark.parametrize(("name", "log"), [("c", LONG_LOG), ("c", SHORT_LOG), ("x", LONG_LOG)])
-@on_a_loop
 async def test_idle_session_outlasts_an_outage(name: str, log: dict[str, Any], arrives: bool) -> None:
     world, _ = cluster_with_client("b", **log)
     host = world[name]
@@ -78,7 +76,6 @@ async def test_idle_session_outlasts_an_outage(name: str, log: dict[str, Any], a
 
 @pytest.mark.parametrize("arrives", [False, True])
 @pytest.mark.parametrize("name", "cx")
-@on_a_loop
 async def test_first_command_outlasts_an_outage(name: str, arrives: bool) -> None:
     world, _ = cluster_with_client("b", **LONG_LOG)
     host = world[name]
@@ -88,7 +85,6 @@ async def test_first_command_outlasts_an_outage(name: str, arrives: bool) -> Non
 
 @pytest.mark.parametrize("log", [LONG_LOG, SHORT_LOG])
 @pytest.mark.parametrize("name", "cx")
-@on_a_loop
 async def test_session_that_begins_in_an_outage_is_open_after_it(name: str, log: dict[str, Any]) -> None:
     world, _ = cluster_with_client("b", **log)
     host = world[name]
@@ -96,7 +92,6 @@ async def test_session_that_begins_in_an_outage_is_open_after_it(name: str, log:
     assert session._opened.client_id in host.member.sessions
 
 
-@on_a_loop
 async def test_command_is_not_repeated_if_a_snapshot_hides_its_outcome() -> None:
     world, client = cluster_with_client("b", **SHORT_LOG)
     with pytest.raises(UnknownOutcome):
@@ -105,7 +100,6 @@ async def test_command_is_not_repeated_if_a_snapshot_hides_its_outcome() -> None
 
 
 @pytest.mark.parametrize("room", [0, 1])
-@on_a_loop
 async def test_lost_opening_is_sent_again_before_its_command(room: int) -> None:
     world, _ = cluster_with_client("b")
     host = world["c"]
@@ -118,7 +112,6 @@ async def test_lost_opening_is_sent_again_before_its_command(room: int) -> None:
     assert await result_of(world, task)
 
 
-@on_a_loop
 async def test_command_is_not_sent_again_after_its_caller_has_left() -> None:
     world, _ = cluster_with_client("b")
     host = world["c"]
@@ -130,7 +123,6 @@ async def test_command_is_not_sent_again_after_its_caller_has_left() -> None:
     assert not host.member.proposals.outstanding()
 
 
-@on_a_loop
 async def test_session_is_closed_once_the_program_has_dropped_it() -> None:
     world, _ = cluster_with_client("b")
     sessions = world["c"].member.sessions
@@ -142,7 +134,6 @@ async def test_session_is_closed_once_the_program_has_dropped_it() -> None:
     assert set(sessions) == before
 
 
-@on_a_loop
 async def test_held_sessions_do_not_narrow_the_window() -> None:
     world, _ = cluster_with_client("b")
     held = [await result_of(world, session_of(world["c"]).__aenter__()) for _ in range(8)]
@@ -178,7 +169,6 @@ def lose_majority(world: Wiring) -> None:
 
 @pytest.mark.parametrize("max_pending", [5, 1000])
 @pytest.mark.parametrize("name", "abx")
-@on_a_loop
 async def test_commands_keep_their_order_in_an_outage(name: str, max_pending: int) -> None:
     world, _ = cluster_with_client("b", max_pending=max_pending, **LONG_LOG)
     prices = Prices(world[name])
@@ -191,7 +181,6 @@ async def test_commands_keep_their_order_in_an_outage(name: str, max_pending: in
 
 
 @pytest.mark.parametrize("later_seconds", [0, 0.3])
-@on_a_loop
 async def test_commands_keep_their_order_if_the_session_was_closed_meanwhile(later_seconds: float) -> None:
     world, client = cluster_with_client("b", **LONG_LOG)
     prices = Prices(client)
@@ -210,7 +199,6 @@ async def test_commands_keep_their_order_if_the_session_was_closed_meanwhile(lat
         await prices.assert_order()
 
 
-@on_a_loop
 async def test_command_that_was_applied_before_the_closing_does_not_move_to_the_new_session() -> None:
     world, _ = cluster_with_client("b", **LONG_LOG)
     prices = Prices(world["c"])
@@ -226,7 +214,6 @@ async def test_command_that_was_applied_before_the_closing_does_not_move_to_the_
     await prices.assert_order()
 
 
-@on_a_loop
 async def test_command_that_has_waited_for_long_is_not_repeated_at_once() -> None:
     world, _ = cluster_with_client("b")
     prices = Prices(world["c"])
@@ -243,7 +230,6 @@ async def test_command_that_has_waited_for_long_is_not_repeated_at_once() -> Non
 
 
 @pytest.mark.parametrize("max_pending", [1, 1000])
-@on_a_loop
 async def test_calls_that_are_given_up_behind_a_waiting_command_are_freed(max_pending: int) -> None:
     world, _ = cluster_with_client("b", max_pending=max_pending)
     proposals = world["c"].member.proposals

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from raftfast import Config
@@ -31,11 +29,8 @@ def test_proposals_wait_for_three_of_the_new_timeouts(steady: bool) -> None:
     assert all(isinstance(token.error, Expired) for token in tokens)
 
 
-def test_strangers_get_the_new_timeout() -> None:
-    async def main() -> None:
-        config = Config(node_timeout=0.3)
-        strangers = Strangers(PeerAuth.by_secrets((b"k" * 32,)), config, LinkStats())
-        config.change_node_timeout(2.0)
-        assert strangers.timeout == 2.0
-
-    asyncio.run(main())
+async def test_strangers_get_the_new_timeout() -> None:
+    config = Config(node_timeout=0.3)
+    strangers = Strangers(PeerAuth.by_secrets((b"k" * 32,)), config, LinkStats())
+    config.change_node_timeout(2.0)
+    assert strangers.timeout == 2.0

@@ -75,15 +75,12 @@ def test_missing_or_wrong_variable_is_named_in_the_error(
     assert str(told.value) == reason
 
 
-def test_node_is_ready_only_during_its_lifespan(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        node = Node(tmp_path / "n", host=HOST, bus_port=0, state_machine=Journal())
-        async with node.lifespan("the application") as state:
-            assert state is None, "a framework would keep it for each request"
-            assert node.ready
-        assert not node.ready
-
-    run(main())
+async def test_node_is_ready_only_during_its_lifespan(tmp_path: Path) -> None:
+    node = Node(tmp_path / "n", host=HOST, bus_port=0, state_machine=Journal())
+    async with node.lifespan("the application") as state:
+        assert state is None, "a framework would keep it for each request"
+        assert node.ready
+    assert not node.ready
 
 
 @pytest.mark.medium

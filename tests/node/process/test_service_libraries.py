@@ -16,7 +16,7 @@ pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize("has_block", [True, False], ids=["async with", "close"])
-def test_cancel_scope_of_anyio_lets_a_running_job_end(run, tmp_path: Path, has_block: bool) -> None:
+async def test_cancel_scope_of_anyio_lets_a_running_job_end(tmp_path: Path, has_block: bool) -> None:
     seen: list[str] = []
 
     async def serve(node: Node, scope: anyio.CancelScope) -> None:
@@ -31,23 +31,20 @@ def test_cancel_scope_of_anyio_lets_a_running_job_end(run, tmp_path: Path, has_b
         await jobs.put("ann")
         await anyio.sleep_forever()
 
-    async def main() -> None:
-        node = Node(tmp_path)
-        with anyio.CancelScope() as scope:
-            if has_block:
-                async with node:
-                    await serve(node, scope)
-            else:
-                await node.start()
-                try:
-                    await serve(node, scope)
-                finally:
-                    await node.close()
-        assert scope.cancelled_caught
-        assert seen == ["job done"]
-        assert node._run.has_ended
-
-    run(main())
+    node = Node(tmp_path)
+    with anyio.CancelScope() as scope:
+        if has_block:
+            async with node:
+                await serve(node, scope)
+        else:
+            await node.start()
+            try:
+                await serve(node, scope)
+            finally:
+                await node.close()
+    assert scope.cancelled_caught
+    assert seen == ["job done"]
+    assert node._run.has_ended
 
 
 @pytest.mark.parametrize(
@@ -55,81 +52,69 @@ def test_cancel_scope_of_anyio_lets_a_running_job_end(run, tmp_path: Path, has_b
     [(False, False), (True, False), (True, True)],
     ids=["at once", "for longer than 3 T", "inside another singleton"],
 )
-def test_cancel_scope_of_anyio_lets_a_singleton_clean_up(run, tmp_path: Path, is_slow: bool, is_nested: bool) -> None:
+async def test_cancel_scope_of_anyio_lets_a_singleton_clean_up(tmp_path: Path, is_slow: bool, is_nested: bool) -> None:
     config = Config(node_timeout=0.2) if is_slow else Config()
 
-    async def main() -> None:
-        async def work(lease: Lease) -> None:
-            try:
-                scope.cancel()
-                await anyio.sleep_forever()
-            finally:
-                with anyio.CancelScope(shield=True):
-                    if is_slow:
-                        await anyio.sleep(4 * config.node_timeout)
-                    await node.dict("progress", int).set("done", 1)
-                    lease.check()
-                    seen.append("cleaned up")
+    async def work(lease: Lease) -> None:
+        try:
+            scope.cancel()
+            await anyio.sleep_forever()
+        finally:
+            with anyio.CancelScope(shield=True):
                 if is_slow:
-                    await anyio.sleep_forever()  # outside the shield, the clean-up is cancelled again
+                    await anyio.sleep(4 * config.node_timeout)
+                await node.dict("progress", int).set("done", 1)
+                lease.check()
+                seen.append("cleaned up")
+            if is_slow:
+                await anyio.sleep_forever()  # outside the shield, the clean-up is cancelled again
 
-        async def outer_work(lease: Lease) -> None:
-            await node.singleton("inner", work, ttl=3600)
+    async def outer_work(lease: Lease) -> None:
+        await node.singleton("inner", work, ttl=3600)
 
-        seen: list[str] = []
-        async with Node(tmp_path, config=config) as node:
-            with anyio.CancelScope() as scope:
-                await node.singleton("report", outer_work if is_nested else work, ttl=3600)
-            assert scope.cancelled_caught
-            assert seen == ["cleaned up"]
-            async with node.lock("report"):
-                assert await node.dict("progress", int).get("done") == 1
-
-    run(main())
+    seen: list[str] = []
+    async with Node(tmp_path, config=config) as node:
+        with anyio.CancelScope() as scope:
+            await node.singleton("report", outer_work if is_nested else work, ttl=3600)
+        assert scope.cancelled_caught
+        assert seen == ["cleaned up"]
+        async with node.lock("report"):
+            assert await node.dict("progress", int).get("done") == 1
 
 
-def test_singleton_may_leave_a_scope_of_anyio_open(run, tmp_path: Path) -> None:
+async def test_singleton_may_leave_a_scope_of_anyio_open(tmp_path: Path) -> None:
     async def work(lease: Lease) -> None:
         anyio.CancelScope().__enter__()
 
-    async def main() -> None:
-        async with Node(tmp_path) as node:
-            await node.singleton("report", work)
-
-    run(main())
+    async with Node(tmp_path) as node:
+        await node.singleton("report", work)
 
 
-def test_cancel_scope_of_anyio_ends_a_singleton_whose_clean_up_waits_forever(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        async def work(lease: Lease) -> None:
+async def test_cancel_scope_of_anyio_ends_a_singleton_whose_clean_up_waits_forever(tmp_path: Path) -> None:
+    async def work(lease: Lease) -> None:
+        try:
+            scope.cancel()
+            await anyio.sleep_forever()
+        finally:
             try:
-                scope.cancel()
                 await anyio.sleep_forever()
             finally:
-                try:
-                    await anyio.sleep_forever()
-                finally:
-                    await anyio.sleep_forever()
+                await anyio.sleep_forever()
 
-        async with Node(tmp_path, config=Config(node_timeout=0.2)) as node:
-            with anyio.CancelScope() as scope:
-                await node.singleton("report", work, ttl=3600)
-            assert scope.cancelled_caught
-            async with node.lock("report"):
-                pass
-
-    run(main())
+    async with Node(tmp_path, config=Config(node_timeout=0.2)) as node:
+        with anyio.CancelScope() as scope:
+            await node.singleton("report", work, ttl=3600)
+        assert scope.cancelled_caught
+        async with node.lock("report"):
+            pass
 
 
-def test_scope_that_is_cancelled_during_close_ends_the_wait(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Node(tmp_path) as node:
-            with anyio.CancelScope() as scope:
-                asyncio.get_running_loop().call_soon(scope.cancel)
-                await node.close()
-            assert scope.cancelled_caught
-
-    run(main())
+async def test_scope_that_is_cancelled_during_close_ends_the_wait(tmp_path: Path) -> None:
+    async with Node(tmp_path) as node:
+        with anyio.CancelScope() as scope:
+            asyncio.get_running_loop().call_soon(scope.cancel)
+            await node.close()
+        assert scope.cancelled_caught
 
 
 def test_blocking_node_closes_in_a_program_that_runs_anyio_on_trio(tmp_path: Path, monkeypatch) -> None:
@@ -173,14 +158,11 @@ def test_idle_node_stops_under_gevent(tmp_path: Path, use: str) -> None:
     subprocess.run([sys.executable, "-c", UNDER_GEVENT + use], cwd=tmp_path, check=True, timeout=60)
 
 
-def test_text_of_a_transaction_for_sentry_reads_no_record(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Node(tmp_path) as node:
-            notes = node.dict("notes", str)
-            await notes.set("ann", "private")
-            async with notes.transaction() as t:
-                t["bob"] = "new"
-                assert "private" not in type(t).__sentry_repr__(t)
-                await notes.set("ann", "changed")  # a conflict, if the transaction has read it
-
-    run(main())
+async def test_text_of_a_transaction_for_sentry_reads_no_record(tmp_path: Path) -> None:
+    async with Node(tmp_path) as node:
+        notes = node.dict("notes", str)
+        await notes.set("ann", "private")
+        async with notes.transaction() as t:
+            t["bob"] = "new"
+            assert "private" not in type(t).__sentry_repr__(t)
+            await notes.set("ann", "changed")  # a conflict, if the transaction has read it

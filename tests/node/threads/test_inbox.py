@@ -30,19 +30,16 @@ def test_calls_start_in_order_after_one_wake_up_even_if_a_thread_never_resumes(m
 
 
 @pytest.mark.parametrize("steps", [0, 1, 3])
-def test_cancelled_call_ends_once_and_its_task_is_cancelled(steps: int) -> None:
-    async def main() -> None:
-        inbox = Inbox(asyncio.get_running_loop())
-        ends = []
-        call = ThreadCall(asyncio.sleep(60), lambda: ends.append(1), is_awaited=False)
-        inbox.put(call)
-        for _ in range(steps):
-            await asyncio.sleep(0)
-        inbox.cancel_all()
-        assert ends == [1]
-        for _ in range(5):
-            await asyncio.sleep(0)
-        assert call.task.cancelled()
-        assert ends == [1]
-
-    asyncio.run(main())
+async def test_cancelled_call_ends_once_and_its_task_is_cancelled(steps: int) -> None:
+    inbox = Inbox(asyncio.get_running_loop())
+    ends = []
+    call = ThreadCall(asyncio.sleep(60), lambda: ends.append(1), is_awaited=False)
+    inbox.put(call)
+    for _ in range(steps):
+        await asyncio.sleep(0)
+    inbox.cancel_all()
+    assert ends == [1]
+    for _ in range(5):
+        await asyncio.sleep(0)
+    assert call.task.cancelled()
+    assert ends == [1]

@@ -6,7 +6,6 @@ import random
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
 import trustme
@@ -30,30 +29,26 @@ def certified(folder: Path, ca: trustme.CA, trusted: trustme.CA) -> PeerAuth:
     return PeerAuth.by_certificates(*(folder / name for name in ("cert", "key", "ca")))
 
 
-def test_nodes_with_certificates_of_one_ca_connect_without_a_secret(run: Any, tmp_path: Path) -> None:
+async def test_nodes_with_certificates_of_one_ca_connect_without_a_secret(tmp_path: Path) -> None:
     ca = trustme.CA()
     here, there = certified(tmp_path / "a", ca, ca), certified(tmp_path / "b", ca, ca)
-
-    async def main() -> None:
-        ours, theirs = Recorder(), Recorder()
-        listener = await listen(HOST, 0, theirs, CONFIG, auth=there)
-        dialer = Dialer(ours, CONFIG, rng=random.Random(1), auth=here)
-        ours.on_opened = lambda link: link.send(HELLO)
-        dialer.want({"n": (HOST, listener.port)})
-        await theirs.until(lambda: theirs.messages)
-        assert theirs.opened[0].send(HELLO)
-        await ours.until(lambda: ours.messages)
-        assert (here.links_by_old_secret, ours.got(), theirs.got()) == (0, [HELLO], [HELLO])
-        here.update_from(here)
-        assert not ours.closed, "new files hold for new links"
-        await dialer.close()
-        await listener.close()
-
-    run(main())
+    ours, theirs = Recorder(), Recorder()
+    listener = await listen(HOST, 0, theirs, CONFIG, auth=there)
+    dialer = Dialer(ours, CONFIG, rng=random.Random(1), auth=here)
+    ours.on_opened = lambda link: link.send(HELLO)
+    dialer.want({"n": (HOST, listener.port)})
+    await theirs.until(lambda: theirs.messages)
+    assert theirs.opened[0].send(HELLO)
+    await ours.until(lambda: ours.messages)
+    assert (here.links_by_old_secret, ours.got(), theirs.got()) == (0, [HELLO], [HELLO])
+    here.update_from(here)
+    assert not ours.closed, "new files hold for new links"
+    await dialer.close()
+    await listener.close()
 
 
 @pytest.mark.parametrize("who", ["dialler", "listener", "secret", "plain"])
-def test_node_without_a_certificate_of_the_ca_gets_no_link(run: Any, tmp_path: Path, who: str) -> None:
+async def test_node_without_a_certificate_of_the_ca_gets_no_link(tmp_path: Path, who: str) -> None:
     """`who` says which end is the stranger, or what it uses instead of a certificate."""
     ca, other = trustme.CA(), trustme.CA()
     member = certified(tmp_path / "a", ca, ca)
@@ -61,24 +56,20 @@ def test_node_without_a_certificate_of_the_ca_gets_no_link(run: Any, tmp_path: P
         "secret": PeerAuth.by_secrets((b"k" * 32,)),
         "plain": None,
     }.get(who, certified(tmp_path / "b", other, ca))
-
-    async def main() -> None:
-        ours, theirs = Recorder(), Recorder()
-        here, there = (member, stranger) if who == "listener" else (stranger, member)
-        listener = await listen(HOST, 0, theirs, CONFIG, auth=there)
-        dialer = Dialer(ours, CONFIG, rng=random.Random(1), auth=here, backoff=(0.001, 0.004))
-        ours.on_opened = lambda link: link.send(HELLO)
-        dialer.want({"n": (HOST, listener.port)})
-        await ours.until(lambda: len(ours.failed) + len(ours.closed) > 2)
-        assert not theirs.messages
-        assert not ours.messages
-        if who != "listener":
-            assert not theirs.opened
-            assert listener.stats.strangers_refused
-        await dialer.close()
-        await listener.close()
-
-    run(main())
+    ours, theirs = Recorder(), Recorder()
+    here, there = (member, stranger) if who == "listener" else (stranger, member)
+    listener = await listen(HOST, 0, theirs, CONFIG, auth=there)
+    dialer = Dialer(ours, CONFIG, rng=random.Random(1), auth=here, backoff=(0.001, 0.004))
+    ours.on_opened = lambda link: link.send(HELLO)
+    dialer.want({"n": (HOST, listener.port)})
+    await ours.until(lambda: len(ours.failed) + len(ours.closed) > 2)
+    assert not theirs.messages
+    assert not ours.messages
+    if who != "listener":
+        assert not theirs.opened
+        assert listener.stats.strangers_refused
+    await dialer.close()
+    await listener.close()
 
 
 def test_key_with_a_pass_phrase_is_refused_without_a_prompt(tmp_path: Path) -> None:

@@ -102,27 +102,24 @@ async def hang_up(writer: asyncio.StreamWriter) -> None:
 
 
 @pytest.mark.medium
-def test_messages_of_all_sizes_go_both_ways(run: Any) -> None:
-    async def main() -> None:
-        ours, theirs = Recorder(), Recorder()
-        dialer, listener = await linked(ours, theirs, trusting(), trusting())
-        link, far = ours.opened[0], theirs.opened[0]
-        assert (link.peer_ip, link.local_ip, far.peer_ip) == (HOST,) * 3
-        assert link.descriptor > 0
-        sent: list[Message] = [HELLO, entries(1, 16300), entries(2000, 4000), entries(3, 5), HELLO]
-        for message in sent:
-            assert link.send(message)
-        assert far.send_many(sent)
-        await theirs.until(lambda: len(theirs.messages) == len(sent))
-        await ours.until(lambda: len(ours.messages) == len(sent))
-        assert theirs.got() == ours.got() == sent
-        assert link.stats.bytes_out == sum(len(wire.encode(message)) for message in sent)
-        link.close("enough")
-        await theirs.until(lambda: theirs.closed)
-        assert (ours.reasons(), theirs.reasons()) == (["enough"], ["closed by the peer"])
-        await close_all(dialer, listener)
-
-    run(main())
+async def test_messages_of_all_sizes_go_both_ways() -> None:
+    ours, theirs = Recorder(), Recorder()
+    dialer, listener = await linked(ours, theirs, trusting(), trusting())
+    link, far = ours.opened[0], theirs.opened[0]
+    assert (link.peer_ip, link.local_ip, far.peer_ip) == (HOST,) * 3
+    assert link.descriptor > 0
+    sent: list[Message] = [HELLO, entries(1, 16300), entries(2000, 4000), entries(3, 5), HELLO]
+    for message in sent:
+        assert link.send(message)
+    assert far.send_many(sent)
+    await theirs.until(lambda: len(theirs.messages) == len(sent))
+    await ours.until(lambda: len(ours.messages) == len(sent))
+    assert theirs.got() == ours.got() == sent
+    assert link.stats.bytes_out == sum(len(wire.encode(message)) for message in sent)
+    link.close("enough")
+    await theirs.until(lambda: theirs.closed)
+    assert (ours.reasons(), theirs.reasons()) == (["enough"], ["closed by the peer"])
+    await close_all(dialer, listener)
 
 
 def python_with(monkeypatch: pytest.MonkeyPatch, *kinds: str) -> set[str]:
@@ -151,108 +148,91 @@ def python_with(monkeypatch: pytest.MonkeyPatch, *kinds: str) -> set[str]:
         ([], None, None),
     ],
 )
-def test_members_use_the_best_channel_binding_that_both_have(
-    run: Any, kinds: list[str], with_new: str | None, with_old: str | None, monkeypatch: pytest.MonkeyPatch
+async def test_members_use_the_best_channel_binding_that_both_have(
+    kinds: list[str], with_new: str | None, with_old: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     used = python_with(monkeypatch, *kinds)
     new, old = trusting(), of_release_0_1()
-
-    async def main() -> None:
-        for here, there, expected in ((new, new, with_new), (new, old, with_old), (old, new, with_old)):
-            used.clear()
-            ours, theirs = Recorder(), Recorder()
-            if expected is not None:
-                await close_all(*await linked(ours, theirs, here, there))
-                assert used == {expected}
-                continue
-            listener = await listen(HOST, 0, theirs, CONFIG, auth=there)
-            dialer = new_dialer(ours, here, listener.port)
-            await ours.until(lambda ours=ours: ours.failed)
-            assert "update Python" in ours.failed[0][1]
-            assert not ours.opened + theirs.opened
-            await close_all(dialer, listener)
-
-    run(main())
+    for here, there, expected in ((new, new, with_new), (new, old, with_old), (old, new, with_old)):
+        used.clear()
+        ours, theirs = Recorder(), Recorder()
+        if expected is not None:
+            await close_all(*await linked(ours, theirs, here, there))
+            assert used == {expected}
+            continue
+        listener = await listen(HOST, 0, theirs, CONFIG, auth=there)
+        dialer = new_dialer(ours, here, listener.port)
+        await ours.until(lambda ours=ours: ours.failed)
+        assert "update Python" in ours.failed[0][1]
+        assert not ours.opened + theirs.opened
+        await close_all(dialer, listener)
 
 
-def test_a_large_frame_is_encrypted_in_pieces(run: Any) -> None:
+async def test_a_large_frame_is_encrypted_in_pieces() -> None:
     """TLS never gives back the memory that it took once, so each link of a leader would hold 20 MB."""
-
-    async def main() -> None:
-        ours, theirs = Recorder(), Recorder()
-        dialer, listener = await linked(ours, theirs, trusting(), trusting())
-        cipher: Any = ours.opened[0].cipher
-        outgoing, pieces = cipher._outgoing, []
-        cipher._outgoing = SimpleNamespace(read=lambda: pieces.append(outgoing.pending) or outgoing.read(), pending=0)
-        assert ours.opened[0].send(entries(1000, 4000))
-        await theirs.until(lambda: theirs.messages)
-        assert theirs.got() == [entries(1000, 4000)]
-        assert max(pieces) < 300_000
-        await close_all(dialer, listener)
-
-    run(main())
+    ours, theirs = Recorder(), Recorder()
+    dialer, listener = await linked(ours, theirs, trusting(), trusting())
+    cipher: Any = ours.opened[0].cipher
+    outgoing, pieces = cipher._outgoing, []
+    cipher._outgoing = SimpleNamespace(read=lambda: pieces.append(outgoing.pending) or outgoing.read(), pending=0)
+    assert ours.opened[0].send(entries(1000, 4000))
+    await theirs.until(lambda: theirs.messages)
+    assert theirs.got() == [entries(1000, 4000)]
+    assert max(pieces) < 300_000
+    await close_all(dialer, listener)
 
 
-def test_event_loop_leaves_the_cipher_of_an_offloaded_link_alone(run: Any) -> None:
-    async def main() -> None:
-        ours, theirs = Recorder(), Recorder()
-        dialer, listener = await linked(ours, theirs, trusting(), trusting())
-        link = theirs.opened[0]
-        assert link.cipher is not None
-        with socket.socket(fileno=os.dup(link.begin_offload())) as offloaded:
-            assert ours.opened[0].send(HELLO)
-            unread = link.cipher.decrypt(await asyncio.get_running_loop().sock_recv(offloaded, 1 << 16))
-        assert not theirs.messages
-        link.take_back(unread)
-        assert link.send(HELLO)
-        assert ours.opened[0].send(entries(1, 10))
-        await theirs.until(lambda: len(theirs.got()) == 2)
-        await ours.until(lambda: ours.messages)
-        assert (theirs.got(), ours.got()) == ([HELLO, entries(1, 10)], [HELLO])
-        assert link.begin_offload() >= 0
-        link.send(HELLO)
-        await ours.until(lambda: ours.closed)
-        assert (theirs.reasons(), ours.got()) == (["it was used while it was offloaded"], [HELLO])
-        await close_all(dialer, listener)
-
-    run(main())
+async def test_event_loop_leaves_the_cipher_of_an_offloaded_link_alone() -> None:
+    ours, theirs = Recorder(), Recorder()
+    dialer, listener = await linked(ours, theirs, trusting(), trusting())
+    link = theirs.opened[0]
+    assert link.cipher is not None
+    with socket.socket(fileno=os.dup(link.begin_offload())) as offloaded:
+        assert ours.opened[0].send(HELLO)
+        unread = link.cipher.decrypt(await asyncio.get_running_loop().sock_recv(offloaded, 1 << 16))
+    assert not theirs.messages
+    link.take_back(unread)
+    assert link.send(HELLO)
+    assert ours.opened[0].send(entries(1, 10))
+    await theirs.until(lambda: len(theirs.got()) == 2)
+    await ours.until(lambda: ours.messages)
+    assert (theirs.got(), ours.got()) == ([HELLO, entries(1, 10)], [HELLO])
+    assert link.begin_offload() >= 0
+    link.send(HELLO)
+    await ours.until(lambda: ours.closed)
+    assert (theirs.reasons(), ours.got()) == (["it was used while it was offloaded"], [HELLO])
+    await close_all(dialer, listener)
 
 
-def test_link_is_closed_if_tls_has_failed_while_it_was_offloaded(run: Any) -> None:
-    async def main() -> None:
-        ours, theirs = Recorder(), Recorder()
-        dialer, listener = await linked(ours, theirs, trusting(), trusting())
-        link = theirs.opened[0]
-        assert link.cipher is not None
-        assert link.begin_offload() >= 0
-        link.take_back(link.cipher.decrypt(b"\x17\x03\x03\x00\x20" + bytes(32)))
-        await theirs.until(lambda: theirs.closed)
-        assert theirs.reasons()[0].startswith("TLS: ")
-        await close_all(dialer, listener)
-
-    run(main())
+async def test_link_is_closed_if_tls_has_failed_while_it_was_offloaded() -> None:
+    ours, theirs = Recorder(), Recorder()
+    dialer, listener = await linked(ours, theirs, trusting(), trusting())
+    link = theirs.opened[0]
+    assert link.cipher is not None
+    assert link.begin_offload() >= 0
+    link.take_back(link.cipher.decrypt(b"\x17\x03\x03\x00\x20" + bytes(32)))
+    await theirs.until(lambda: theirs.closed)
+    assert theirs.reasons()[0].startswith("TLS: ")
+    await close_all(dialer, listener)
 
 
-def test_node_knows_which_secret_each_link_uses(run: Any) -> None:
-    async def main() -> None:
-        ours, theirs, here, there = Recorder(), Recorder(), trusting(NEW, OLD), trusting(OLD)
-        dialer, listener = await linked(ours, theirs, here, there)
-        assert (here.links_by_old_secret, there.links_by_old_secret) == (1, 0)
-        there.update_from(trusting(NEW, OLD))
-        assert there.links_by_old_secret == 1
-        for channel in there.update_from(trusting(NEW, OLD)):
-            channel.link.close("made anew")
-        await ours.until(lambda: len(ours.opened) == 2)
-        await theirs.until(lambda: len(theirs.opened) == 2)
-        assert (here.links_by_old_secret, there.links_by_old_secret) == (0, 0)
-        assert here.update_from(trusting(NEW)) == []
-        assert there.update_from(trusting(OLD)) == [], "the link is closed: its secret is gone"
-        await theirs.until(lambda: len(theirs.closed) == 2)
-        assert theirs.reasons()[1] == "its secret is no longer accepted"
-        await close_all(dialer, listener)
-        assert not here.channels | there.channels
-
-    run(main())
+async def test_node_knows_which_secret_each_link_uses() -> None:
+    ours, theirs, here, there = Recorder(), Recorder(), trusting(NEW, OLD), trusting(OLD)
+    dialer, listener = await linked(ours, theirs, here, there)
+    assert (here.links_by_old_secret, there.links_by_old_secret) == (1, 0)
+    there.update_from(trusting(NEW, OLD))
+    assert there.links_by_old_secret == 1
+    for channel in there.update_from(trusting(NEW, OLD)):
+        channel.link.close("made anew")
+    await ours.until(lambda: len(ours.opened) == 2)
+    await theirs.until(lambda: len(theirs.opened) == 2)
+    assert (here.links_by_old_secret, there.links_by_old_secret) == (0, 0)
+    assert here.update_from(trusting(NEW)) == []
+    assert there.update_from(trusting(OLD)) == [], "the link is closed: its secret is gone"
+    await theirs.until(lambda: len(theirs.closed) == 2)
+    assert theirs.reasons()[1] == "its secret is no longer accepted"
+    await close_all(dialer, listener)
+    assert not here.channels | there.channels
 
 
 @pytest.mark.parametrize("plain", [False, True], ids=["another-secret", "no-secret"])
@@ -306,7 +286,7 @@ async def refused(auth: PeerAuth, say: Callable[[int], Any]) -> tuple[bytes, Rec
 
 
 @pytest.mark.parametrize("first", [wire.encode(HELLO), b"GET / HTTP/1.1\r\n\r\n", b"\0", b"\x16" + b"x" * 40])
-def test_client_without_tls_gets_no_bus_message(run: Any, first: bytes) -> None:
+async def test_client_without_tls_gets_no_bus_message(first: bytes) -> None:
     async def say(port: int) -> bytes:
         reader, writer = await asyncio.open_connection(HOST, port)
         writer.write(first)
@@ -314,11 +294,8 @@ def test_client_without_tls_gets_no_bus_message(run: Any, first: bytes) -> None:
         await hang_up(writer)
         return answer
 
-    async def main() -> None:
-        answer, _, _ = await refused(trusting(), say)
-        assert len(answer) <= (7 if first[0] == 0x16 else 0), "an alert of TLS at most"
-
-    run(main())
+    answer, _, _ = await refused(trusting(), say)
+    assert len(answer) <= (7 if first[0] == 0x16 else 0), "an alert of TLS at most"
 
 
 @pytest.mark.medium
@@ -334,7 +311,7 @@ def test_client_without_tls_gets_no_bus_message(run: Any, first: bytes) -> None:
     ],
     ids=["hello", "another-secret", "other-side", "other-channel", "not-waiting", "too-long"],
 )
-def test_client_without_a_valid_proof_gets_no_answer(run: Any, frame: Callable[[bytes], bytes]) -> None:
+async def test_client_without_a_valid_proof_gets_no_answer(frame: Callable[[bytes], bytes]) -> None:
     async def say(port: int) -> bytes:
         (reader, writer), binding = await by_tls(port)
         writer.write(frame(binding))
@@ -342,11 +319,8 @@ def test_client_without_a_valid_proof_gets_no_answer(run: Any, frame: Callable[[
         await hang_up(writer)
         return answer
 
-    async def main() -> None:
-        answer, _, _ = await refused(trusting(), say)
-        assert answer == b""
-
-    run(main())
+    answer, _, _ = await refused(trusting(), say)
+    assert answer == b""
 
 
 def test_tls_1_2_is_refused(run: Any) -> None:
@@ -364,51 +338,44 @@ def test_tls_1_2_is_refused(run: Any) -> None:
     run(refused(trusting(), say))
 
 
-def test_dialer_refuses_its_own_proof_if_a_peer_sends_it_back(run: Any) -> None:
+async def test_dialer_refuses_its_own_proof_if_a_peer_sends_it_back() -> None:
     async def reflect(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(await reader.read(256))
         said.append(await to_the_end(reader))
         await hang_up(writer)
 
     said: list[bytes] = []
-
-    async def main() -> None:
-        ours = Recorder()
-        mirror = await asyncio.start_server(reflect, HOST, 0, ssl=trusting().contexts["listener"])
-        dialer = new_dialer(ours, trusting(), mirror.sockets[0].getsockname()[1])
-        await ours.until(lambda: len(ours.failed) > 1)
-        assert not ours.opened
-        await dialer.close()
-        mirror.close()
-        while len(said) < len(ours.failed) or len(asyncio.all_tasks()) > 1:
-            await asyncio.sleep(0)
-        assert set(said) == {b""}, "no HELLO to who has proved nothing"
-
-    run(main())
+    ours = Recorder()
+    mirror = await asyncio.start_server(reflect, HOST, 0, ssl=trusting().contexts["listener"])
+    dialer = new_dialer(ours, trusting(), mirror.sockets[0].getsockname()[1])
+    await ours.until(lambda: len(ours.failed) > 1)
+    assert not ours.opened
+    await dialer.close()
+    mirror.close()
+    while len(said) < len(ours.failed) or len(asyncio.all_tasks()) > 1:
+        await asyncio.sleep(0)
+    assert set(said) == {b""}, "no HELLO to who has proved nothing"
 
 
-def test_stranger_that_was_dialled_cannot_send_too_much(run: Any) -> None:
+async def test_stranger_that_was_dialled_cannot_send_too_much() -> None:
     """A member's address can pass to a stranger. Session tickets without end from it would block the loop."""
 
     async def flood(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await to_the_end(reader)
         await hang_up(writer)
 
-    async def main() -> None:
-        ours, context = Recorder(), trusting().contexts["listener"]
-        context.num_tickets = 100
-        server = await asyncio.start_server(flood, HOST, 0, ssl=context)
-        dialer = new_dialer(ours, trusting(), server.sockets[0].getsockname()[1])
-        await ours.until(lambda: ours.failed)
-        assert ours.failed[0] == ("n", "it sent more than 16384 bytes without authenticating itself")
-        await dialer.close()
-        server.close()
-        await _no_task_left()
-
-    run(main())
+    ours, context = Recorder(), trusting().contexts["listener"]
+    context.num_tickets = 100
+    server = await asyncio.start_server(flood, HOST, 0, ssl=context)
+    dialer = new_dialer(ours, trusting(), server.sockets[0].getsockname()[1])
+    await ours.until(lambda: ours.failed)
+    assert ours.failed[0] == ("n", "it sent more than 16384 bytes without authenticating itself")
+    await dialer.close()
+    server.close()
+    await _no_task_left()
 
 
-def test_link_is_made_again_if_the_secrets_change_during_its_handshake(run: Any) -> None:
+async def test_link_is_made_again_if_the_secrets_change_during_its_handshake() -> None:
     """Otherwise it would use the old secret for ever, although both ends have the new one."""
     here = trusting(OLD)
 
@@ -422,19 +389,15 @@ def test_link_is_made_again_if_the_secrets_change_during_its_handshake(run: Any)
         await hang_up(writer)
 
     offered: list[bytes] = []
-
-    async def main() -> None:
-        ours = Recorder()
-        server = await asyncio.start_server(member, HOST, 0, ssl=of_release_0_1().contexts["listener"])
-        dialer = new_dialer(ours, here, server.sockets[0].getsockname()[1])
-        await ours.until(lambda: ours.opened)
-        assert ours.failed == [("n", "the secrets changed during the handshake")]
-        assert [len(each) for each in offered] == [78, 143]
-        await dialer.close()
-        server.close()
-        await _no_task_left()
-
-    run(main())
+    ours = Recorder()
+    server = await asyncio.start_server(member, HOST, 0, ssl=of_release_0_1().contexts["listener"])
+    dialer = new_dialer(ours, here, server.sockets[0].getsockname()[1])
+    await ours.until(lambda: ours.opened)
+    assert ours.failed == [("n", "the secrets changed during the handshake")]
+    assert [len(each) for each in offered] == [78, 143]
+    await dialer.close()
+    server.close()
+    await _no_task_left()
 
 
 async def relay(port: int, flip_after: int | None, make: Callable[..., PeerAuth] = trusting) -> asyncio.Server:
@@ -467,64 +430,53 @@ async def relay(port: int, flip_after: int | None, make: Callable[..., PeerAuth]
 
 
 @pytest.mark.parametrize("make", [trusting, of_release_0_1])
-def test_relay_that_ends_tls_itself_gets_no_link(run: Any, make: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_relay_that_ends_tls_itself_gets_no_link(make: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """This also holds if it makes members that have `tls-exporter` use `tls-unique`."""
     used = python_with(monkeypatch, "tls-unique", "tls-exporter")
-
-    async def main() -> None:
-        ours, theirs = Recorder(), Recorder()
-        listener = await listen(HOST, 0, theirs, CONFIG, auth=trusting())
-        between = await relay(listener.port, None, make)
-        dialer = new_dialer(ours, trusting(), between.sockets[0].getsockname()[1])
-        await ours.until(lambda: len(ours.failed) > 1)
-        assert not ours.opened + theirs.opened
-        assert used == {"tls-exporter" if make is trusting else "tls-unique"}
-        between.close()
-        await close_all(dialer, listener)
-        await _no_task_left()
-
-    run(main())
+    ours, theirs = Recorder(), Recorder()
+    listener = await listen(HOST, 0, theirs, CONFIG, auth=trusting())
+    between = await relay(listener.port, None, make)
+    dialer = new_dialer(ours, trusting(), between.sockets[0].getsockname()[1])
+    await ours.until(lambda: len(ours.failed) > 1)
+    assert not ours.opened + theirs.opened
+    assert used == {"tls-exporter" if make is trusting else "tls-unique"}
+    between.close()
+    await close_all(dialer, listener)
+    await _no_task_left()
 
 
-def test_link_is_closed_if_a_relay_changes_one_bit(run: Any) -> None:
-    async def main() -> None:
-        ours, theirs = Recorder(), Recorder()
-        listener = await listen(HOST, 0, theirs, CONFIG, auth=trusting())
-        between = await relay(listener.port, 5000)
-        dialer = new_dialer(ours, trusting(), between.sockets[0].getsockname()[1])
-        await ours.until(lambda: ours.opened)
-        assert ours.opened[0].send(HELLO)
-        await theirs.until(lambda: theirs.messages)
-        assert ours.opened[0].send(entries(10, 1000))
-        await theirs.until(lambda: theirs.closed)
-        assert theirs.got() == [HELLO]
-        assert theirs.reasons()[0].startswith("TLS: ")
-        await ours.until(lambda: ours.closed)
-        between.close()
-        await close_all(dialer, listener)
-        await _no_task_left()
-
-    run(main())
+async def test_link_is_closed_if_a_relay_changes_one_bit() -> None:
+    ours, theirs = Recorder(), Recorder()
+    listener = await listen(HOST, 0, theirs, CONFIG, auth=trusting())
+    between = await relay(listener.port, 5000)
+    dialer = new_dialer(ours, trusting(), between.sockets[0].getsockname()[1])
+    await ours.until(lambda: ours.opened)
+    assert ours.opened[0].send(HELLO)
+    await theirs.until(lambda: theirs.messages)
+    assert ours.opened[0].send(entries(10, 1000))
+    await theirs.until(lambda: theirs.closed)
+    assert theirs.got() == [HELLO]
+    assert theirs.reasons()[0].startswith("TLS: ")
+    await ours.until(lambda: ours.closed)
+    between.close()
+    await close_all(dialer, listener)
+    await _no_task_left()
 
 
-def test_answer_to_a_message_before_a_damaged_record_is_dropped(run: Any) -> None:
+async def test_answer_to_a_message_before_a_damaged_record_is_dropped() -> None:
     """TLS can't send the answer any more. An error in the owner would end the node."""
-
-    async def main() -> None:
-        theirs = Recorder()
-        theirs.on_messages = lambda link, messages: link.send(HELLO)
-        listener = await listen(HOST, 0, theirs, CONFIG, auth=trusting())
-        writer, record = await member_by_hand(listener.port)
-        good, changed = record(wire.encode(HELLO)), bytearray(record(wire.encode(HELLO)))
-        changed[-1] ^= 1
-        writer.write(good + changed)
-        await theirs.until(lambda: theirs.closed)
-        assert theirs.got() == [HELLO]
-        assert theirs.reasons()[0].startswith("TLS: ")
-        await hang_up(writer)
-        await listener.close()
-
-    run(main())
+    theirs = Recorder()
+    theirs.on_messages = lambda link, messages: link.send(HELLO)
+    listener = await listen(HOST, 0, theirs, CONFIG, auth=trusting())
+    writer, record = await member_by_hand(listener.port)
+    good, changed = record(wire.encode(HELLO)), bytearray(record(wire.encode(HELLO)))
+    changed[-1] ^= 1
+    writer.write(good + changed)
+    await theirs.until(lambda: theirs.closed)
+    assert theirs.got() == [HELLO]
+    assert theirs.reasons()[0].startswith("TLS: ")
+    await hang_up(writer)
+    await listener.close()
 
 
 async def _no_task_left() -> None:

@@ -68,20 +68,17 @@ def test_last_address_is_dialled_until_a_look_up_finds_a_new_one(run, fake_names
     assert caplog.text.count("the look-up of") == 1
 
 
-def test_last_address_is_not_dialled_if_another_peer_has_it_now(run, fake_names) -> None:
-    async def main() -> None:
-        ours = Recorder()
-        fake_names.addresses = {"gone": [FIRST]}
-        await names.look_up("gone")
-        fake_names.addresses = {"heir": [FIRST]}
-        async with dialer_and_port(ours) as (dialer, port):
-            dialer.want({"heir": ("heir", port)})
-            await ours.until(lambda: ours.opened)
-            dialer.want({"heir": ("heir", port), "gone": ("gone", port)})
-            await ours.until(lambda: len(ours.failed) > 2 or len(ours.opened) > 1)
-            assert [link.key for link in ours.opened] == ["heir"]
-
-    run(main())
+async def test_last_address_is_not_dialled_if_another_peer_has_it_now(fake_names) -> None:
+    ours = Recorder()
+    fake_names.addresses = {"gone": [FIRST]}
+    await names.look_up("gone")
+    fake_names.addresses = {"heir": [FIRST]}
+    async with dialer_and_port(ours) as (dialer, port):
+        dialer.want({"heir": ("heir", port)})
+        await ours.until(lambda: ours.opened)
+        dialer.want({"heir": ("heir", port), "gone": ("gone", port)})
+        await ours.until(lambda: len(ours.failed) > 2 or len(ours.opened) > 1)
+        assert [link.key for link in ours.opened] == ["heir"]
 
 
 @pytest.mark.medium
@@ -96,64 +93,54 @@ def test_last_address_is_not_dialled_if_another_peer_has_it_now(run, fake_names)
         ({"a": socket.EAI_NONAME}, ConnectionRefusedError, SECOND, True),
     ],
 )
-def test_last_address_is_forgotten_only_if_name_and_process_are_gone_and_another_name_is_found(
-    run, fake_names, monkeypatch, look_up_errors, dial_error, other_host, is_kept, dials_in_meanwhile
+async def test_last_address_is_forgotten_only_if_name_and_process_are_gone_and_another_name_is_found(
+    fake_names, monkeypatch, look_up_errors, dial_error, other_host, is_kept, dials_in_meanwhile
 ) -> None:
-    async def main() -> None:
-        async def fail(loop, new_protocol, ip, port) -> None:
-            if dials_in_meanwhile:
-                dialer.hurry("a")
-            raise dial_error
+    async def fail(loop, new_protocol, ip, port) -> None:
+        if dials_in_meanwhile:
+            dialer.hurry("a")
+        raise dial_error
 
-        ours = Recorder()
-        fake_names.addresses = {"a": [FIRST], "b": [SECOND]}
-        await names.look_up("a")
-        async with dialer_and_port(ours) as (dialer, port):
-            dialer.want({"b": (other_host, port)})
-            await ours.until(lambda: ours.opened)
-            fake_names.errors = look_up_errors
-            with pytest.raises(socket.gaierror):
-                await names.look_up("a")
-            monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", fail)
-            dialer.want({"a": ("a", port), "b": (other_host, port)})
-            await ours.until(lambda: ours.failed)
-            assert names.last_addresses("a") == ([FIRST] if is_kept or dials_in_meanwhile else [])
-            dialer.hurry("a")  # the peer is back, and has dialled this node
-            assert names.last_addresses("a") == [FIRST]
-
-    run(main())
+    ours = Recorder()
+    fake_names.addresses = {"a": [FIRST], "b": [SECOND]}
+    await names.look_up("a")
+    async with dialer_and_port(ours) as (dialer, port):
+        dialer.want({"b": (other_host, port)})
+        await ours.until(lambda: ours.opened)
+        fake_names.errors = look_up_errors
+        with pytest.raises(socket.gaierror):
+            await names.look_up("a")
+        monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", fail)
+        dialer.want({"a": ("a", port), "b": (other_host, port)})
+        await ours.until(lambda: ours.failed)
+        assert names.last_addresses("a") == ([FIRST] if is_kept or dials_in_meanwhile else [])
+        dialer.hurry("a")  # the peer is back, and has dialled this node
+        assert names.last_addresses("a") == [FIRST]
 
 
-def test_last_address_is_forgotten_if_another_cluster_has_it(run, fake_names) -> None:
-    async def main() -> None:
-        ours = Recorder()
-        fake_names.addresses["a"] = [FIRST]
-        async with dialer_and_port(ours) as (dialer, port):
-            dialer.want({"a": ("a", port)})
-            await ours.until(lambda: ours.opened)
-            fake_names.errors["a"] = socket.EAI_AGAIN
-            ours.opened[0].close(ADDRESS_TAKEN_OVER)
-            await ours.until(lambda: ours.failed or len(ours.opened) > 1)
-            assert len(ours.opened) == 1
-
-    run(main())
+async def test_last_address_is_forgotten_if_another_cluster_has_it(fake_names) -> None:
+    ours = Recorder()
+    fake_names.addresses["a"] = [FIRST]
+    async with dialer_and_port(ours) as (dialer, port):
+        dialer.want({"a": ("a", port)})
+        await ours.until(lambda: ours.opened)
+        fake_names.errors["a"] = socket.EAI_AGAIN
+        ours.opened[0].close(ADDRESS_TAKEN_OVER)
+        await ours.until(lambda: ours.failed or len(ours.opened) > 1)
+        assert len(ours.opened) == 1
 
 
-def test_dial_waits_for_a_slow_look_up_if_another_link_has_the_last_address(run, fake_names) -> None:
+async def test_dial_waits_for_a_slow_look_up_if_another_link_has_the_last_address(fake_names) -> None:
     """After two peers have swapped their addresses, that other link is the outdated one."""
-
-    async def main() -> None:
-        ours = Recorder()
-        fake_names.addresses = {"a": [FIRST], "b": [FIRST]}
-        await names.look_up("b")
-        async with dialer_and_port(ours) as (dialer, port):
-            dialer.want({"a": ("a", port)})
-            await ours.until(lambda: ours.opened)
-            fake_names.is_answering.clear()
-            asyncio.get_running_loop().call_later(0.2, fake_names.is_answering.set)
-            assert await dialer.addresses_of("b", port) == [FIRST]
-
-    run(main())
+    ours = Recorder()
+    fake_names.addresses = {"a": [FIRST], "b": [FIRST]}
+    await names.look_up("b")
+    async with dialer_and_port(ours) as (dialer, port):
+        dialer.want({"a": ("a", port)})
+        await ours.until(lambda: ours.opened)
+        fake_names.is_answering.clear()
+        asyncio.get_running_loop().call_later(0.2, fake_names.is_answering.set)
+        assert await dialer.addresses_of("b", port) == [FIRST]
 
 
 def test_only_the_newest_names_are_remembered(run, fake_names, monkeypatch) -> None:
@@ -164,16 +151,13 @@ def test_only_the_newest_names_are_remembered(run, fake_names, monkeypatch) -> N
     assert [names.last_addresses(host) for host in "abc"] == [[FIRST], [], [FIRST]]
 
 
-def test_next_address_is_dialled_if_the_first_accepts_but_fails_to_authenticate(run, fake_names) -> None:
-    async def main() -> None:
-        ours = Recorder()
-        fake_names.addresses["a"] = [FIRST, SECOND]
-        async with dialer_and_port(ours, PeerAuth.by_secrets((b"x" * 32,))) as (dialer, port):
-            dialer.want({"a": ("a", port)})
-            await ours.until(lambda: ours.opened or len(ours.failed) > 9)
-            assert [link.peer_ip for link in ours.opened] == [SECOND]
-
-    run(main())
+async def test_next_address_is_dialled_if_the_first_accepts_but_fails_to_authenticate(fake_names) -> None:
+    ours = Recorder()
+    fake_names.addresses["a"] = [FIRST, SECOND]
+    async with dialer_and_port(ours, PeerAuth.by_secrets((b"x" * 32,))) as (dialer, port):
+        dialer.want({"a": ("a", port)})
+        await ours.until(lambda: ours.opened or len(ours.failed) > 9)
+        assert [link.peer_ip for link in ours.opened] == [SECOND]
 
 
 def test_ipv4_is_dialled_first(run, fake_names, monkeypatch) -> None:
@@ -197,38 +181,32 @@ def test_ipv4_is_dialled_first(run, fake_names, monkeypatch) -> None:
 
 @pytest.mark.parametrize("unusable", [errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL, errno.ENETUNREACH])
 @pytest.mark.parametrize("usable", [FIRST, "::1"])
-def test_error_of_a_dial_is_that_of_an_address_that_the_machine_can_use(
-    run, fake_names, monkeypatch, usable, unusable
+async def test_error_of_a_dial_is_that_of_an_address_that_the_machine_can_use(
+    fake_names, monkeypatch, usable, unusable
 ) -> None:
     async def fail(loop, new_protocol, ip, port) -> None:
         raise OSError(errno.ECONNREFUSED if ip == usable else unusable, "")
 
-    async def main() -> None:
-        ours = Recorder()
-        fake_names.addresses["a"] = ["::1", FIRST]
-        monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", fail)
-        async with dialer_and_port(ours) as (dialer, port):
-            dialer.want({"a": ("a", port)})
-            await ours.until(lambda: ours.failed)
-            assert ours.failed[0] == ("a", "Connection refused")
-
-    run(main())
+    ours = Recorder()
+    fake_names.addresses["a"] = ["::1", FIRST]
+    monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", fail)
+    async with dialer_and_port(ours) as (dialer, port):
+        dialer.want({"a": ("a", port)})
+        await ours.until(lambda: ours.failed)
+        assert ours.failed[0] == ("a", "Connection refused")
 
 
 @pytest.mark.medium
-def test_distant_host_with_many_addresses_is_reached(run, fake_names, monkeypatch) -> None:
-    async def main() -> None:
-        ours = Recorder()
-        fake_names.addresses["a"] = [f"127.0.0.{number}" for number in range(1, 9)]
-        connect = asyncio.get_running_loop().create_connection
+async def test_distant_host_with_many_addresses_is_reached(fake_names, monkeypatch) -> None:
+    ours = Recorder()
+    fake_names.addresses["a"] = [f"127.0.0.{number}" for number in range(1, 9)]
+    connect = asyncio.get_running_loop().create_connection
 
-        async def connect_slowly(loop, new_protocol, ip, port) -> None:
-            await asyncio.sleep(0.2)
-            await connect(new_protocol, FIRST, port)
+    async def connect_slowly(loop, new_protocol, ip, port) -> None:
+        await asyncio.sleep(0.2)
+        await connect(new_protocol, FIRST, port)
 
-        monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", connect_slowly)
-        async with dialer_and_port(ours) as (dialer, port):
-            dialer.want({"a": ("a", port)})
-            await ours.until(lambda: ours.opened)
-
-    run(main())
+    monkeypatch.setattr(type(asyncio.get_running_loop()), "create_connection", connect_slowly)
+    async with dialer_and_port(ours) as (dialer, port):
+        dialer.want({"a": ("a", port)})
+        await ours.until(lambda: ours.opened)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -15,31 +14,27 @@ from raftfast.messages import Hello, Module, Publish, Unknown, Welcome
 from raftfast.runtime.net.stats import _MAX_PEERS, FaultLog
 
 
-def test_link_counts_messages_by_type_and_payloads_in_bytes(run: Any) -> None:
+async def test_link_counts_messages_by_type_and_payloads_in_bytes() -> None:
     """The counters must be the same however the received bytes are split."""
     came = [Welcome(), Publish(False, b"ch", b"hello"), Welcome(), Module(1, 2, b"abc"), Welcome()]
     data = b"".join(map(wire.encode, came)) + b"RAFT\x00\x00\x00\x0cWHAT"
-
-    async def main() -> None:
-        counts = []
-        for size in (1, 7, len(data)):
-            link, _ = open_link(Recorder())
-            for start in range(0, len(data), size):
-                link.data_received(data[start : start + size])
-            assert link.send_many([Welcome(), HELLO])
-            assert link.send(HELLO)
-            counts.append(link.stats.counters())
-            assert link.stats.messages_in == {Welcome: 3, Publish: 1, Unknown: 1, Module: 1}
-            assert link.stats.messages_out == {Welcome: 1, Hello: 2}
-            assert (link.stats.publish_bytes_in, link.stats.module_bytes_in) == (7, 3)
-            link.close("enough")
-        assert counts[0] == counts[1] == counts[2]
-        assert counts[0]["messages_in"] == 6
-        assert counts[0]["messages_in_Welcome"] == 3
-        assert counts[0]["messages_out_Hello"] == 2
-        assert all(isinstance(number, int) for number in counts[0].values())
-
-    run(main())
+    counts = []
+    for size in (1, 7, len(data)):
+        link, _ = open_link(Recorder())
+        for start in range(0, len(data), size):
+            link.data_received(data[start : start + size])
+        assert link.send_many([Welcome(), HELLO])
+        assert link.send(HELLO)
+        counts.append(link.stats.counters())
+        assert link.stats.messages_in == {Welcome: 3, Publish: 1, Unknown: 1, Module: 1}
+        assert link.stats.messages_out == {Welcome: 1, Hello: 2}
+        assert (link.stats.publish_bytes_in, link.stats.module_bytes_in) == (7, 3)
+        link.close("enough")
+    assert counts[0] == counts[1] == counts[2]
+    assert counts[0]["messages_in"] == 6
+    assert counts[0]["messages_in_Welcome"] == 3
+    assert counts[0]["messages_out_Hello"] == 2
+    assert all(isinstance(number, int) for number in counts[0].values())
 
 
 def test_faults_of_a_peer_are_logged_once_per_interval_and_counted(caplog: pytest.LogCaptureFixture) -> None:

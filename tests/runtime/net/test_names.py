@@ -34,59 +34,45 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> Any:
     event.set()
 
 
-def test_slow_look_up_delays_no_other_look_up_and_no_thread_job(run: Any, answers: threading.Event) -> None:
-    async def main() -> None:
-        waiting = [asyncio.ensure_future(names.look_up(GONE)) for _ in range(50)]
-        await asyncio.sleep(0)
-        assert sum(thread.name == "raftfast-name" for thread in threading.enumerate()) == 1, "all share one look-up"
-        async with asyncio.timeout(PATIENCE / 2):
-            assert await names.look_up("here.example") == ["127.0.0.1"]
-            assert await asyncio.to_thread(int) == 0
-        waiting.pop().cancel()
-        await asyncio.sleep(0)
-        answers.set()
-        assert await asyncio.gather(*waiting) == [["127.0.0.1"]] * 49, "the one that gave up did not end it"
-
-    run(main())
+async def test_slow_look_up_delays_no_other_look_up_and_no_thread_job(answers: threading.Event) -> None:
+    waiting = [asyncio.ensure_future(names.look_up(GONE)) for _ in range(50)]
+    await asyncio.sleep(0)
+    assert sum(thread.name == "raftfast-name" for thread in threading.enumerate()) == 1, "all share one look-up"
+    async with asyncio.timeout(PATIENCE / 2):
+        assert await names.look_up("here.example") == ["127.0.0.1"]
+        assert await asyncio.to_thread(int) == 0
+    waiting.pop().cancel()
+    await asyncio.sleep(0)
+    answers.set()
+    assert await asyncio.gather(*waiting) == [["127.0.0.1"]] * 49, "the one that gave up did not end it"
 
 
-def test_number_of_names_looked_up_at_once_is_limited(run: Any, answers: threading.Event, monkeypatch: Any) -> None:
+async def test_number_of_names_looked_up_at_once_is_limited(answers: threading.Event, monkeypatch: Any) -> None:
     monkeypatch.setattr(names, "_MAX_LOOKUPS", 1)
-
-    async def main() -> None:
-        waiting = asyncio.ensure_future(names.look_up(GONE))
-        await asyncio.sleep(0)
-        with pytest.raises(OSError, match="1 names are being looked up already"):
-            await names.look_up("here.example")
-        answers.set()
-        assert await waiting == await names.look_up("here.example") == ["127.0.0.1"]
-
-    run(main())
+    waiting = asyncio.ensure_future(names.look_up(GONE))
+    await asyncio.sleep(0)
+    with pytest.raises(OSError, match="1 names are being looked up already"):
+        await names.look_up("here.example")
+    answers.set()
+    assert await waiting == await names.look_up("here.example") == ["127.0.0.1"]
 
 
-def test_an_address_is_not_looked_up(run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_address_is_not_looked_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(names, "in_own_thread", None)
-
-    async def main() -> None:
-        assert [await names.look_up(each) for each in ("127.0.0.1", "::1")] == [["127.0.0.1"], ["::1"]]
-
-    run(main())
+    assert [await names.look_up(each) for each in ("127.0.0.1", "::1")] == [["127.0.0.1"], ["::1"]]
 
 
-def test_full_thread_pool_does_not_delay_a_look_up(run: Any) -> None:
-    async def main() -> None:
-        over = threading.Event()
-        jobs = [
-            asyncio.ensure_future(asyncio.to_thread(over.wait, PATIENCE)) for _ in range(2 * (os.cpu_count() or 1) + 40)
-        ]
-        try:
-            async with asyncio.timeout(PATIENCE / 2):
-                assert "127.0.0.1" in await names.look_up("localhost")
-        finally:
-            over.set()
-            await asyncio.gather(*jobs)
-
-    run(main())
+async def test_full_thread_pool_does_not_delay_a_look_up() -> None:
+    over = threading.Event()
+    jobs = [
+        asyncio.ensure_future(asyncio.to_thread(over.wait, PATIENCE)) for _ in range(2 * (os.cpu_count() or 1) + 40)
+    ]
+    try:
+        async with asyncio.timeout(PATIENCE / 2):
+            assert "127.0.0.1" in await names.look_up("localhost")
+    finally:
+        over.set()
+        await asyncio.gather(*jobs)
 
 
 @pytest.mark.medium

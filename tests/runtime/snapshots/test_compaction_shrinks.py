@@ -24,18 +24,14 @@ def size_of(folder: Path) -> int:
     return size
 
 
-def test_the_folder_gets_small_after_flushall(run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_folder_gets_small_after_flushall(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The log is short, so its length is no reason for a rewrite. Without one, deleted data would stay for ever."""
     monkeypatch.setattr("raftfast.runtime.disk_space._CHECK_INTERVAL", 0.01)
-
-    async def main() -> None:
-        config = replace(CONFIG, rewrite_min_bytes=100_000)
-        async with Node(tmp_path / "n", bus_port=0, state_machine=KeyValueStore(), config=config) as node:
-            for number in range(50):
-                await node.propose(encode_command("SET", f"key:{number}", "x" * 10_000))
-            await settled(node._engine)
-            assert size_of(tmp_path / "n") > 400_000
-            await node.propose(encode_command("FLUSHALL"))
-            await until(lambda: size_of(tmp_path / "n") < 10_000, "the folder gets small", lambda: [node])
-
-    run(main())
+    config = replace(CONFIG, rewrite_min_bytes=100_000)
+    async with Node(tmp_path / "n", bus_port=0, state_machine=KeyValueStore(), config=config) as node:
+        for number in range(50):
+            await node.propose(encode_command("SET", f"key:{number}", "x" * 10_000))
+        await settled(node._engine)
+        assert size_of(tmp_path / "n") > 400_000
+        await node.propose(encode_command("FLUSHALL"))
+        await until(lambda: size_of(tmp_path / "n") < 10_000, "the folder gets small", lambda: [node])

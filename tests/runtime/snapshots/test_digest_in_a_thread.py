@@ -88,45 +88,39 @@ def test_node_neither_waits_nor_spins_while_a_thread_reads_a_piece() -> None:
 
 
 @pytest.mark.medium
-def test_second_digest_gives_up_on_a_piece_that_waits_for_the_loop(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        machine = Copying()
-        loop = asyncio.get_running_loop()
-        async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=1)) as node:
-            await node.propose_many([b"1", b"2"])
-            expected = node.state_digest()
-            is_reading = threading.Event()
+async def test_second_digest_gives_up_on_a_piece_that_waits_for_the_loop(tmp_path: Path) -> None:
+    machine = Copying()
+    loop = asyncio.get_running_loop()
+    async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=1)) as node:
+        await node.propose_many([b"1", b"2"])
+        expected = node.state_digest()
+        is_reading = threading.Event()
 
-            def wait_for_loop() -> None:
-                machine.before_piece = lambda: None
-                answer = asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop)
-                is_reading.set()
-                answer.result(10)
+        def wait_for_loop() -> None:
+            machine.before_piece = lambda: None
+            answer = asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop)
+            is_reading.set()
+            answer.result(10)
 
-            machine.before_piece = wait_for_loop
-            reading = loop.run_in_executor(None, list, node.digest_steps())
-            is_reading.wait()
-            assert node.state_digest() == expected
-            assert (await reading)[-1] == expected
-
-    run(main())
+        machine.before_piece = wait_for_loop
+        reading = loop.run_in_executor(None, list, node.digest_steps())
+        is_reading.wait()
+        assert node.state_digest() == expected
+        assert (await reading)[-1] == expected
 
 
-def test_digests_in_several_threads_call_snapshot_on_the_loop(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        machine = Copying()
-        async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=30)) as node:
-            await node.propose_many([b"%d" % number for number in range(200)])
-            expected = node.state_digest()
-            found = await asyncio.gather(*(asyncio.to_thread(list, node.digest_steps()) for _ in range(4)))
-            assert [steps[-1] for steps in found] == [expected] * 4
-            assert machine.callers == {threading.get_ident()}
-
-    run(main())
+async def test_digests_in_several_threads_call_snapshot_on_the_loop(tmp_path: Path) -> None:
+    machine = Copying()
+    async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=30)) as node:
+        await node.propose_many([b"%d" % number for number in range(200)])
+        expected = node.state_digest()
+        found = await asyncio.gather(*(asyncio.to_thread(list, node.digest_steps()) for _ in range(4)))
+        assert [steps[-1] for steps in found] == [expected] * 4
+        assert machine.callers == {threading.get_ident()}
 
 
 @pytest.mark.medium
-def test_thread_waits_for_a_slow_snapshot_that_the_loop_has_begun(run, tmp_path: Path) -> None:
+async def test_thread_waits_for_a_slow_snapshot_that_the_loop_has_begun(tmp_path: Path) -> None:
     class Slow(Copying):
         seconds = 0.0
 
@@ -134,45 +128,36 @@ def test_thread_waits_for_a_slow_snapshot_that_the_loop_has_begun(run, tmp_path:
             time.sleep(self.seconds)
             return super().snapshot()
 
-    async def main() -> None:
-        machine = Slow()
-        async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=0.5)) as node:
-            await node.propose(b"1")
-            first = node.digest_steps()
-            second = node.digest_steps()
-            machine.seconds = 1.5 * node.config.node_timeout
-            found = await asyncio.to_thread(list, second)
-            machine.seconds = 0.0
-            assert found[-1] == list(first)[-1]
-            assert machine.callers == {threading.get_ident()}
-
-    run(main())
+    machine = Slow()
+    async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=0.5)) as node:
+        await node.propose(b"1")
+        first = node.digest_steps()
+        second = node.digest_steps()
+        machine.seconds = 1.5 * node.config.node_timeout
+        found = await asyncio.to_thread(list, second)
+        machine.seconds = 0.0
+        assert found[-1] == list(first)[-1]
+        assert machine.callers == {threading.get_ident()}
 
 
-def test_error_of_a_snapshot_on_the_loop_reaches_the_thread(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        machine = Copying()
-        async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=30)) as node:
-            first = node.digest_steps()
-            second = node.digest_steps()
-            vars(machine)["snapshot"] = lambda: {}["gone"]
-            with pytest.raises(KeyError):
-                await asyncio.to_thread(list, second)
-            del vars(machine)["snapshot"]
-            assert list(first)[-1] == node.state_digest()
-
-    run(main())
+async def test_error_of_a_snapshot_on_the_loop_reaches_the_thread(tmp_path: Path) -> None:
+    machine = Copying()
+    async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=30)) as node:
+        first = node.digest_steps()
+        second = node.digest_steps()
+        vars(machine)["snapshot"] = lambda: {}["gone"]
+        with pytest.raises(KeyError):
+            await asyncio.to_thread(list, second)
+        del vars(machine)["snapshot"]
+        assert list(first)[-1] == node.state_digest()
 
 
-def test_second_digest_ends_although_the_loop_waits_for_its_thread(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Node(tmp_path, state_machine=Copying(), config=QUICK) as node:
-            await node.propose(b"1")
-            first = node.digest_steps()
-            with ThreadPoolExecutor(1) as thread:
-                assert thread.submit(list, node.digest_steps()).result()[-1] == list(first)[-1]
-
-    run(main())
+async def test_second_digest_ends_although_the_loop_waits_for_its_thread(tmp_path: Path) -> None:
+    async with Node(tmp_path, state_machine=Copying(), config=QUICK) as node:
+        await node.propose(b"1")
+        first = node.digest_steps()
+        with ThreadPoolExecutor(1) as thread:
+            assert thread.submit(list, node.digest_steps()).result()[-1] == list(first)[-1]
 
 
 @pytest.mark.parametrize("is_read_at_once", [True, False])
@@ -196,17 +181,14 @@ def test_digest_that_was_interrupted_in_the_step_of_another_gives_no_result() ->
 
 
 @pytest.mark.medium
-def test_idle_members_compact_and_close_beside_digests_that_nobody_reads(run) -> None:
-    async def main() -> None:
-        async with Cluster(2, state_machine=Copying, config=Config(node_timeout=0.5)) as cluster:
-            await cluster.nodes[0].propose(b"1")
-            await cluster.wait_until(cluster.converged)
-            unread = [node.digest_steps() for node in cluster.nodes]
-            await asyncio.gather(*(node.compact() for node in cluster.nodes))
-            assert len({list(steps)[-1] for steps in unread}) == 1
-            await cluster.nodes[0].propose(b"2")
-            unread = [node.digest_steps() for node in cluster.nodes]
-            for node in cluster.nodes:
-                await node.close()
-
-    run(main())
+async def test_idle_members_compact_and_close_beside_digests_that_nobody_reads() -> None:
+    async with Cluster(2, state_machine=Copying, config=Config(node_timeout=0.5)) as cluster:
+        await cluster.nodes[0].propose(b"1")
+        await cluster.wait_until(cluster.converged)
+        unread = [node.digest_steps() for node in cluster.nodes]
+        await asyncio.gather(*(node.compact() for node in cluster.nodes))
+        assert len({list(steps)[-1] for steps in unread}) == 1
+        await cluster.nodes[0].propose(b"2")
+        unread = [node.digest_steps() for node in cluster.nodes]
+        for node in cluster.nodes:
+            await node.close()

@@ -109,72 +109,57 @@ async def begin_stalled_join(cluster: Cluster, spy: Spy) -> asyncio.Task:
     ],
     ids=["sound", "changed value", "garbage", "own restore"],
 )
-def test_new_member_gets_only_the_leaders_state(run, spy: Spy, state, damage: bytes, ways: list[str]) -> None:
-    async def main() -> None:
-        async with Cluster(1, state=state, config=CONFIG) as cluster:
-            await write_and_trim(cluster)
-            spy.damage = damage
-            node = await cluster.add_node()
-            assert node.state.text == TEXT
-            assert spy.ways == ways
-
-    run(main())
+async def test_new_member_gets_only_the_leaders_state(spy: Spy, state, damage: bytes, ways: list[str]) -> None:
+    async with Cluster(1, state=state, config=CONFIG) as cluster:
+        await write_and_trim(cluster)
+        spy.damage = damage
+        node = await cluster.add_node()
+        assert node.state.text == TEXT
+        assert spy.ways == ways
 
 
-def test_checked_file_is_restored_after_an_early_error(run, spy: Spy, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_checked_file_is_restored_after_an_early_error(spy: Spy, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*args: object) -> None:
         raise MemoryError
 
-    async def main() -> None:
-        async with Cluster(1, state=Note, config=CONFIG) as cluster:
-            await write_and_trim(cluster)
-            monkeypatch.setattr(folder.AppWriter, "read", fail)
-            assert (await cluster.add_node()).state.text == TEXT
-            assert spy.ways == ["early", "checked"]
-
-    run(main())
+    async with Cluster(1, state=Note, config=CONFIG) as cluster:
+        await write_and_trim(cluster)
+        monkeypatch.setattr(folder.AppWriter, "read", fail)
+        assert (await cluster.add_node()).state.text == TEXT
+        assert spy.ways == ["early", "checked"]
 
 
-def test_member_with_a_state_waits_for_the_checksum(run, spy: Spy) -> None:
-    async def main() -> None:
-        async with Cluster(3, state=Note, config=CONFIG) as cluster:
-            node = (await cluster.followers())[0]
-            await node.close()
-            await write_and_trim(cluster)
-            spy.ways.clear()
-            node = await cluster.restart(node)
-            await cluster.wait_until(lambda: node.status().caught_up_by == "snapshot")
-            assert set(spy.ways) == {"checked"}
-
-    run(main())
+async def test_member_with_a_state_waits_for_the_checksum(spy: Spy) -> None:
+    async with Cluster(3, state=Note, config=CONFIG) as cluster:
+        node = (await cluster.followers())[0]
+        await node.close()
+        await write_and_trim(cluster)
+        spy.ways.clear()
+        node = await cluster.restart(node)
+        await cluster.wait_until(lambda: node.status().caught_up_by == "snapshot")
+        assert set(spy.ways) == {"checked"}
 
 
-def test_new_leader_replaces_the_snapshot_that_was_being_read(run, spy: Spy) -> None:
-    async def main() -> None:
-        async with Cluster(2, state=Note, config=CONFIG) as cluster:
-            spy.has_read.clear()
-            leader = await cluster.leader()
-            joining = await begin_stalled_join(cluster, spy)
-            await leader.state.put(TEXT.upper())
-            await leader.transfer_leadership()
-            spy.stalls = False
-            node = await joining
-            await cluster.wait_until(cluster.converged)
-            assert node.state.text == TEXT.upper()
-
-    run(main())
+async def test_new_leader_replaces_the_snapshot_that_was_being_read(spy: Spy) -> None:
+    async with Cluster(2, state=Note, config=CONFIG) as cluster:
+        spy.has_read.clear()
+        leader = await cluster.leader()
+        joining = await begin_stalled_join(cluster, spy)
+        await leader.state.put(TEXT.upper())
+        await leader.transfer_leadership()
+        spy.stalls = False
+        node = await joining
+        await cluster.wait_until(cluster.converged)
+        assert node.state.text == TEXT.upper()
 
 
-def test_stop_during_the_transfer_leaves_no_thread(run, spy: Spy) -> None:
-    async def main() -> None:
-        async with Cluster(1, state=Note, config=CONFIG) as cluster:
-            before = set(threading.enumerate())
-            joining = await begin_stalled_join(cluster, spy)
-            (reader,) = (each for each in set(threading.enumerate()) - before if "raftfast-state" in each.name)
-            joining.cancel()
-            with suppress(asyncio.CancelledError):
-                await joining
-            await cluster.nodes[-1].close()
-            await cluster.wait_until(lambda: not reader.is_alive())
-
-    run(main())
+async def test_stop_during_the_transfer_leaves_no_thread(spy: Spy) -> None:
+    async with Cluster(1, state=Note, config=CONFIG) as cluster:
+        before = set(threading.enumerate())
+        joining = await begin_stalled_join(cluster, spy)
+        (reader,) = (each for each in set(threading.enumerate()) - before if "raftfast-state" in each.name)
+        joining.cancel()
+        with suppress(asyncio.CancelledError):
+            await joining
+        await cluster.nodes[-1].close()
+        await cluster.wait_until(lambda: not reader.is_alive())

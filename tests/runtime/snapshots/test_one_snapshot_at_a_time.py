@@ -187,46 +187,40 @@ def test_only_a_state_with_its_own_snapshot_makes_a_digest_wait() -> None:
     assert [Router(state).has_user_snapshot() for state in (None, State(), own())] == [False, False, True]
 
 
-def test_state_digest_waits_for_the_thread_of_a_compaction(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        machine = CopyOnSelf()
-        may_read = threading.Event()
-        async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=60)) as node:
-            await node.propose(b"1")
-            expected = node.state_digest()
-            machine.before_piece = partial(may_read.wait, 60)
-            compaction = asyncio.create_task(node.compact())
-            while not machine.is_unread:
-                await asyncio.sleep(0)
-            threading.Timer(0.05, may_read.set).start()
-            assert node.state_digest() == expected
-            await compaction
-        assert machine.early_calls == 0
-
-    run(main())
+async def test_state_digest_waits_for_the_thread_of_a_compaction(tmp_path: Path) -> None:
+    machine = CopyOnSelf()
+    may_read = threading.Event()
+    async with Node(tmp_path, state_machine=machine, config=Config(node_timeout=60)) as node:
+        await node.propose(b"1")
+        expected = node.state_digest()
+        machine.before_piece = partial(may_read.wait, 60)
+        compaction = asyncio.create_task(node.compact())
+        while not machine.is_unread:
+            await asyncio.sleep(0)
+        threading.Timer(0.05, may_read.set).start()
+        assert node.state_digest() == expected
+        await compaction
+    assert machine.early_calls == 0
 
 
-def test_node_reads_no_piece_of_a_state_digest_that_runs_in_another_thread(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        machine = Counting()
-        may_read = threading.Event()
-        async with Node(tmp_path, state_machine=machine) as node:
-            await node.propose(b"1")
-            expected = node.state_digest()
-            loop = asyncio.get_running_loop()
-            is_reading = asyncio.Event()
-            machine.before_piece = lambda: (loop.call_soon_threadsafe(is_reading.set), may_read.wait(60))
-            in_thread = asyncio.create_task(asyncio.to_thread(node.state_digest))
-            await is_reading.wait()
-            compaction = asyncio.create_task(node.compact())
-            await node.propose(b"2")
-            await node.propose(b"3")
-            may_read.set()
-            assert await in_thread == expected
-            await compaction
-        assert machine.early_calls == 0
-
-    run(main())
+async def test_node_reads_no_piece_of_a_state_digest_that_runs_in_another_thread(tmp_path: Path) -> None:
+    machine = Counting()
+    may_read = threading.Event()
+    async with Node(tmp_path, state_machine=machine) as node:
+        await node.propose(b"1")
+        expected = node.state_digest()
+        loop = asyncio.get_running_loop()
+        is_reading = asyncio.Event()
+        machine.before_piece = lambda: (loop.call_soon_threadsafe(is_reading.set), may_read.wait(60))
+        in_thread = asyncio.create_task(asyncio.to_thread(node.state_digest))
+        await is_reading.wait()
+        compaction = asyncio.create_task(node.compact())
+        await node.propose(b"2")
+        await node.propose(b"3")
+        may_read.set()
+        assert await in_thread == expected
+        await compaction
+    assert machine.early_calls == 0
 
 
 def test_digest_that_its_caller_closes_is_not_read_to_its_end() -> None:
@@ -238,7 +232,7 @@ def test_digest_that_its_caller_closes_is_not_read_to_its_end() -> None:
 
 
 @pytest.mark.slow
-def test_compaction_waits_for_the_comparison(run, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_compaction_waits_for_the_comparison(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_comparison, "_PAUSE", 0.05)
     may_read = threading.Event()
 
@@ -250,19 +244,16 @@ def test_compaction_waits_for_the_comparison(run, monkeypatch: pytest.MonkeyPatc
             self.before_piece = partial(may_read.wait, 60)
             return "1", self.snapshot()
 
-    async def main() -> None:
-        machines: list[Compared] = []
-        async with Cluster(2, state_machine=lambda: machines.append(Compared()) or machines[-1]) as cluster:
-            while not any(machine.is_compared and machine.is_unread for machine in machines):
-                await cluster.nodes[0].propose(b"x")
-                await asyncio.sleep(0.02)
-            compactions = asyncio.gather(*(node.compact() for node in cluster.nodes))
+    machines: list[Compared] = []
+    async with Cluster(2, state_machine=lambda: machines.append(Compared()) or machines[-1]) as cluster:
+        while not any(machine.is_compared and machine.is_unread for machine in machines):
+            await cluster.nodes[0].propose(b"x")
             await asyncio.sleep(0.02)
-            may_read.set()
-            await compactions
-        assert [machine.early_calls for machine in machines] == [0] * len(machines)
-
-    run(main())
+        compactions = asyncio.gather(*(node.compact() for node in cluster.nodes))
+        await asyncio.sleep(0.02)
+        may_read.set()
+        await compactions
+    assert [machine.early_calls for machine in machines] == [0] * len(machines)
 
 
 class Strict(Counting):

@@ -56,7 +56,7 @@ async def settled(node: Node) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["full", "short write"])
-def test_receiver_of_a_snapshot_recovers_whichever_disk_call_fails(run, tmp_path: Path, fault: str) -> None:
+async def test_receiver_of_a_snapshot_recovers_whichever_disk_call_fails(tmp_path: Path, fault: str) -> None:
     tried: Counter[str] = Counter()
 
     async def one(folder: Path) -> bool:
@@ -84,17 +84,14 @@ def test_receiver_of_a_snapshot_recovers_whichever_disk_call_fails(run, tmp_path
             assert cluster.journals[1].commands == [*COMMANDS, b"after"]
             return True
 
-    async def main() -> None:
-        for number in itertools.count():
-            if not await one(tmp_path / str(number)):
-                break
-        assert tried["pwrite"] >= 3
-
-    run(main())
+    for number in itertools.count():
+        if not await one(tmp_path / str(number)):
+            break
+    assert tried["pwrite"] >= 3
 
 
 @pytest.mark.slow
-def test_sender_of_a_snapshot_recovers_whichever_disk_call_fails(run, tmp_path: Path) -> None:
+async def test_sender_of_a_snapshot_recovers_whichever_disk_call_fails(tmp_path: Path) -> None:
     """The leader ends if its disk fails. After a restart it has all commands, and the newcomer gets them all."""
     tried: Counter[str] = Counter()
 
@@ -124,10 +121,7 @@ def test_sender_of_a_snapshot_recovers_whichever_disk_call_fails(run, tmp_path: 
                 assert journal.commands == [*COMMANDS, b"after"]
             return True
 
-    async def main() -> None:
-        for number in range(30):
-            if not await one(tmp_path / str(number)):
-                break
-        assert {"pwrite", "pread"} <= set(tried)
-
-    run(main())
+    for number in range(30):
+        if not await one(tmp_path / str(number)):
+            break
+    assert {"pwrite", "pread"} <= set(tried)

@@ -137,19 +137,15 @@ def test_each_step_syncs_one_byte_at_the_cut_and_not_the_whole_file(storage, dis
     assert writes == [(size, 1, os.O_SYNC) for size in STEPS]
 
 
-def test_running_node_frees_its_old_state_and_log_in_steps(run, tmp_path, disk, monkeypatch) -> None:
+async def test_running_node_frees_its_old_state_and_log_in_steps(tmp_path, disk, monkeypatch) -> None:
     monkeypatch.setattr(folder, "Disk", lambda: disk)
     disk.writer = Disk().writer
-
-    async def main() -> None:
-        async with cluster_of(tmp_path, 0) as cluster:
-            (node,) = await cluster.start(0, state_machine=Journal())
-            for _ in range(2):
-                await node.propose(BODY)
-                await node.compact()
-            await cluster.until(lambda: {name[:4] for name in list(disk.steps)} == {"app-", "node"}, "both shrink")
-
-    run(main())
+    async with cluster_of(tmp_path, 0) as cluster:
+        (node,) = await cluster.start(0, state_machine=Journal())
+        for _ in range(2):
+            await node.propose(BODY)
+            await node.compact()
+        await cluster.until(lambda: {name[:4] for name in list(disk.steps)} == {"app-", "node"}, "both shrink")
 
 
 # ---------------------------------------------------------------------- files that must stay whole

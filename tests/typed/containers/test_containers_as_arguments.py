@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from client_cluster import on_a_loop
 from raftfast import LargeDict, Node, State, blocking, command
 
 pytestmark = pytest.mark.medium
@@ -85,7 +84,6 @@ def test_update_copies_each_dict(node: blocking.Node[None], kind: str, source: A
     assert dict(target) == dict(state.countries) == COUNTRIES
 
 
-@on_a_loop
 async def test_set_many_copies_a_shared_dict_as_it_was_at_the_call(tmp_path: Path) -> None:
     async with Node(tmp_path, bus_port=0) as node:
         numbers = {str(number): number for number in range(2000)}

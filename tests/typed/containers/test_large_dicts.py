@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import enum
 import threading
 import tracemalloc
@@ -118,16 +117,12 @@ def test_loop_sees_the_keys_of_its_beginning(users: blocking.SharedDict[User]) -
     assert list(keys) == before
 
 
-def test_reset_frees_a_dict_beside_the_event_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reset_frees_a_dict_beside_the_event_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     threads: SimpleQueue[int] = SimpleQueue()
     monkeypatch.setattr(tables, "clear_in_steps", lambda _: threads.put(threading.get_ident()))
-
-    async def reset() -> None:
-        async with Node(tmp_path) as node:
-            users = node.dict("users", User)
-            await users.set_many(users_of(range(KEYS)))
-            await node.reset()
-            assert not users.keys()
-            assert threads.get(timeout=30) != threading.get_ident()
-
-    asyncio.run(reset())
+    async with Node(tmp_path) as node:
+        users = node.dict("users", User)
+        await users.set_many(users_of(range(KEYS)))
+        await node.reset()
+        assert not users.keys()
+        assert threads.get(timeout=30) != threading.get_ident()

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from client_cluster import on_a_loop, until
+from client_cluster import until
 from node_cluster import CONFIG
 from raftfast import LeaseLost, Node, blocking
 from raftfast.node.internals import engine_of, tables_of
@@ -50,7 +50,6 @@ def sleep_through_the_lease(node: Node[Any]) -> None:
 @pytest.mark.medium
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("way", ["caught", "replaced and caught", "dropped by a group"])
-@on_a_loop
 async def test_body_that_misses_its_cancellation_ends_with_lease_lost(tmp_path: Path, kind: str, way: str) -> None:
     async def fail_when_cancelled() -> None:
         try:
@@ -78,7 +77,6 @@ async def test_body_that_misses_its_cancellation_ends_with_lease_lost(tmp_path: 
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@on_a_loop
 async def test_own_error_of_a_body_stands(tmp_path: Path, kind: str) -> None:
     async def body(held: Any) -> None:
         await lose(node, held)
@@ -95,7 +93,6 @@ async def test_own_error_of_a_body_stands(tmp_path: Path, kind: str) -> None:
 @pytest.mark.medium
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("ends_it_itself", [False, True])
-@on_a_loop
 async def test_body_that_blocks_the_loop_ends_with_lease_lost(tmp_path: Path, kind: str, ends_it_itself: bool) -> None:
     async def body(held: Any) -> None:
         sleep_through_the_lease(node)
@@ -110,14 +107,12 @@ async def test_body_that_blocks_the_loop_ends_with_lease_lost(tmp_path: Path, ki
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@on_a_loop
 async def test_body_may_end_its_lease_in_time(tmp_path: Path, kind: str) -> None:
     async with Node(tmp_path, bus_port=0, config=CONFIG) as node, await block_of(node, kind) as held:
         await (held.finish() if kind in ("take", "job") else held.release())
         sleep_through_the_lease(node)
 
 
-@on_a_loop
 async def test_body_that_goes_on_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def body(held: Any) -> None:
         await lose(node, held)
@@ -133,7 +128,6 @@ async def test_body_that_goes_on_is_logged(tmp_path: Path, caplog: pytest.LogCap
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@on_a_loop
 async def test_block_that_ends_in_another_task_reports_its_loss(tmp_path: Path, kind: str) -> None:
     async with Node(tmp_path, bus_port=0, config=CONFIG) as node:
         block = await block_of(node, kind)
@@ -142,7 +136,6 @@ async def test_block_that_ends_in_another_task_reports_its_loss(tmp_path: Path, 
             await block.__aexit__(None, None, None)
 
 
-@on_a_loop
 async def test_task_that_ends_a_lost_block_keeps_its_own_cancellation(tmp_path: Path) -> None:
     async def end() -> None:
         try:
@@ -162,7 +155,6 @@ async def test_task_that_ends_a_lost_block_keeps_its_own_cancellation(tmp_path: 
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
-@on_a_loop
 async def test_each_async_block_of_one_lock_ends_its_own_lease(tmp_path: Path, order: tuple[int, int]) -> None:
     async def locked() -> AsyncIterator[Any]:
         async with lock as lease:
@@ -259,7 +251,6 @@ def test_each_block_of_one_lock_ends_its_own_lease(node, threads, order: tuple[i
 @pytest.mark.medium
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("has_renewed", [False, True])
-@on_a_loop
 async def test_body_goes_on_after_it_has_ended_its_own_lease(
     tmp_path: Path, kind: str, has_renewed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -274,7 +265,6 @@ async def test_body_goes_on_after_it_has_ended_its_own_lease(
         await asyncio.sleep(0.01)
 
 
-@on_a_loop
 async def test_body_is_cancelled_if_another_task_has_released_its_lock(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

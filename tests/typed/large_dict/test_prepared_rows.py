@@ -184,25 +184,22 @@ def test_low_level_alone_begins_no_preparing(monkeypatch: pytest.MonkeyPatch) ->
         pytest.param(True, 2, 2, False, id="the level is too low"),
     ],
 )
-def test_member_prepares_only_for_an_agreement_in_sight(
-    run, tmp_path: Path, adds: bool, restarted: int, max_level: int | None, prepares: bool
+async def test_member_prepares_only_for_an_agreement_in_sight(
+    tmp_path: Path, adds: bool, restarted: int, max_level: int | None, prepares: bool
 ) -> None:
-    async def main() -> None:
-        program = shop(has_note=not adds)
-        config = replace(CONFIG, agreement_delay=math.inf, max_level=max_level)
-        async with Cluster(2, state=lambda: program(), directory=tmp_path, config=config) as cluster:
-            await cluster.nodes[0].state.run("s.orders[0] = Order([])")
-            await asyncio.gather(*(node._machine.publish() for node in cluster.nodes))
-            program = shop(has_note=adds)
-            for node in cluster.nodes[:restarted]:
-                await node.barrier()
-                await node.compact()
-                await cluster.restart(node)
-                await cluster.wait_until(lambda: all(each.ready for each in cluster.nodes))
-            node = cluster.nodes[0]
+    program = shop(has_note=not adds)
+    config = replace(CONFIG, agreement_delay=math.inf, max_level=max_level)
+    async with Cluster(2, state=lambda: program(), directory=tmp_path, config=config) as cluster:
+        await cluster.nodes[0].state.run("s.orders[0] = Order([])")
+        await asyncio.gather(*(node._machine.publish() for node in cluster.nodes))
+        program = shop(has_note=adds)
+        for node in cluster.nodes[:restarted]:
             await node.barrier()
-            await node._machine._versions._publish_if_due()
-            await node.state.run("s.orders[1] = Order([])")
-            assert kept_keys(node.state) == ([], [] if prepares else [1])
-
-    run(main())
+            await node.compact()
+            await cluster.restart(node)
+            await cluster.wait_until(lambda: all(each.ready for each in cluster.nodes))
+        node = cluster.nodes[0]
+        await node.barrier()
+        await node._machine._versions._publish_if_due()
+        await node.state.run("s.orders[1] = Order([])")
+        assert kept_keys(node.state) == ([], [] if prepares else [1])

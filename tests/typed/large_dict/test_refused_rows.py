@@ -60,44 +60,40 @@ def bank(*, checks_in: str) -> State:
 
 
 @pytest.mark.parametrize(("corrected", "debts_of_bob"), [("command", [0, 0, 0]), ("nowhere", [0, 500, 500])])
-def test_members_that_a_setter_has_stopped_start_without_its_check(
+async def test_members_that_a_setter_has_stopped_start_without_its_check(
     corrected: str, debts_of_bob: list[int], caplog: pytest.LogCaptureFixture
 ) -> None:
     """If the check is only deleted, a command that it once refused succeeds on the members that apply it again."""
+    checks_in = "setter"
+    async with Cluster(3, state=lambda: bank(checks_in=checks_in)) as cluster:
+        state = (await cluster.leader()).state
+        await state.set_limit("bob", 100)
+        with pytest.raises(CommandFailed):
+            await state.borrow("bob", 500)
+        await cluster.nodes[0].barrier()
+        await cluster.nodes[0].compact()
+        await state.set_limit("ann", 100)
+        await state.borrow("ann", 50)
+        await state.set_limit("ann", 10)
+        await asyncio.gather(*(node.barrier() for node in cluster.nodes))
+        with pytest.raises(InvariantViolation, match="a value of a LargeDict"):
+            state.accounts["ann"]
+        with pytest.raises(NodeClosed):
+            await state.borrow("ann", -45)
+        # The last member may lack the majority that would tell it of the commit.
+        await cluster.wait_until(lambda: len(cluster.live) <= 1)
+        assert "the node stops: a value of a LargeDict" in caplog.text
+        await asyncio.gather(*(cluster.kill(node) for node in cluster.live))
 
-    async def main() -> None:
-        checks_in = "setter"
-        async with Cluster(3, state=lambda: bank(checks_in=checks_in)) as cluster:
-            state = (await cluster.leader()).state
-            await state.set_limit("bob", 100)
-            with pytest.raises(CommandFailed):
-                await state.borrow("bob", 500)
-            await cluster.nodes[0].barrier()
-            await cluster.nodes[0].compact()
-            await state.set_limit("ann", 100)
-            await state.borrow("ann", 50)
-            await state.set_limit("ann", 10)
-            await asyncio.gather(*(node.barrier() for node in cluster.nodes))
-            with pytest.raises(InvariantViolation, match="a value of a LargeDict"):
-                state.accounts["ann"]
-            with pytest.raises(NodeClosed):
-                await state.borrow("ann", -45)
-            # The last member may lack the majority that would tell it of the commit.
-            await cluster.wait_until(lambda: len(cluster.live) <= 1)
-            assert "the node stops: a value of a LargeDict" in caplog.text
-            await asyncio.gather(*(cluster.kill(node) for node in cluster.live))
-
-            checks_in = corrected
-            nodes = await asyncio.gather(*(cluster.restart(node) for node in cluster.nodes))
-            await cluster.wait_until(lambda: all(node.ready for node in nodes))
-            await asyncio.gather(*(node.barrier() for node in nodes))
-            assert [node.state.accounts["ann"].debt for node in nodes] == [5, 5, 5]
-            assert [node.state.accounts["bob"].debt for node in nodes] == debts_of_bob
-
-    asyncio.run(main())
+        checks_in = corrected
+        nodes = await asyncio.gather(*(cluster.restart(node) for node in cluster.nodes))
+        await cluster.wait_until(lambda: all(node.ready for node in nodes))
+        await asyncio.gather(*(node.barrier() for node in nodes))
+        assert [node.state.accounts["ann"].debt for node in nodes] == [5, 5, 5]
+        assert [node.state.accounts["bob"].debt for node in nodes] == debts_of_bob
 
 
-def test_member_starts_again_once_store_as_decodes_its_values(tmp_path: Path) -> None:
+async def test_member_starts_again_once_store_as_decodes_its_values(tmp_path: Path) -> None:
     currencies = {"EUR", "DEM"}
 
     @dataclass
@@ -130,17 +126,14 @@ def test_member_starts_again_once_store_as_decodes_its_values(tmp_path: Path) ->
             currencies.remove("DEM")
             await node.state.rename("ann", "anne")
 
-    async def main() -> None:
-        async with member() as node:
-            await node.state.open("ann", Currency("DEM"))
-        with pytest.raises(InvariantViolation, match="a value of a LargeDict"):
-            await rename_after_the_currency_is_gone()
-        with pytest.raises(StorageError, match=r"can't be restored: .* its hook can't decode"):
-            await member().start()
+    async with member() as node:
+        await node.state.open("ann", Currency("DEM"))
+    with pytest.raises(InvariantViolation, match="a value of a LargeDict"):
+        await rename_after_the_currency_is_gone()
+    with pytest.raises(StorageError, match=r"can't be restored: .* its hook can't decode"):
+        await member().start()
 
-        currencies.add("DEM")
-        async with member() as node:
-            await node.barrier()
-            assert dict(node.state.wallets) == {"anne": Currency("DEM")}
-
-    asyncio.run(main())
+    currencies.add("DEM")
+    async with member() as node:
+        await node.barrier()
+        assert dict(node.state.wallets) == {"anne": Currency("DEM")}

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import raftfast
-from client_cluster import Ledger, on_a_loop, site
+from client_cluster import Ledger, site
 from raftfast.statemachine import prepare_restore
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.containers.tables.watchers import Watcher
@@ -78,7 +78,6 @@ def test_own_restore_keeps_other_attributes_and_what_it_has_bound_to_self() -> N
 
 
 @pytest.mark.parametrize("role", ["client", "take-over"])
-@on_a_loop
 async def test_node_swaps_on_its_event_loop(tmp_path: Path, role: str, monkeypatch: pytest.MonkeyPatch) -> None:
     threads = []
     all_changed = Watcher.all_changed

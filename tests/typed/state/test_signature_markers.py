@@ -115,29 +115,26 @@ def test_simulator_runs_commands_with_markers(raft_sim) -> None:
 
 
 @pytest.mark.medium
-def test_each_member_of_a_mixed_cluster_binds_by_its_own_signature(run, tmp_path: Path) -> None:
-    async def main() -> None:
-        kinds = [Released, Marked, Unmarked]
-        async with Cluster(3, state=lambda: kinds.pop(0)(), directory=tmp_path, config=CONFIG) as cluster:
-            released, marked, unmarked = cluster.nodes
-            assert await released.state.book("a", "1") == "1"
-            assert await marked.state.book("b", note="2") == "2"
-            assert await marked.call_many([Marked.book.call("c", note="3"), Marked.book.call("d")]) == ["3", ""]
-            assert await unmarked.state.book("e", "4") == await unmarked.state.book(key="e", note="4") == "4"
-            with pytest.raises(Full):
-                await marked.state.book("f", note="d")
-            with pytest.raises(Rejected, match="the argument times of book"):
-                await unmarked.state.book("f", times=2)
-            for node, args in ((marked, ("f", "5")), (unmarked, ("f", "5", 1))):
-                with pytest.raises(TypeError, match="too many positional arguments"):
-                    node.state.book(*args)
-                with pytest.raises(TypeError, match="too many positional arguments"):
-                    await node.call_many([type(node.state).book.call(*args)])
-            for node in cluster.nodes:
-                await node.barrier()
-                assert node.state.notes == {"a": "1", "b": "2", "c": "3", "d": "", "e": "4"}
-
-    run(main())
+async def test_each_member_of_a_mixed_cluster_binds_by_its_own_signature(tmp_path: Path) -> None:
+    kinds = [Released, Marked, Unmarked]
+    async with Cluster(3, state=lambda: kinds.pop(0)(), directory=tmp_path, config=CONFIG) as cluster:
+        released, marked, unmarked = cluster.nodes
+        assert await released.state.book("a", "1") == "1"
+        assert await marked.state.book("b", note="2") == "2"
+        assert await marked.call_many([Marked.book.call("c", note="3"), Marked.book.call("d")]) == ["3", ""]
+        assert await unmarked.state.book("e", "4") == await unmarked.state.book(key="e", note="4") == "4"
+        with pytest.raises(Full):
+            await marked.state.book("f", note="d")
+        with pytest.raises(Rejected, match="the argument times of book"):
+            await unmarked.state.book("f", times=2)
+        for node, args in ((marked, ("f", "5")), (unmarked, ("f", "5", 1))):
+            with pytest.raises(TypeError, match="too many positional arguments"):
+                node.state.book(*args)
+            with pytest.raises(TypeError, match="too many positional arguments"):
+                await node.call_many([type(node.state).book.call(*args)])
+        for node in cluster.nodes:
+            await node.barrier()
+            assert node.state.notes == {"a": "1", "b": "2", "c": "3", "d": "", "e": "4"}
 
 
 @pytest.mark.medium

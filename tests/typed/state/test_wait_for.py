@@ -8,12 +8,11 @@ from threading import Timer
 
 import pytest
 
-from client_cluster import on_a_loop, site
+from client_cluster import site
 from raftfast import NodeClosed, TimedOut, blocking
 
 
 @pytest.mark.medium
-@on_a_loop
 async def test_members_and_clients_wake_when_the_state_or_a_dict_changes(tmp_path: Path) -> None:
     async with site(tmp_path) as s:
         nodes = [*s.members, await s.client()]
@@ -30,7 +29,6 @@ async def test_members_and_clients_wake_when_the_state_or_a_dict_changes(tmp_pat
 
 
 @pytest.mark.medium
-@on_a_loop
 async def test_pending_wait_leaves_the_node_on_its_steady_path(tmp_path: Path) -> None:
     async with site(tmp_path) as s:
         nodes = [*s.members, await s.client()]
@@ -47,7 +45,6 @@ async def test_pending_wait_leaves_the_node_on_its_steady_path(tmp_path: Path) -
         assert [node._engine.driver._watchers for node in nodes] == [0] * 4
 
 
-@on_a_loop
 async def test_wait_ends_with_an_error_of_the_condition_or_with_the_node(tmp_path: Path) -> None:
     async with site(tmp_path, 1) as s:
         (node,) = s.members

@@ -9,7 +9,7 @@ import os
 import socket
 
 import pytest
-from server_site import Raw, ServerSite, record, run
+from server_site import Raw, ServerSite, open_site, record
 
 from client_cluster import until
 from loop_turns import turns
@@ -38,7 +38,7 @@ async def half_sent(site: ServerSite, size: int) -> Raw:
     return raw
 
 
-def test_client_that_holds_the_most_memory_is_disconnected_at_the_limit(caplog):
+async def test_client_that_holds_the_most_memory_is_disconnected_at_the_limit(caplog):
     """Without this limit, twenty clients can hold 1.3 GB. The client gets an error, and the log one line."""
 
     async def body(site: ServerSite) -> None:
@@ -55,13 +55,14 @@ def test_client_that_holds_the_most_memory_is_disconnected_at_the_limit(caplog):
         assert site.port._port.held_bytes == held(site) == 0
 
     with caplog.at_level(logging.WARNING, "raftfast.server"):
-        run(body, limits=Limits(max_held_bytes=10 * MIB))
+        async with open_site(limits=Limits(max_held_bytes=10 * MIB)) as site:
+            await body(site)
     (line,) = [each.getMessage() for each in caplog.records]
     assert line.startswith("clients refused: 1, the last one 127.0.0.1:")
 
 
-def test_queued_transactions_count_towards_the_memory_limit():
-    async def body(site: ServerSite) -> None:
+async def test_queued_transactions_count_towards_the_memory_limit():
+    async with open_site(limits=Limits(max_held_bytes=4 * MIB)) as site:
         queued, other = await site.connect(), await site.connect()
         value = b"$%d\r\n" % MIB + b"v" * MIB + b"\r\n"
         await queued.ask(b"MULTI\r\n", b"+OK\r\n")
@@ -72,16 +73,13 @@ def test_queued_transactions_count_towards_the_memory_limit():
         assert await queued.rest() == TOO_MUCH
         await other.ask(b"v\r\n", b"+OK\r\n")
 
-    run(body, limits=Limits(max_held_bytes=4 * MIB))
-
 
 @pytest.mark.slow
-def test_large_reply_is_sent_in_parts_and_other_clients_are_served():
+async def test_large_reply_is_sent_in_parts_and_other_clients_are_served():
     """A request of 700 bytes can ask for 490 MB. In one step this takes 4 s, and the leader loses its role."""
     count = 245
     reply = b"*%d\r\n" % count + (b"$%d\r\n" % (2 * MIB) + b"v" * (2 * MIB) + b"\r\n") * count
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         site.node.store.apply(1, encode_command("SET", "k", b"v" * (2 * MIB)))
         raw, other = await site.connect(), await site.connect()
         await raw.ask(b"PING\r\n", b"+PONG\r\n")
@@ -99,8 +97,6 @@ def test_large_reply_is_sent_in_parts_and_other_clients_are_served():
         assert sum(written) == len(reply)
         await raw.ask(b"PING\r\n", b"+PONG\r\n")
 
-    run(body)
-
 
 class Spy:
     """A transport that calls `write` instead of its own method."""
@@ -113,12 +109,11 @@ class Spy:
 
 
 @pytest.mark.medium
-def test_output_for_a_client_that_does_not_read_stays_out_of_the_transport():
+async def test_output_for_a_client_that_does_not_read_stays_out_of_the_transport():
     """CPython 3.12 to 3.14 count all waiting pieces at each write: many of them would slow down the whole node."""
     message = b"x" * 100
     frame = b"*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$100\r\n%b\r\n" % message
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         raw = await site.connect()
         await raw.ask(b"SUBSCRIBE a\r\n", b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n")
         (lazy,) = site.port._connections
@@ -142,12 +137,10 @@ def test_output_for_a_client_that_does_not_read_stays_out_of_the_transport():
         await raw.expect(frame * count)
         assert lazy._unsent_bytes() == 0
 
-    run(body)
-
 
 @pytest.mark.medium
-def test_client_that_does_not_read_a_large_reply_is_disconnected_at_the_limit():
-    async def body(site: ServerSite) -> None:
+async def test_client_that_does_not_read_a_large_reply_is_disconnected_at_the_limit():
+    async with open_site(limits=Limits(max_held_bytes=30 * MIB)) as site:
         site.node.store.apply(1, encode_command("SET", "k", b"v" * MIB))
         lazy = await site.connect()
         lazy.writer.write(b"MGET" + b" k" * 20 + b"\r\n")
@@ -157,11 +150,9 @@ def test_client_that_does_not_read_a_large_reply_is_disconnected_at_the_limit():
             await lazy.expect(b"*20\r\n" + (b"$%d\r\n" % MIB + b"v" * MIB + b"\r\n") * 20)
         await other.ask(b"w\r\n", b"-ERR the command is too long to be replicated: the limit is 8 MiB\r\n")
 
-    run(body, limits=Limits(max_held_bytes=30 * MIB))
 
-
-def test_client_that_quits_without_reading_is_disconnected_at_the_limit():
-    async def body(site: ServerSite) -> None:
+async def test_client_that_quits_without_reading_is_disconnected_at_the_limit():
+    async with open_site(limits=Limits(max_held_bytes=8 * MIB)) as site:
         site.node.store.apply(1, encode_command("SET", "k", b"v" * (8 * MIB)))
         lazy = await site.connect()
         # with a larger buffer, the system could take nearly all of the reply
@@ -174,14 +165,11 @@ def test_client_that_quits_without_reading_is_disconnected_at_the_limit():
         await until(lambda: site.port.clients == 1)
         await other.ask(b"w\r\n", b"+OK\r\n")
 
-    run(body, limits=Limits(max_held_bytes=8 * MIB))
-
 
 @pytest.mark.medium
-def test_long_pipeline_is_parsed_in_small_steps():
+async def test_long_pipeline_is_parsed_in_small_steps():
     """256 KiB can hold 130,000 commands. Parsing all of them in one step would block the loop."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         raw, most = await site.connect(), []
         await raw.ask(b"PING\r\n", b"+PONG\r\n")
         (served,) = site.port._connections
@@ -190,8 +178,6 @@ def test_long_pipeline_is_parsed_in_small_steps():
         await raw.ask(b"PING\n" * 50_000, b"+PONG\r\n" * 50_000)
         assert len(most) == 50_000
         assert max(most) <= connection._TURN_STEPS
-
-    run(body)
 
 
 class Exhausted:
@@ -210,7 +196,7 @@ class Exhausted:
         return getattr(self._sock, name)
 
 
-def test_port_without_a_free_descriptor_pauses_and_logs_once(monkeypatch, caplog):
+async def test_port_without_a_free_descriptor_pauses_and_logs_once(monkeypatch, caplog):
     """asyncio's own server would try again at once, and log a traceback each time."""
     monkeypatch.setattr(accepting, "_RETRY_SECONDS", 0.001)
     socks: list[Exhausted] = []
@@ -222,28 +208,25 @@ def test_port_without_a_free_descriptor_pauses_and_logs_once(monkeypatch, caplog
         assert socks[0].faults == 0
 
     with caplog.at_level(logging.WARNING, "raftfast.server"):
-        run(body)
+        async with open_site() as site:
+            await body(site)
     (line,) = [each.getMessage() for each in caplog.records]
     assert line.endswith("no connection can be taken: Too many open files")
 
 
-def test_port_accepts_connections_after_accept_failed_for_one(monkeypatch, caplog):
+async def test_port_accepts_connections_after_accept_failed_for_one(monkeypatch, caplog):
     """Linux returns errors of the new connection from `accept`, such as those of its network."""
     bind = client_listener.bind
     monkeypatch.setattr(client_listener, "bind", lambda *where: Exhausted(bind(*where), 3, errno.EHOSTUNREACH))
     monkeypatch.setattr(accepting, "_RETRY_SECONDS", 1000)
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         await (await site.connect()).ask(b"PING\r\n", b"+PONG\r\n")
-
-    run(body)
     assert not caplog.records
 
 
-def test_client_connections_use_tcp_keepalive():
+async def test_client_connections_use_tcp_keepalive():
     """Otherwise a client whose machine is gone could wait in BLPOP, and take elements from a list, for ever."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         await (await site.connect()).ask(b"PING\r\n", b"+PONG\r\n")
         (served,) = site.port._connections
         sock = served._transport.get_extra_info("socket")
@@ -251,13 +234,10 @@ def test_client_connections_use_tcp_keepalive():
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
         assert [sock.getsockopt(socket.IPPROTO_TCP, each) for each in options] == [300, 100, 3]
 
-    run(body)
 
-
-def test_clients_that_connected_before_a_reset_get_an_error():
+async def test_clients_that_connected_before_a_reset_get_an_error():
     """Otherwise their writes would get +OK from a node that has left their cluster, and be lost."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site(record(), record("b" * 40, 7001)) as site:
         waiting, idle, admin = [await site.connect() for _ in range(3)]
         await idle.ask(b"SET a 1\r\n", b"+OK\r\n")
         await admin.ask(b"PING\r\n", b"+PONG\r\n")
@@ -282,8 +262,6 @@ def test_clients_that_connected_before_a_reset_get_an_error():
         await admin.ask(b"SET a 3\r\n", b"+OK\r\n+OK\r\n")
         await turns()
 
-    run(body, record(), record("b" * 40, 7001))
-
 
 @pytest.mark.medium
 @pytest.mark.parametrize(
@@ -293,10 +271,9 @@ def test_clients_that_connected_before_a_reset_get_an_error():
         (b"CLUSTER COUNTKEYSINSLOT 0\r\n", b":"),
     ],
 )
-def test_commands_that_visit_all_keys_run_in_small_steps(request_, reply):
+async def test_commands_that_visit_all_keys_run_in_small_steps(request_, reply):
     """KEYS visits all keys, and the first question about a slot builds an index of them."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         store = site.node.store
         for number in range(20_000):
             store.apply(1, encode_command("SET", f"k{number:05}", "v"))
@@ -320,11 +297,9 @@ def test_commands_that_visit_all_keys_run_in_small_steps(request_, reply):
         assert len(pieces) > 1000
         store.check()
 
-    run(body)
 
-
-def test_scan_with_a_huge_count_returns_a_limited_number_of_keys():
-    async def body(site: ServerSite) -> None:
+async def test_scan_with_a_huge_count_returns_a_limited_number_of_keys():
+    async with open_site() as site:
         for number in range(3000):
             site.node.store.apply(1, encode_command("SET", f"k{number:05}", "v"))
         raw = await site.connect()
@@ -332,13 +307,10 @@ def test_scan_with_a_huge_count_returns_a_limited_number_of_keys():
         lines = [await raw.reader.readline() for _ in range(4)]
         assert 1000 <= int(lines[3][1:]) < 1100
 
-    run(body)
 
-
-def test_patterns_and_keys_that_are_too_long_are_refused():
+async def test_patterns_and_keys_that_are_too_long_are_refused():
     """Comparing a key of 8 MiB with a pattern of the same length would block the loop for hours."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         raw = await site.connect()
         await raw.ask(b"KEYS " + b"a" * 257 + b"\r\n", b"-ERR a pattern may have at most 256 bytes\r\n")
         await raw.ask(b"SCAN 0 MATCH " + b"a" * 257 + b"\r\n", b"-ERR a pattern can have at most 256 bytes\r\n")
@@ -349,5 +321,3 @@ def test_patterns_and_keys_that_are_too_long_are_refused():
         for line in (b"SET %b 1\r\n", b"MSET a 1 %b 1\r\n", b"DEL a %b\r\n"):
             await raw.ask(line % key, b"-ERR a key may have at most 16384 bytes\r\n")
         await raw.ask(b"SET a " + key + b"\r\n", b"+OK\r\n")
-
-    run(body)

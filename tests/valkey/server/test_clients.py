@@ -11,7 +11,7 @@ import redis.cluster
 import valkey
 import valkey.asyncio
 import valkey.cluster
-from server_site import ME, PATIENCE, ServerSite, open_site, record, run
+from server_site import ME, PATIENCE, open_site, record
 
 from raftfast.errors import Busy
 from raftfast.valkey.server import Limits
@@ -336,10 +336,9 @@ def test_asynchronous_cluster_subscribers_get_sharded_messages(protocol):
     asyncio.run(main())
 
 
-def test_long_pipeline_succeeds_if_its_own_writes_fill_the_node():
+async def test_long_pipeline_succeeds_if_its_own_writes_fill_the_node():
     """The later writes of a long pipeline must wait for the first ones. They must not get `-ERR busy`."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         submit, room = site.node.submit, 3
 
         def bounded(command: bytes) -> asyncio.Future[bytes | None]:
@@ -352,8 +351,6 @@ def test_long_pipeline_succeeds_if_its_own_writes_fill_the_node():
         await raw.ask(b"INCR a\r\n" * 50, b"".join(b":%d\r\n" % number for number in range(1, 51)))
         room = 0
         await raw.ask(b"INCR a\r\n", b"-ERR busy: too many proposals are pending, try again later\r\n")
-
-    run(body)
 
 
 @pytest.mark.medium

@@ -14,7 +14,7 @@ from raftfast.messages import Role
 from raftfast.records import NodeRecord
 from raftfast.status import LinkStatus, PeerStatus
 
-run = partial(server_site.run, kv=False)
+open_site = partial(server_site.open_site, kv=False)
 OTHER, REPLICA, NEW = "b" * 40, "c" * 40, "d" * 40
 SHARD2 = "6" * 40
 
@@ -121,16 +121,14 @@ EXACT = [
 
 @pytest.mark.medium
 @pytest.mark.parametrize(("request_", "reply"), EXACT, ids=[repr(each[0])[2:60] for each in EXACT])
-def test_cluster_commands_that_change_nothing_have_exact_replies(request_, reply):
-    async def body(site: ServerSite) -> None:
+async def test_cluster_commands_that_change_nothing_have_exact_replies(request_, reply):
+    async with open_site(*THREE) as site:
         await (await site.connect()).ask(request_, reply)
         assert site.node.calls == []
 
-    run(body, *THREE)
 
-
-def test_cluster_commands_that_change_something_call_the_node():
-    async def body(site: ServerSite) -> None:
+async def test_cluster_commands_that_change_something_call_the_node():
+    async with open_site(*THREE) as site:
         raw = await site.connect()
         await raw.ask(b"CLUSTER ADDSLOTS 400 402\r\nCLUSTER ADDSLOTSRANGE 403 404 410 410\r\n", b"+OK\r\n" * 2)
         await raw.ask(b"CLUSTER DELSLOTS 402\r\nCLUSTER DELSLOTSRANGE 403 403\r\n", b"+OK\r\n" * 2)
@@ -155,33 +153,27 @@ def test_cluster_commands_that_change_something_call_the_node():
             ("del_slots", mine),
         ]
 
-    run(body, *THREE)
 
-
-def test_cluster_commands_do_not_succeed_by_a_state_that_may_be_old():
-    async def body(site: ServerSite) -> None:
+async def test_cluster_commands_do_not_succeed_by_a_state_that_may_be_old():
+    async with open_site(*THREE) as site:
         raw = await site.connect()
         await raw.ask(f"CLUSTER REPLICATE NO ONE\r\nCLUSTER FORGET {NEW}\r\n".encode(), b"+OK\r\n" * 2)
         assert site.node.calls == [("replicate", None), ("forget", NEW)]
         await raw.ask(b"CLUSTER FLUSHSLOTS\r\n", b"+OK\r\n")
         assert site.node.barriers == 1
 
-    run(body, *THREE)
 
-
-def test_one_command_can_add_all_slots_as_redis_cli_sends_it():
-    async def body(site: ServerSite) -> None:
+async def test_one_command_can_add_all_slots_as_redis_cli_sends_it():
+    async with open_site() as site:
         raw = await site.connect()
         slots = b"".join(b"$%d\r\n%d\r\n" % (len(str(slot)), slot) for slot in range(16384))
         await raw.ask(b"*16386\r\n$7\r\ncluster\r\n$8\r\nADDSLOTS\r\n" + slots, b"+OK\r\n")
         assert site.node.calls == [("add_slots", list(range(16384)))]
         assert b"cluster_state:ok\r\ncluster_slots_assigned:16384\r\n" in await raw.bulk(b"CLUSTER INFO\r\n")
 
-    run(body)
 
-
-def test_transaction_of_redis_cli_cluster_fix_gets_a_reply_for_each_command():
-    async def body(site: ServerSite) -> None:
+async def test_transaction_of_redis_cli_cluster_fix_gets_a_reply_for_each_command():
+    async with open_site() as site:
         raw = await site.connect()
         changes = b"CLUSTER DELSLOTS 400\r\nCLUSTER ADDSLOTS 400\r\n"
         await raw.ask(
@@ -193,30 +185,24 @@ def test_transaction_of_redis_cli_cluster_fix_gets_a_reply_for_each_command():
             b"*4\r\n-ERR Slot 400 is already unassigned\r\n+OK\r\n+OK\r\n+OK\r\n",
         )
 
-    run(body)
 
-
-def test_refusals_of_the_node_become_error_replies():
-    async def body(site: ServerSite) -> None:
+async def test_refusals_of_the_node_become_error_replies():
+    async with open_site(*THREE) as site:
         raw = await site.connect()
         site.node.fault = Rejected("a primary with slots")
         await raw.ask(f"CLUSTER FORGET {OTHER}\r\n".encode(), b"-ERR proposal rejected by raft leader\r\n")
         site.node.fault = MeetError("Cannot merge two existing clusters")
         await raw.ask(b"CLUSTER MEET 127.0.0.1 1\r\n", b"-ERR Cannot merge two existing clusters\r\n")
 
-    run(body, *THREE)
 
-
-def test_replica_cannot_forget_its_primary():
-    async def body(site: ServerSite) -> None:
+async def test_replica_cannot_forget_its_primary():
+    async with open_site(record(ME, flags=("slave",), primary_id=OTHER), record(OTHER, 7001)) as site:
         raw = await site.connect()
         await raw.ask(f"CLUSTER FORGET {OTHER}\r\n".encode(), b"-ERR Can't forget my master!\r\n")
 
-    run(body, record(ME, flags=("slave",), primary_id=OTHER), record(OTHER, 7001))
 
-
-def test_slot_moves_by_the_commands_of_redis_cli_reshard():
-    async def body(site: ServerSite) -> None:
+async def test_slot_moves_by_the_commands_of_redis_cli_reshard():
+    async with open_site(*THREE) as site:
         raw = await site.connect()
         await raw.ask(f"CLUSTER SETSLOT 5 MIGRATING {OTHER}\r\n".encode(), b"+OK\r\n")
         await raw.ask(f"CLUSTER SETSLOT 100 IMPORTING {OTHER} TIMEOUT 5\r\n".encode(), b"+OK\r\n")
@@ -230,13 +216,10 @@ def test_slot_moves_by_the_commands_of_redis_cli_reshard():
             ("open_slot", 100, None, None),
         ]
 
-    run(body, *THREE)
 
-
-def test_cluster_replicate_and_failover_change_the_role_of_a_node():
+async def test_cluster_replicate_and_failover_change_the_role_of_a_node():
     shown = record(ME, flags=("slave",), primary_id=OTHER), record(OTHER, 7001)
-
-    async def body(site: ServerSite) -> None:
+    async with open_site(*shown) as site:
         raw = await site.connect()
         await raw.ask(b"CLUSTER FAILOVER\r\nCLUSTER FAILOVER TAKEOVER\r\nCLUSTER REPLICATE no one\r\n", b"+OK\r\n" * 3)
         await raw.ask(b"CLUSTER SETSLOT 5 STABLE\r\n", b"-ERR Please use SETSLOT only with masters.\r\n")
@@ -248,8 +231,6 @@ def test_cluster_replicate_and_failover_change_the_role_of_a_node():
         await raw.ask(f"CLUSTER REPLICATE {OTHER}\r\n".encode(), b"+OK\r\n")
         assert site.node.calls[-1] == ("replicate", OTHER)
 
-    run(body, *shown)
-
 
 NODES = (
     f"{ME} 127.0.0.1:7000@17000,me.example myself,master - 0 0 4 connected 0-99 101 200-300\n"
@@ -258,8 +239,8 @@ NODES = (
 )
 
 
-def test_cluster_nodes_and_replicas_list_the_members():
-    async def body(site: ServerSite) -> None:
+async def test_cluster_nodes_and_replicas_list_the_members():
+    async with open_site(*THREE) as site:
         raw = await site.connect()
         site.node.peers = (PeerStatus(OTHER, True, True), PeerStatus(REPLICA, False, False))
         assert (await raw.bulk(b"CLUSTER NODES\r\n")).decode() == NODES
@@ -269,11 +250,9 @@ def test_cluster_nodes_and_replicas_list_the_members():
         await raw.reader.readuntil(b"modules\r\n*0\r\n")
         await raw.ask(b"CLUSTER NODES\r\n", b"=%d\r\ntxt:%b\r\n" % (len(NODES) + 4, NODES.encode()))
 
-    run(body, *THREE)
 
-
-def test_cluster_nodes_also_lists_nodes_that_have_not_joined_yet():
-    async def body(site: ServerSite) -> None:
+async def test_cluster_nodes_also_lists_nodes_that_have_not_joined_yet():
+    async with open_site() as site:
         raw = await site.connect()
         site.node.unjoined = [
             NodeRecord(id=NEW, ip="127.0.0.1", port=7009, cport=17009, flags=("handshake",)),
@@ -286,21 +265,17 @@ def test_cluster_nodes_also_lists_nodes_that_have_not_joined_yet():
         ]
         assert b"cluster_known_nodes:2\r\n" in await raw.bulk(b"CLUSTER INFO\r\n")
 
-    run(body)
 
-
-def test_node_without_an_address_shows_the_one_that_the_client_used():
-    async def body(site: ServerSite) -> None:
+async def test_node_without_an_address_shows_the_one_that_the_client_used():
+    async with open_site(record(ip="", slots=((5, 5),))) as site:
         raw = await site.connect()
         text = await raw.bulk(b"CLUSTER NODES\r\n")
         assert text.decode() == f"{ME} 127.0.0.1:7000@17000 myself,master - 0 0 0 connected 5\n"
         await raw.ask(b"CLUSTER SLOTS\r\n", b"*1\r\n*3\r\n:5\r\n:5\r\n" + slots_node("127.0.0.1", 7000, ME, b"*0\r\n"))
 
-    run(body, record(ip="", slots=((5, 5),)))
 
-
-def test_remote_client_sees_the_address_it_used_instead_of_a_loopback_address():
-    async def body(site: ServerSite) -> None:
+async def test_remote_client_sees_the_address_it_used_instead_of_a_loopback_address():
+    async with open_site(record(ip="127.0.0.2"), record("b" * 40, 7001, ip="10.9.9.9", shard="6" * 40)) as site:
         raw = await site.connect()
         for came_to, told in (("127.0.0.1:7000", "127.0.0.2"), ("10.1.2.3:7000", "10.1.2.3")):
             (client,) = site.port._port.clients.values()
@@ -308,10 +283,8 @@ def test_remote_client_sees_the_address_it_used_instead_of_a_loopback_address():
             text = (await raw.bulk(b"CLUSTER NODES\r\n")).decode()
             assert [line.split()[1] for line in text.splitlines()] == [f"{told}:7000@17000", "10.9.9.9:7001@17001"]
 
-    run(body, record(ip="127.0.0.2"), record("b" * 40, 7001, ip="10.9.9.9", shard="6" * 40))
 
-
-def test_clients_see_the_announced_address_and_port():
+async def test_clients_see_the_announced_address_and_port():
     async def body(site: ServerSite) -> None:
         raw = await site.connect()
         text = (await raw.bulk(b"CLUSTER NODES\r\n")).decode()
@@ -321,13 +294,13 @@ def test_clients_see_the_announced_address_and_port():
         )
 
     aux = {"client-ipv4": "198.51.100.7", "client-ipv6": "2001:db8::7", "client-tcp-port": "8000"}
-    run(body, record(aux=aux, slots=((0, 0),)))
+    async with open_site(record(aux=aux, slots=((0, 0),))) as site:
+        await body(site)
 
 
-def test_joiner_shows_only_itself():
+async def test_joiner_shows_only_itself():
     """The cluster state does not contain a joiner. Its record is among those of nodes that have not joined yet."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         site.node.set_records([])
         site.node.unjoined = [record(flags=("myself", "master", "learner"))]
         site.node.status_changes = {"standing": "joiner", "leader_id": None, "role": Role.JOINER}
@@ -341,8 +314,6 @@ def test_joiner_shows_only_itself():
         assert b"cluster_raft_leader:\r\n" in info
         await other.ask(b"CLUSTER SLOTS\r\nCONFIG GET cluster-announce-hostname\r\n",
                         b"*0\r\n*2\r\n$25\r\ncluster-announce-hostname\r\n$0\r\n\r\n")  # fmt: skip
-
-    run(body)
 
 
 INFO = f"""cluster_state:fail
@@ -373,12 +344,10 @@ total_cluster_links_buffer_limit_exceeded:0
 """
 
 
-def test_cluster_info_has_all_fields_in_order():
-    async def body(site: ServerSite) -> None:
+async def test_cluster_info_has_all_fields_in_order():
+    async with open_site(*THREE) as site:
         raw = await site.connect()
         assert await raw.bulk(b"CLUSTER INFO\r\n") == INFO.replace("\n", "\r\n").encode()
-
-    run(body, *THREE)
 
 
 @pytest.mark.parametrize(
@@ -392,13 +361,11 @@ def test_cluster_info_has_all_fields_in_order():
         ((), ("master",), None, False, b"fail"),
     ],
 )
-def test_cluster_state_depends_on_slots_failed_nodes_and_leader(slots, flags, leader, coverage, state):
-    async def body(site: ServerSite) -> None:
+async def test_cluster_state_depends_on_slots_failed_nodes_and_leader(slots, flags, leader, coverage, state):
+    async with open_site(record(slots=slots, flags=flags), config={"require_full_coverage": coverage}) as site:
         site.node.status_changes = {"leader_id": leader}
         text = await (await site.connect()).bulk(b"CLUSTER INFO\r\n")
         assert text.startswith(b"cluster_state:" + state + b"\r\n")
-
-    run(body, record(slots=slots, flags=flags), config={"require_full_coverage": coverage})
 
 
 @pytest.mark.parametrize(
@@ -411,21 +378,19 @@ def test_cluster_state_depends_on_slots_failed_nodes_and_leader(slots, flags, le
         ),
     ],
 )
-def test_cluster_info_shows_the_raft_role(changes, lines):
-    async def body(site: ServerSite) -> None:
+async def test_cluster_info_shows_the_raft_role(changes, lines):
+    async with open_site() as site:
         site.node.status_changes = changes
         text = await (await site.connect()).bulk(b"CLUSTER INFO\r\n")
         assert set(lines) <= set(text.split(b"\r\n"))
-
-    run(body)
 
 
 def slots_node(ip: str, port: int, node_id: str, metadata: bytes) -> bytes:
     return b"*4\r\n" + b(ip) + b":%d\r\n" % port + b(node_id) + metadata
 
 
-def test_cluster_slots_lists_primaries_and_loaded_replicas():
-    async def body(site: ServerSite) -> None:
+async def test_cluster_slots_lists_primaries_and_loaded_replicas():
+    async with open_site(*THREE) as site:
         raw = await site.connect()
         for resp3 in (False, True):
             name, zone = b("hostname") + b("me.example"), b("availability-zone") + b("z1")
@@ -446,24 +411,19 @@ def test_cluster_slots_lists_primaries_and_loaded_replicas():
             await raw.line(b"HELLO 3\r\n")
             await raw.reader.readuntil(b"modules\r\n*0\r\n")
 
-    run(body, *THREE)
 
-
-def test_cluster_slots_hides_failed_replicas_but_no_primary():
+async def test_cluster_slots_hides_failed_replicas_but_no_primary():
     failed = (
         record(ME, slots=((0, 0),), flags=("master", "fail")),
         record(REPLICA, 7002, flags=("slave", "fail"), primary_id=ME),
     )
-
-    async def body(site: ServerSite) -> None:
+    async with open_site(*failed) as site:
         site.node.repl_offsets = {REPLICA: 5}
         node = slots_node("127.0.0.1", 7000, ME, b"*0\r\n")
         await (await site.connect()).ask(b"CLUSTER SLOTS\r\n", b"*1\r\n*3\r\n:0\r\n:0\r\n" + node)
 
-    run(body, *failed)
 
-
-def test_cluster_shards_lists_each_shard_with_its_nodes():
+async def test_cluster_shards_lists_each_shard_with_its_nodes():
     def node(map_head: bytes, node_id: str, port: int, ip: str, *more: tuple[str, str]) -> bytes:
         fields = b("id") + b(node_id) + b("port") + b":%d\r\n" % port
         tls = [value for name, value in more if name == "tls-port"]
@@ -480,7 +440,7 @@ def test_cluster_shards_lists_each_shard_with_its_nodes():
     def offset(number: int, health: str, role: str) -> tuple[tuple[str, str], ...]:
         return ("role", role), ("replication-offset", str(number)), ("health", health)
 
-    async def body(site: ServerSite) -> None:
+    async with open_site(*THREE) as site:
         site.node.repl_offsets = {ME: 9}
         raw = await site.connect()
         for resp3 in (False, True):
@@ -501,11 +461,9 @@ def test_cluster_shards_lists_each_shard_with_its_nodes():
             await raw.line(b"HELLO 3\r\n")
             await raw.reader.readuntil(b"modules\r\n*0\r\n")
 
-    run(body, *THREE)
 
-
-def test_cluster_links_lists_links_to_known_nodes():
-    async def body(site: ServerSite) -> None:
+async def test_cluster_links_lists_links_to_known_nodes():
+    async with open_site(*THREE) as site:
         site.node.links = (
             LinkStatus(REPLICA, False, 3, True, 0, 100),
             LinkStatus(OTHER, False, 2, True, 0, 100),
@@ -523,10 +481,8 @@ def test_cluster_links_lists_links_to_known_nodes():
         expected = link("to", OTHER, 1, "r", 7) + link("from", OTHER, 2, "rw", 0) + link("from", REPLICA, 3, "rw", 0)
         await raw.ask(b"CLUSTER LINKS\r\n", b"*3\r\n" + expected)
 
-    run(body, *THREE)
 
-
-def test_single_node_with_keys_refuses_cluster_reset():
+async def test_single_node_with_keys_refuses_cluster_reset():
     """A new node has no slots, but its store can have keys that no other node has."""
     refused = b"-ERR CLUSTER RESET can't be called with master nodes containing keys\r\n"
 
@@ -541,5 +497,7 @@ def test_single_node_with_keys_refuses_cluster_reset():
         raw = await site.connect()
         await raw.ask(b"SET a 1\r\nCLUSTER RESET\r\n", b"+OK\r\n+OK\r\n")
 
-    server_site.run(alone)
-    server_site.run(among_others, record(), record(OTHER, 7001))
+    async with server_site.open_site() as site:
+        await alone(site)
+    async with server_site.open_site(record(), record(OTHER, 7001)) as site:
+        await among_others(site)

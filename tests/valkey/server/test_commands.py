@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from server_site import ME, ServerSite, run
+from server_site import ME, open_site
 
 from raftfast.errors import ConfigError
 from raftfast.valkey.server import Limits, info
@@ -102,29 +102,24 @@ EXACT = [
 
 @pytest.mark.medium
 @pytest.mark.parametrize(("request_", "reply"), EXACT, ids=[repr(each[0])[2:50] for each in EXACT])
-def test_exact_replies(request_, reply):
-    async def body(site: ServerSite) -> None:
+async def test_exact_replies(request_, reply):
+    async with open_site() as site:
         site.node.digest_steps = lambda: iter(["", "a1c4b3ef8b1e2a9c"])
         await (await site.connect()).ask(request_, reply)
 
-    run(body)
 
-
-def test_info_shows_the_peak_memory_of_this_process(monkeypatch):
+async def test_info_shows_the_peak_memory_of_this_process(monkeypatch):
     """`ru_maxrss` can't be used: a process inherits it from the one that started it."""
     usage = SimpleNamespace(ru_maxrss=1 << 40, ru_stime=0.0, ru_utime=0.0)
     monkeypatch.setattr(info.resource, "getrusage", lambda who: usage)
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         text = await (await site.connect()).bulk(b"INFO memory\r\n")
         found = dict(line.split(b":") for line in text.split(b"\r\n")[1:-1])
         assert int(found[b"used_memory"]) <= int(found[b"used_memory_peak"]) < 1 << 40
 
-    run(body)
 
-
-def test_hello_describes_the_server_and_switches_the_protocol():
-    async def body(site: ServerSite) -> None:
+async def test_hello_describes_the_server_and_switches_the_protocol():
+    async with open_site() as site:
         raw = await site.connect()
         fields = (
             b"$6\r\nserver\r\n$8\r\nraftfast\r\n$7\r\nversion\r\n%b$5\r\nproto\r\n:%d\r\n$2\r\nid\r\n:1\r\n"
@@ -139,22 +134,18 @@ def test_hello_describes_the_server_and_switches_the_protocol():
         await raw.ask(b"SET k 1 GET\r\nSET k 2 XX NX\r\n", b"_\r\n" + SYNTAX)
         await raw.ask(b"RESET\r\nGET a\r\nCLIENT GETNAME\r\n", b"+RESET\r\n$-1\r\n$-1\r\n")
 
-    run(body)
 
-
-def test_hello_changes_only_the_replies_after_it():
-    async def body(site: ServerSite) -> None:
+async def test_hello_changes_only_the_replies_after_it():
+    async with open_site() as site:
         raw = await site.connect()
         raw.writer.write(b"SET a 1 XX\r\nHELLO 3\r\nSET a 1 XX\r\n")
         await raw.expect(b"$-1\r\n%7\r\n")
         assert (await raw.reader.readuntil(b"modules\r\n*0\r\n")) != b""
         await raw.expect(b"_\r\n")
 
-    run(body)
 
-
-def test_client_list_and_info():
-    async def body(site: ServerSite) -> None:
+async def test_client_list_and_info():
+    async with open_site() as site:
         raw, other = await site.connect(), await site.connect()
         await other.ask(b"CLIENT SETNAME them\r\n", b"+OK\r\n")
         await raw.ask(b"CLIENT SETNAME me\r\nCLIENT SETINFO LIB-NAME lib\r\nMULTI\r\n", b"+OK\r\n" * 3)
@@ -170,11 +161,9 @@ def test_client_list_and_info():
         only = await raw.bulk(b"CLIENT LIST ID " + number + b" 999\r\n")
         assert only.count(b"\n") == 1
 
-    run(body)
 
-
-def test_info_sections():
-    async def body(site: ServerSite) -> None:
+async def test_info_sections():
+    async with open_site() as site:
         raw = await site.connect()
         text = (await raw.bulk(b"INFO\r\n")).decode()
         assert [line for line in text.split("\r\n") if line.startswith("#")] == [
@@ -196,11 +185,9 @@ def test_info_sections():
         both = await raw.bulk(b"INFO cluster KEYSPACE\r\n")
         assert both == b"# Cluster\r\ncluster_enabled:1\r\n\r\n# Keyspace\r\ndb0:keys=1,expires=0,avg_ttl=0\r\n"
 
-    run(body)
 
-
-def test_config_set_changes_the_hostname_and_refuses_invalid_values():
-    async def body(site: ServerSite) -> None:
+async def test_config_set_changes_the_hostname_and_refuses_invalid_values():
+    async with open_site() as site:
         raw = await site.connect()
         name = b"cluster-announce-hostname"
         await raw.ask(b"CONFIG GET " + name + b"\r\n", b"*2\r\n$25\r\n" + name + b"\r\n$0\r\n\r\n")
@@ -232,13 +219,10 @@ def test_config_set_changes_the_hostname_and_refuses_invalid_values():
         site.node.fault = ConfigError("hostname must be shorter")
         await raw.ask(b"CONFIG SET " + name + b" a\r\n", b"-ERR hostname must be shorter\r\n")
 
-    run(body)
 
-
-def test_config_rewrite_saves_the_node_timeout_in_a_file(tmp_path):
+async def test_config_rewrite_saves_the_node_timeout_in_a_file(tmp_path):
     file = tmp_path / "settings.toml"
-
-    async def body(site: ServerSite) -> None:
+    async with open_site(settings_file=str(file)) as site:
         raw = await site.connect()
         await raw.ask(b"CONFIG SET cluster-node-timeout 2500\r\nCONFIG REWRITE\r\n", b"+OK\r\n+OK\r\n")
         assert file.read_text() == "node_timeout = 2.5\n"
@@ -246,23 +230,18 @@ def test_config_rewrite_saves_the_node_timeout_in_a_file(tmp_path):
         tmp_path.rmdir()
         await raw.ask(b"CONFIG REWRITE\r\n", b"-ERR %s: No such file or directory\r\n" % str(file).encode())
 
-    run(body, settings_file=str(file))
 
-
-def test_shutdown_calls_its_function_and_closes_without_a_reply():
+async def test_shutdown_calls_its_function_and_closes_without_a_reply():
     called: list[Any] = []
-
-    async def body(site: ServerSite) -> None:
+    async with open_site(shutdown=lambda: called.append(1)) as site:
         raw = await site.connect()
         raw.writer.write(b"SET a 1\r\nSHUTDOWN NOSAVE\r\nPING\r\n")
         assert await raw.rest() == b"+OK\r\n"
         assert called == [1]
 
-    run(body, shutdown=lambda: called.append(1))
 
-
-def test_transactions():
-    async def body(site: ServerSite) -> None:
+async def test_transactions():
+    async with open_site() as site:
         raw = await site.connect()
         await raw.ask(b"EXEC\r\nDISCARD\r\n", b"-ERR EXEC without MULTI\r\n-ERR DISCARD without MULTI\r\n")
         await raw.ask(b"MULTI\r\nDISCARD\r\nMULTI\r\n", b"+OK\r\n" * 3)
@@ -289,11 +268,9 @@ def test_transactions():
         raw.writer.write(b"MULTI\r\nQUIT\r\n")
         assert await raw.rest() == b"+OK\r\n+OK\r\n"
 
-    run(body)
 
-
-def test_transaction_is_one_log_entry_or_none_if_it_only_reads():
-    async def body(site: ServerSite) -> None:
+async def test_transaction_is_one_log_entry_or_none_if_it_only_reads():
+    async with open_site() as site:
         raw = await site.connect()
         await raw.ask(b"MULTI\r\nINCR n\r\nGET n\r\nTIMES\r\n", b"+OK\r\n+QUEUED\r\n+QUEUED\r\n"
                       b"-ERR unknown command 'TIMES', with args beginning with: \r\n")  # fmt: skip
@@ -305,13 +282,10 @@ def test_transaction_is_one_log_entry_or_none_if_it_only_reads():
         await raw.ask(b"MULTI\r\nGET n\r\nEXISTS n\r\nEXEC\r\n", queued[:-18] + b"*2\r\n$1\r\n2\r\n:1\r\n")
         assert len(site.node.log) == 1
 
-    run(body)
 
-
-def test_transaction_can_mix_store_commands_with_others():
+async def test_transaction_can_mix_store_commands_with_others():
     """Commands that the store does not know run after the log entry. Their replies keep their places."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         raw = await site.connect()
         lines = [
             b"PING",
@@ -328,11 +302,9 @@ def test_transaction_can_mix_store_commands_with_others():
         assert len(site.node.log) == 1
         assert site.node.calls == [("announce", {"hostname": "x"})]
 
-    run(body)
 
-
-def test_transaction_is_aborted_if_a_watched_key_changed():
-    async def body(site: ServerSite) -> None:
+async def test_transaction_is_aborted_if_a_watched_key_changed():
+    async with open_site() as site:
         raw, other = await site.connect(), await site.connect()
         for change in (b"SET a 1", b"SET a 1", b"INCR a", b"PEXPIRE a 100000", b"DEL a", b"FLUSHALL", b"RENAME b a"):
             await other.ask(b"MSET a 1 b 1\r\n", b"+OK\r\n")
@@ -351,22 +323,17 @@ def test_transaction_is_aborted_if_a_watched_key_changed():
             await raw.expect({7: b"+OK\r\n", 14: b"+OK\r\n+OK\r\n", 11: b"+OK\r\n*-1\r\n"}[len(forget)])
             await raw.ask(b"MULTI\r\nGET a\r\nEXEC\r\n", b"+OK\r\n+QUEUED\r\n*1\r\n$1\r\n1\r\n")
 
-    run(body)
 
-
-def test_transaction_that_is_too_large_is_refused():
-    async def body(site: ServerSite) -> None:
+async def test_transaction_that_is_too_large_is_refused():
+    async with open_site(limits=Limits(max_query_bytes=300)) as site:
         raw = await site.connect()
         await raw.ask(b"MULTI\r\nSET a 1\r\nSET a 1\r\n", b"+OK\r\n+QUEUED\r\n-ERR the transaction is too large\r\n")
         await raw.ask(b"EXEC\r\n", b"-EXECABORT Transaction discarded because of previous errors.\r\n")
 
-    run(body, limits=Limits(max_query_bytes=300))
 
-
-def test_writing_transaction_with_too_many_arguments_is_refused(monkeypatch):
+async def test_writing_transaction_with_too_many_arguments_is_refused(monkeypatch):
     monkeypatch.setattr("raftfast.valkey.server.kv.key_commands._MAX_TRANSACTION_ARGUMENTS", 8)
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         raw = await site.connect()
         queued = b"+OK\r\n" + b"+QUEUED\r\n" * 2
         await raw.ask(b"MULTI\r\nGET a\r\nMGET a b c\r\n", queued)
@@ -375,19 +342,15 @@ def test_writing_transaction_with_too_many_arguments_is_refused(monkeypatch):
         await raw.ask(b"EXEC\r\n", b"-ERR the transaction is too large: the limit is 8 arguments\r\n")
         assert site.node.log == []
 
-    run(body)
 
-
-def test_reply_that_is_too_large_is_refused():
-    async def body(site: ServerSite) -> None:
+async def test_reply_that_is_too_large_is_refused():
+    async with open_site(limits=Limits(max_reply_bytes=100)) as site:
         raw = await site.connect()
         await raw.ask(b"SET a " + b"v" * 60 + b"\r\n", b"+OK\r\n")
         await raw.ask(b"MGET a a\r\n", b"-ERR the reply is too large\r\n")
         queued = b"+OK\r\n" + b"+QUEUED\r\n" * 2
         await raw.ask(b"MULTI\r\nGET a\r\nGET a\r\n", queued)
         await raw.ask(b"EXEC\r\n", b"-ERR the reply is too large\r\n")
-
-    run(body, limits=Limits(max_reply_bytes=100))
 
 
 KV = [
@@ -427,15 +390,13 @@ KV = [
 
 @pytest.mark.medium
 @pytest.mark.parametrize(("request_", "reply"), KV, ids=[repr(each[0])[2:50] for each in KV])
-def test_store_commands_have_exact_replies(request_, reply):
-    async def body(site: ServerSite) -> None:
+async def test_store_commands_have_exact_replies(request_, reply):
+    async with open_site() as site:
         await (await site.connect()).ask(request_, reply)
 
-    run(body)
 
-
-def test_invalid_and_too_long_commands_are_not_proposed():
-    async def body(site: ServerSite) -> None:
+async def test_invalid_and_too_long_commands_are_not_proposed():
+    async with open_site() as site:
         raw = await site.connect()
         await raw.ask(b"GET\r\nMSET a\r\n", b"".join(
             b"-ERR wrong number of arguments for '%b' command\r\n" % name for name in (b"get", b"mset")
@@ -445,24 +406,20 @@ def test_invalid_and_too_long_commands_are_not_proposed():
         await raw.ask(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$%d\r\n%b\r\n" % (len(value), value), long)
         assert site.node.log == []
 
-    run(body)
 
-
-def test_store_commands_are_unknown_on_a_node_without_the_store():
-    async def body(site: ServerSite) -> None:
+async def test_store_commands_are_unknown_on_a_node_without_the_store():
+    async with open_site(kv=False) as site:
         raw = await site.connect()
         await raw.ask(b"GET a\r\n", b"-ERR unknown command 'GET', with args beginning with: 'a' \r\n")
         await raw.ask(b"DBSIZE\r\nCLUSTER COUNTKEYSINSLOT 1\r\n", b":0\r\n:0\r\n")
         await raw.ask(b"COMMAND INFO get\r\n", b"*1\r\n$-1\r\n")
 
-    run(body, kv=False)
 
-
-def test_command_docs_describe_arguments_as_redis_cli_needs_them():
+async def test_command_docs_describe_arguments_as_redis_cli_needs_them():
     def bulk(text: str) -> bytes:
         return b"$%d\r\n%b\r\n" % (len(text), text.encode())
 
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         raw = await site.connect()
         plain = b"*4\r\n" + bulk("name") + b"%b" + bulk("type") + bulk("string")
         optional = b"*6\r\n" + plain[4:] + bulk("flags") + b"*1\r\n+optional\r\n"
@@ -471,11 +428,9 @@ def test_command_docs_describe_arguments_as_redis_cli_needs_them():
         await raw.reader.readuntil(bulk("arguments"))
         await raw.expect(shown)
 
-    run(body)
 
-
-def test_command_lists_docs_and_help_are_complete():
-    async def body(site: ServerSite) -> None:
+async def test_command_lists_docs_and_help_are_complete():
+    async with open_site() as site:
         raw = await site.connect()
         table = site.port._port.commands
         await raw.ask(b"COMMAND COUNT\r\n", b":%d\r\n" % len(table))
@@ -490,8 +445,6 @@ def test_command_lists_docs_and_help_are_complete():
             assert lines[0] == b"+" + title + b" <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n"
             assert lines[-2:] == [b"+HELP\r\n", b"+    Print this help.\r\n"]
             await raw.ask(b"PING\r\n", b"+PONG\r\n")
-
-    run(body)
 
 
 def test_command_table_has_valid_functions_and_arities():
@@ -509,14 +462,13 @@ def test_command_table_has_valid_functions_and_arities():
             assert row.arity != 0
 
 
-def test_expired_key_is_hidden_and_removed_by_a_log_entry(monkeypatch):
+async def test_expired_key_is_hidden_and_removed_by_a_log_entry(monkeypatch):
     """A local read can't remove a key. If it finds an expired one, it goes through the log."""
     now = [1_000_000]
     monkeypatch.setattr("raftfast.valkey.store.key_value_machine.now_ms", lambda: now[0])
     monkeypatch.setattr("raftfast.valkey.server.kv.key_commands.now_ms", lambda: now[0])
     monkeypatch.setattr("raftfast.typed.containers.tables.expiry._PAUSE", 1000)
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         raw = await site.connect()
         await raw.ask(b"SET a 1 PX 500\r\nSET b 2\r\nGET a\r\nPTTL a\r\n", b"+OK\r\n+OK\r\n$1\r\n1\r\n:500\r\n")
         before = len(site.node.log)
@@ -528,11 +480,9 @@ def test_expired_key_is_hidden_and_removed_by_a_log_entry(monkeypatch):
         await raw.ask(b"GET a\r\nDBSIZE\r\n", b"$-1\r\n:1\r\n")
         assert len(site.node.log) == before + 1
 
-    run(body)
-
 
 @pytest.mark.parametrize("leads", [True, False])
-def test_only_the_leader_removes_expired_keys_that_nobody_reads(leads, monkeypatch):
+async def test_only_the_leader_removes_expired_keys_that_nobody_reads(leads, monkeypatch):
     looks: list[int] = []
 
     def over(self, now, most, look=KeyValueStore.over):
@@ -541,8 +491,7 @@ def test_only_the_leader_removes_expired_keys_that_nobody_reads(leads, monkeypat
 
     monkeypatch.setattr(KeyValueStore, "over", over)
     monkeypatch.setattr("raftfast.typed.containers.tables.expiry._PAUSE", 0.001)
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         site.node.status_changes = {"leader_id": site.node.node_id if leads else "b" * 40}
         raw = await site.connect()
         await raw.ask(b"SET a 1 PX 1\r\nSET b 2\r\n", b"+OK\r\n+OK\r\n")
@@ -550,11 +499,9 @@ def test_only_the_leader_removes_expired_keys_that_nobody_reads(leads, monkeypat
             await asyncio.sleep(0.001)
         assert site.node.store.size == (1 if leads else 2)
 
-    run(body)
 
-
-def test_config_resetstat_resets_the_totals_of_info():
-    async def body(site: ServerSite) -> None:
+async def test_config_resetstat_resets_the_totals_of_info():
+    async with open_site() as site:
         raw = await site.connect()
         await raw.ask(b"SET k 1\r\nEXPIRE k 0\r\n", b"+OK\r\n:1\r\n")
         before = await raw.bulk(b"INFO stats\r\n")
@@ -564,5 +511,3 @@ def test_config_resetstat_resets_the_totals_of_info():
         after = await raw.bulk(b"INFO stats\r\n")
         assert b"total_commands_processed:1\r\n" in after
         assert b"expired_keys:0\r\n" in after
-
-    run(body)

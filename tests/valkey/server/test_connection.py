@@ -13,7 +13,7 @@ import warnings
 
 import pytest
 import uvloop
-from server_site import PATIENCE, FakeNode, ServerSite, run
+from server_site import PATIENCE, FakeNode, open_site
 
 from client_cluster import until
 from loop_turns import cancelled_after, turns
@@ -35,8 +35,8 @@ from raftfast.valkey.server import Limits, client_listener
 from raftfast.valkey.store import KeyValueStore, decode_command, encode_command
 
 
-def test_pipelined_writes_are_proposed_together_and_answered_in_order():
-    async def body(site: ServerSite) -> None:
+async def test_pipelined_writes_are_proposed_together_and_answered_in_order():
+    async with open_site() as site:
         site.node.held = True
         raw = await site.connect()
         raw.writer.write(b"".join(b"INCRBY n %d\r\n" % number for number in range(1, 6)))
@@ -45,11 +45,9 @@ def test_pipelined_writes_are_proposed_together_and_answered_in_order():
         await raw.expect(b":1\r\n:3\r\n:6\r\n:10\r\n:15\r\n")
         assert [decode_command(line)[2][2] for line in site.node.log] == [b"1", b"2", b"3", b"4", b"5"]
 
-    run(body)
 
-
-def test_replies_keep_the_order_of_commands_if_results_arrive_out_of_order():
-    async def body(site: ServerSite) -> None:
+async def test_replies_keep_the_order_of_commands_if_results_arrive_out_of_order():
+    async with open_site() as site:
         site.node.held = True
         raw = await site.connect()
         raw.writer.write(b"SET a 1\r\nINCR n\r\nSET b 1 GET\r\n")
@@ -61,21 +59,17 @@ def test_replies_keep_the_order_of_commands_if_results_arrive_out_of_order():
             await turns()
         await raw.expect(b"+OK\r\n:1\r\n$-1\r\n")
 
-    run(body)
 
-
-def test_a_read_sees_the_writes_before_it_and_not_those_after_it():
-    async def body(site: ServerSite) -> None:
+async def test_a_read_sees_the_writes_before_it_and_not_those_after_it():
+    async with open_site() as site:
         raw = await site.connect()
         request = b"SET a 1\r\nGET a\r\nSET a 2\r\nGET a\r\nAPPEND a x\r\nMGET a b\r\n"
         await raw.ask(request, b"+OK\r\n$1\r\n1\r\n+OK\r\n$1\r\n2\r\n:2\r\n*2\r\n$2\r\n2x\r\n$-1\r\n")
         assert site.node.barriers == 1
 
-    run(body)
 
-
-def test_reads_share_a_barrier_only_if_it_began_after_they_arrived():
-    async def body(site: ServerSite) -> None:
+async def test_reads_share_a_barrier_only_if_it_began_after_they_arrived():
+    async with open_site() as site:
         site.node.held = True
         raw, other = await site.connect(), await site.connect()
         await raw.ask(b"PING\r\n", b"+PONG\r\n")
@@ -95,11 +89,9 @@ def test_reads_share_a_barrier_only_if_it_began_after_they_arrived():
         site.node.held_barriers[2].set_result(None)
         await raw.expect(b"$-1\r\n")
 
-    run(body)
 
-
-def test_read_barrier_runs_in_parallel_with_earlier_writes():
-    async def body(site: ServerSite) -> None:
+async def test_read_barrier_runs_in_parallel_with_earlier_writes():
+    async with open_site() as site:
         site.node.held = True
         raw = await site.connect()
         raw.writer.write(b"SET a 1\r\nGET a\r\n")
@@ -109,19 +101,15 @@ def test_read_barrier_runs_in_parallel_with_earlier_writes():
         site.node.apply()
         await raw.expect(b"+OK\r\n$1\r\n1\r\n")
 
-    run(body)
 
-
-def test_failed_barrier_fails_its_reads_but_no_other_commands():
-    async def body(site: ServerSite) -> None:
+async def test_failed_barrier_fails_its_reads_but_no_other_commands():
+    async with open_site() as site:
         raw = await site.connect()
         site.node.fault = NotLinearizable("no leader")
         timeout = b"-TIMEOUT Cluster consensus not reached in time\r\n"
         await raw.ask(b"GET a\r\nPING\r\nGET b\r\n", timeout + b"+PONG\r\n" + timeout)
         site.node.fault = None
         await raw.ask(b"GET a\r\n", b"$-1\r\n")
-
-    run(body)
 
 
 @pytest.mark.parametrize(
@@ -141,8 +129,8 @@ def test_failed_barrier_fails_its_reads_but_no_other_commands():
         (ZeroDivisionError("inner"), b"-ERR internal error\r\n"),
     ],
 )
-def test_errors_of_the_node_become_error_replies(fault, reply):
-    async def body(site: ServerSite) -> None:
+async def test_errors_of_the_node_become_error_replies(fault, reply):
+    async with open_site() as site:
         raw = await site.connect()
         site.node.fault = fault
         await raw.ask(b"SET a 1\r\n", reply)
@@ -151,25 +139,20 @@ def test_errors_of_the_node_become_error_replies(fault, reply):
         await raw.ask(b"MULTI\r\nSET a 1\r\nEXEC\r\n", b"+OK\r\n+QUEUED\r\n" + reply)
         await raw.ask(b"PING\r\n", b"+PONG\r\n")
 
-    run(body)
 
-
-def test_unexpected_error_is_logged_without_its_text(caplog):
+async def test_unexpected_error_is_logged_without_its_text(caplog):
     """The text may contain data of a client."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         raw = await site.connect()
         site.node.fault = ValueError("a client's data")
         await raw.ask(b"CLUSTER MEET 127.0.0.1 7001\r\n", b"-ERR internal error\r\n")
-
-    run(body)
     assert "a command failed unexpectedly: ValueError" in caplog.text
     assert "in cluster_meet" in caplog.text, "the traceback"
     assert "a client's data" not in caplog.text
 
 
-def test_client_gets_an_error_if_submit_raises_or_its_future_is_cancelled():
-    async def body(site: ServerSite) -> None:
+async def test_client_gets_an_error_if_submit_raises_or_its_future_is_cancelled():
+    async with open_site() as site:
         raw = await site.connect()
         site.node.held = True
         raw.writer.write(b"SET a 1\r\n")
@@ -183,11 +166,9 @@ def test_client_gets_an_error_if_submit_raises_or_its_future_is_cancelled():
         site.node.submit = refuse
         await raw.ask(b"SET a 1\r\nSET b 1\r\n", b"-ERR busy: too many proposals are pending, try again later\r\n" * 2)
 
-    run(body)
 
-
-def test_slow_command_delays_only_later_commands_on_its_connection():
-    async def body(site: ServerSite) -> None:
+async def test_slow_command_delays_only_later_commands_on_its_connection():
+    async with open_site() as site:
         gate = asyncio.Event()
 
         async def slow(*call: object) -> None:
@@ -200,11 +181,9 @@ def test_slow_command_delays_only_later_commands_on_its_connection():
         gate.set()
         await raw.expect(b"+OK\r\n+PONG\r\n+OK\r\n")
 
-    run(body)
 
-
-def test_results_for_a_lost_connection_cause_no_unhandled_error():
-    async def body(site: ServerSite) -> None:
+async def test_results_for_a_lost_connection_cause_no_unhandled_error():
+    async with open_site() as site:
         site.node.held = True
         raw, stuck = await site.connect(), await site.connect()
         raw.writer.write(b"SET a 1\r\nSET b 1\r\n")
@@ -219,11 +198,9 @@ def test_results_for_a_lost_connection_cause_no_unhandled_error():
         site.node.apply()  # `run` fails the test if an exception of this is never retrieved
         await turns()
 
-    run(body)
 
-
-def test_half_closed_connections_get_their_replies():
-    async def body(site: ServerSite) -> None:
+async def test_half_closed_connections_get_their_replies():
+    async with open_site() as site:
         site.node.held = True
         raw = await site.connect()
         raw.writer.write(b"SET a 1\r\nGET a\r\nPING\r\n")
@@ -235,12 +212,10 @@ def test_half_closed_connections_get_their_replies():
         site.node.held_barriers[0].set_result(None)
         assert await raw.rest() == b"+OK\r\n$1\r\n1\r\n+PONG\r\n"
 
-    run(body)
-
 
 @pytest.mark.slow
-def test_commands_of_a_client_that_does_not_read_replies_are_paused():
-    async def body(site: ServerSite) -> None:
+async def test_commands_of_a_client_that_does_not_read_replies_are_paused():
+    async with open_site(limits=Limits(write_buffer_bytes=64 << 10)) as site:
         site.node.store.apply(1, encode_command("SET", "k", b"v" * (1 << 20)))
         raw = await site.connect()
         ran = site.port._port
@@ -252,12 +227,10 @@ def test_commands_of_a_client_that_does_not_read_replies_are_paused():
         await raw.expect(reply * 200)
         assert ran.commands_run == 200
 
-    run(body, limits=Limits(write_buffer_bytes=64 << 10))
-
 
 @pytest.mark.medium
-def test_port_stops_reading_from_a_client_with_a_full_backlog():
-    async def body(site: ServerSite) -> None:
+async def test_port_stops_reading_from_a_client_with_a_full_backlog():
+    async with open_site(limits=Limits(max_backlog_bytes=64 << 10)) as site:
         site.node.held = True
         raw = await site.connect()
         pings = b"PING\r\n" * 30_000
@@ -268,11 +241,9 @@ def test_port_stops_reading_from_a_client_with_a_full_backlog():
         site.node.apply()
         await raw.expect(b"+OK\r\n" + b"+PONG\r\n" * 30_000)
 
-    run(body, limits=Limits(max_backlog_bytes=64 << 10))
 
-
-def test_number_of_pending_writes_on_a_connection_is_limited():
-    async def body(site: ServerSite) -> None:
+async def test_number_of_pending_writes_on_a_connection_is_limited():
+    async with open_site(limits=Limits(max_pipeline=4)) as site:
         site.node.held = True
         raw = await site.connect()
         raw.writer.write(b"INCR n\r\n" * 10)
@@ -285,11 +256,9 @@ def test_number_of_pending_writes_on_a_connection_is_limited():
         site.node.apply()
         await raw.expect(b"".join(b":%d\r\n" % number for number in range(1, 11)))
 
-    run(body, limits=Limits(max_pipeline=4))
 
-
-def test_client_beyond_the_limit_gets_an_error():
-    async def body(site: ServerSite) -> None:
+async def test_client_beyond_the_limit_gets_an_error():
+    async with open_site(limits=Limits(max_clients=2)) as site:
         first, _ = await site.connect(), await site.connect()
         await first.ask(b"PING\r\n", b"+PONG\r\n")
         await until(lambda: site.port.clients == 2)
@@ -299,32 +268,25 @@ def test_client_beyond_the_limit_gets_an_error():
         await until(lambda: site.port.clients == 1)
         await (await site.connect()).ask(b"PING\r\n", b"+PONG\r\n")
 
-    run(body, limits=Limits(max_clients=2))
 
-
-def test_quit_replies_and_closes_the_connection():
-    async def body(site: ServerSite) -> None:
+async def test_quit_replies_and_closes_the_connection():
+    async with open_site() as site:
         raw = await site.connect()
         raw.writer.write(b"SET a 1\r\nQUIT\r\nPING\r\n")
         assert await raw.rest() == b"+OK\r\n+OK\r\n"
 
-    run(body)
 
-
-def test_protocol_error_comes_after_the_replies_to_earlier_commands():
-    async def body(site: ServerSite) -> None:
+async def test_protocol_error_comes_after_the_replies_to_earlier_commands():
+    async with open_site() as site:
         raw = await site.connect()
         raw.writer.write(b"SET a 1\r\nGET a\r\n*1\r\n!\r\nPING\r\n")
         assert await raw.rest() == b"+OK\r\n$1\r\n1\r\n-ERR Protocol error: expected '$', got '!'\r\n"
 
-    run(body)
 
-
-def test_random_bytes_do_not_disturb_other_connections(rng: random.Random):
+async def test_random_bytes_do_not_disturb_other_connections(rng: random.Random):
     pieces = [b"*", b"$", b"\r\n", b"\x00", b"\xff" * 9, b"-1", b"3", b'"', b"{", b"*2\r\n$4\r\nKEYS\r\n$3\r\n[^]\r\n"]
     pieces += [b"EXEC\r\n", b"MULTI\r\n", b"HELLO 3\r\n", b"SET a ", b"CLUSTER ", b"CONFIG SET ", b"SCAN ", b"CLIENT "]
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         steady = await site.connect()
         for _ in range(60):
             raw = await site.connect()
@@ -334,14 +296,11 @@ def test_random_bytes_do_not_disturb_other_connections(rng: random.Random):
         await steady.ask(b"PING\r\n", b"+PONG\r\n")
         await until(lambda: site.port.clients == 1)
 
-    run(body)
 
-
-def test_replies_are_the_same_wherever_a_request_is_split():
+async def test_replies_are_the_same_wherever_a_request_is_split():
     request = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$2\r\n\r\n\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\nINCR n\r\nNOPE x\r\n"
     reply = b"+OK\r\n$2\r\n\r\n\r\n:%d\r\n-ERR unknown command 'NOPE', with args beginning with: 'x' \r\n"
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         for cut in range(1, len(request)):
             raw = await site.connect()
             raw.writer.write(request[:cut])
@@ -350,12 +309,10 @@ def test_replies_are_the_same_wherever_a_request_is_split():
             await raw.expect(reply % cut)
             raw.writer.close()
 
-    run(body)
-
 
 @pytest.mark.medium
-def test_close_ends_all_connections_and_can_be_called_twice():
-    async def body(site: ServerSite) -> None:
+async def test_close_ends_all_connections_and_can_be_called_twice():
+    async with open_site() as site:
         site.node.held = True
         idle, waiting = await site.connect(), await site.connect()
         waiting.writer.write(b"PING\r\nSET a 1\r\n")
@@ -366,20 +323,16 @@ def test_close_ends_all_connections_and_can_be_called_twice():
         with pytest.raises(OSError):
             await site.connect()
 
-    run(body)
-
 
 @pytest.mark.medium
-def test_close_does_not_wait_for_a_client_that_never_reads():
-    async def body(site: ServerSite) -> None:
+async def test_close_does_not_wait_for_a_client_that_never_reads():
+    async with open_site() as site:
         site.node.store.apply(1, encode_command("SET", "k", b"v" * (8 << 20)))
         raw = await site.connect()
         raw.writer.write(b"GET k\r\n" * 4)
         await until(lambda: site.port._port.commands_run > 0, pause=0.001)
         await site.port.close()
         assert site.port.clients == 0
-
-    run(body)
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
@@ -407,50 +360,40 @@ def test_connections_that_arrive_while_the_port_closes_are_closed_too(new_loop, 
     assert [str(each.message) for each in caught if each.category is ResourceWarning] == []
 
 
-def test_cancelled_close_still_ends_the_connections(monkeypatch):
+async def test_cancelled_close_still_ends_the_connections(monkeypatch):
     monkeypatch.setattr(client_listener, "_CLOSE_SECONDS", 2 * PATIENCE)
-
-    async def main() -> None:
-        for count in range(1, 6):
-            node = FakeNode(store=KeyValueStore())
-            node.store.apply(1, encode_command("SET", "k", b"v" * (8 << 20)))
-            port = await server.serve(node, kv=node.store)
-            with socket.create_connection((port.host, port.port), PATIENCE) as peer:
-                peer.sendall(b"GET k\r\n" * 4)
-                await until(lambda port=port: port._port.commands_run > 0, pause=0.001)
-                (connection,) = port._connections
-                assert (await cancelled_after(count, port.close())).cancelled()
-                await asyncio.wait_for(connection.closed, PATIENCE)
-                await port.close()
-                assert port.clients == 0
-
-    asyncio.run(main())
+    for count in range(1, 6):
+        node = FakeNode(store=KeyValueStore())
+        node.store.apply(1, encode_command("SET", "k", b"v" * (8 << 20)))
+        port = await server.serve(node, kv=node.store)
+        with socket.create_connection((port.host, port.port), PATIENCE) as peer:
+            peer.sendall(b"GET k\r\n" * 4)
+            await until(lambda port=port: port._port.commands_run > 0, pause=0.001)
+            (connection,) = port._connections
+            assert (await cancelled_after(count, port.close())).cancelled()
+            await asyncio.wait_for(connection.closed, PATIENCE)
+            await port.close()
+            assert port.clients == 0
 
 
-def test_cancelled_start_of_the_server_leaves_the_port_free():
-    async def main() -> None:
-        node = FakeNode()
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            port = probe.getsockname()[1]
-        for count in itertools.count():
-            opening = await cancelled_after(count, server.serve(node, port=port))
-            if not opening.cancelled():
-                await opening.result().close()
-            with socket.create_server(("127.0.0.1", port)):
-                pass
-            if not opening.cancelled():
-                break
-
-    asyncio.run(main())
+async def test_cancelled_start_of_the_server_leaves_the_port_free():
+    node = FakeNode()
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    for count in itertools.count():
+        opening = await cancelled_after(count, server.serve(node, port=port))
+        if not opening.cancelled():
+            await opening.result().close()
+        with socket.create_server(("127.0.0.1", port)):
+            pass
+        if not opening.cancelled():
+            break
 
 
-def test_client_connections_use_tcp_nodelay():
+async def test_client_connections_use_tcp_nodelay():
     """Otherwise the second part of a reply would wait until the client has confirmed the first."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         await (await site.connect()).ask(b"PING\r\n", b"+PONG\r\n")
         (connection,) = site.port._connections
         sock = connection._transport.get_extra_info("socket")
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
-
-    run(body)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from server_site import ME, FakeNode, ServerSite, record, run
+from server_site import ME, FakeNode, open_site, record
 
 from raftfast.errors import NotLinearizable, Rejected
 from raftfast.records import NodeRecord
@@ -56,21 +56,20 @@ def catches_up_to(node: FakeNode, records: list[NodeRecord]) -> None:
 
 @pytest.mark.medium
 @each_case
-def test_old_state_refuses_no_valid_command(command, refusing, error, allowing):
-    async def body(site: ServerSite) -> None:
+async def test_old_state_refuses_no_valid_command(command, refusing, error, allowing):
+    async with open_site(*refusing, kv=False) as site:
         raw = await site.connect()
         await raw.ask(request(command), f"-ERR {error}\r\n".encode())
         catches_up_to(site.node, allowing)
         await raw.ask(request(command), b"+OK\r\n")
         assert len(site.node.calls) == 1
 
-    run(body, *refusing, kv=False)
-
 
 @pytest.mark.medium
 @each_case
-def test_refusal_by_the_newer_state_has_its_exact_text(command, refusing, error, allowing):
-    async def body(site: ServerSite) -> None:
+async def test_refusal_by_the_newer_state_has_its_exact_text(command, refusing, error, allowing):
+    async with open_site(*allowing, kv=False) as site:
+
         async def catch_up_and_refuse(*call: object) -> None:
             site.node.set_records(refusing)
             raise Rejected("no")
@@ -79,30 +78,24 @@ def test_refusal_by_the_newer_state_has_its_exact_text(command, refusing, error,
         await (await site.connect()).ask(request(command), f"-ERR {error}\r\n".encode())
         assert site.node.barriers == 0
 
-    run(body, *allowing, kv=False)
 
-
-def test_without_a_leader_only_malformed_commands_are_refused():
-    async def body(site: ServerSite) -> None:
+async def test_without_a_leader_only_malformed_commands_are_refused():
+    async with open_site(*EMPTY, kv=False) as site:
         raw = await site.connect()
         site.node.fault = NotLinearizable("no leader")
         await raw.ask(request("DELSLOTS 5"), b"-TIMEOUT Cluster consensus not reached in time\r\n")
         await raw.ask(request("DELSLOTS x"), b"-ERR Invalid or out of range slot\r\n")
         await raw.ask(request("FAILOVER NOW"), b"-ERR syntax error\r\n")
 
-    run(body, *EMPTY, kv=False)
 
-
-def test_node_with_the_store_can_replicate_a_member_that_has_just_joined():
-    async def body(site: ServerSite) -> None:
+async def test_node_with_the_store_can_replicate_a_member_that_has_just_joined():
+    async with open_site(*ALONE) as site:
         catches_up_to(site.node, EMPTY)
         await (await site.connect()).ask(request(f"REPLICATE {OTHER}"), b"+OK\r\n")
 
-    run(body, *ALONE)
 
-
-def test_former_leader_with_the_store_accepts_failover():
-    async def body(site: ServerSite) -> None:
+async def test_former_leader_with_the_store_accepts_failover():
+    async with open_site(*EMPTY) as site:
         node = site.node
 
         async def hear_of_the_new_leader() -> None:
@@ -112,5 +105,3 @@ def test_former_leader_with_the_store_accepts_failover():
         node.barrier = hear_of_the_new_leader
         await (await site.connect()).ask(request("FAILOVER"), b"+OK\r\n")
         assert node.calls == [("transfer_leadership",)]
-
-    run(body, *EMPTY)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from server_site import ME, ServerSite, record, run
+from server_site import ME, ServerSite, open_site, record
 
 from raftfast.core.member import Event
 from raftfast.status import PeerStatus
@@ -37,8 +37,8 @@ def lines(primary: str, *, term: int) -> str:
     return "".join(shown)
 
 
-def test_leader_is_shown_as_the_primary_of_all_slots():
-    async def body(site: ServerSite) -> None:
+async def test_leader_is_shown_as_the_primary_of_all_slots():
+    async with open_site(*THREE) as site:
         raw = await site.connect()
         assert (await raw.bulk(b"CLUSTER NODES\r\n")).decode() == lines(ME, term=7)
         follows(site)
@@ -50,11 +50,9 @@ def test_leader_is_shown_as_the_primary_of_all_slots():
         await raw.ask(f"CLUSTER REPLICAS {ME}\r\n".encode(), b"-ERR The specified node is not a master\r\n")
         assert await raw.line(f"CLUSTER REPLICAS {LEADER}\r\n".encode()) == b"*2\r\n"
 
-    run(body, *THREE)
 
-
-def test_slots_shards_role_and_info_show_the_same_primary():
-    async def body(site: ServerSite) -> None:
+async def test_slots_shards_role_and_info_show_the_same_primary():
+    async with open_site(*THREE) as site:
         follows(site)
         node = b"*4\r\n$9\r\n127.0.0.1\r\n:%d\r\n$40\r\n%b\r\n*0\r\n"
         served = node % (7001, LEADER.encode()) + node % (7000, ME.encode()) + node % (7002, OTHER.encode())
@@ -73,13 +71,10 @@ def test_slots_shards_role_and_info_show_the_same_primary():
         assert b"role:master\r\nconnected_slaves:2\r\n" in info
         assert b"slave1:ip=127.0.0.1,port=7002,state=online,offset=30,lag=0\r\n" in info
 
-    run(body, *THREE)
 
-
-def test_subscribers_get_switch_master_if_the_leader_changes():
+async def test_subscribers_get_switch_master_if_the_leader_changes():
     """Jedis leaves a failed primary only when it gets this message, which a Sentinel sends."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site(*THREE) as site:
         raw = await site.connect()
         await raw.ask(b"SUBSCRIBE +switch-master\r\n", b"*3\r\n$9\r\nsubscribe\r\n$14\r\n+switch-master\r\n:1\r\n")
         follows(site)
@@ -87,42 +82,32 @@ def test_subscribers_get_switch_master_if_the_leader_changes():
         text = b"mymaster 127.0.0.1 7000 127.0.0.1 7001"
         await raw.expect(b"*3\r\n$7\r\nmessage\r\n$14\r\n+switch-master\r\n$%d\r\n%b\r\n" % (len(text), text))
 
-    run(body, *THREE)
 
-
-def test_sentinel_replicas_names_the_primary_of_each_replica():
+async def test_sentinel_replicas_names_the_primary_of_each_replica():
     """Redisson reads both fields."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site(*THREE) as site:
         follows(site)
         raw = await site.connect()
         raw.writer.write(b"SENTINEL REPLICAS mymaster\r\n")
         await raw.reader.readuntil(b"master-host\r\n$9\r\n127.0.0.1\r\n$11\r\nmaster-port\r\n$4\r\n7001\r\n")
 
-    run(body, *THREE)
-
 
 @pytest.mark.parametrize("leader", [None, LEADER])
-def test_node_without_a_link_to_a_leader_shows_itself_as_primary(leader):
+async def test_node_without_a_link_to_a_leader_shows_itself_as_primary(leader):
     """Such a node accepts commands and keeps them for the next leader."""
-
-    async def body(site: ServerSite) -> None:
+    async with open_site(*THREE) as site:
         follows(site, linked=False)
         site.node.status_changes["leader_id"] = leader
         text = (await (await site.connect()).bulk(b"CLUSTER NODES\r\n")).decode()
         assert f"{ME} 127.0.0.1:7000@17000 myself,master - 0 0 9 connected 0-16383\n" in text
 
-    run(body, *THREE)
 
-
-def test_node_that_is_not_a_member_shows_no_slots():
-    async def body(site: ServerSite) -> None:
+async def test_node_that_is_not_a_member_shows_no_slots():
+    async with open_site(replace(THREE[0], slots=())) as site:
         raw = await site.connect()
         for standing in ("joiner", "removed"):
             site.node.status_changes = {"standing": standing, "leader_id": None}
             await raw.ask(b"CLUSTER SLOTS\r\n", b"*0\r\n")
-
-    run(body, replace(THREE[0], slots=()))
 
 
 EXACT = [
@@ -151,20 +136,16 @@ EXACT = [
 
 @pytest.mark.medium
 @pytest.mark.parametrize(("request_", "reply"), EXACT, ids=[repr(each[0])[2:50] for each in EXACT])
-def test_cluster_commands_get_valid_replies_but_change_nothing(request_, reply):
-    async def body(site: ServerSite) -> None:
+async def test_cluster_commands_get_valid_replies_but_change_nothing(request_, reply):
+    async with open_site(*THREE) as site:
         await (await site.connect()).ask(request_, reply)
         assert site.node.calls == []
 
-    run(body, *THREE)
 
-
-def test_cluster_failover_makes_the_replica_the_leader():
-    async def body(site: ServerSite) -> None:
+async def test_cluster_failover_makes_the_replica_the_leader():
+    async with open_site(*THREE) as site:
         follows(site)
         raw = await site.connect()
         await raw.ask(b"CLUSTER FAILOVER\r\n", b"+OK\r\n")
         assert site.node.calls == [("transfer_leadership",)]
         assert (await raw.bulk(b"CLUSTER NODES\r\n")).decode() == lines(ME, term=9)
-
-    run(body, *THREE)

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 
 import pytest
-from server_site import Raw, ServerSite, run
+from server_site import Raw, ServerSite, open_site
 
 from raftfast.messages import Publish
 from raftfast.runtime import pubsub
@@ -36,7 +36,7 @@ async def turns_until(condition) -> None:
         await asyncio.sleep(0)
 
 
-def test_subscriber_that_does_not_read_is_disconnected_and_others_get_all_messages(caplog):
+async def test_subscriber_that_does_not_read_is_disconnected_and_others_get_all_messages(caplog):
     message = b"x" * (1 << 19)
 
     async def body(site: ServerSite) -> None:
@@ -56,16 +56,16 @@ def test_subscriber_that_does_not_read_is_disconnected_and_others_get_all_messag
         assert site.port._port.held_bytes < 1 << 10, "of the subscription alone"
 
     with caplog.at_level(logging.WARNING, "raftfast.server"):
-        run(body, limits=Limits(max_unread_bytes=4 << 20))
+        async with open_site(limits=Limits(max_unread_bytes=4 << 20)) as site:
+            await body(site)
     assert [each.getMessage().partition(": it ")[2] for each in caplog.records] == [
         "did not read the messages of its subscriptions"
     ]
 
 
-def test_number_of_subscriptions_and_size_of_patterns_are_limited(monkeypatch):
+async def test_number_of_subscriptions_and_size_of_patterns_are_limited(monkeypatch):
     monkeypatch.setattr("raftfast.valkey.server.pubsub_commands.MAX_TOTAL_PATTERN_BYTES", 10)
-
-    async def body(site: ServerSite) -> None:
+    async with open_site(limits=Limits(max_subscriptions=3)) as site:
         raw = await site.connect()
         await raw.ask(b"SUBSCRIBE a b c d\r\n", b"-ERR a client may have at most 3 subscriptions\r\n")
         await raw.ask(b"HELLO 3\r\n", b"%7\r\n")
@@ -85,10 +85,8 @@ def test_number_of_subscriptions_and_size_of_patterns_are_limited(monkeypatch):
         assert site.node.pubsub.subscribers == {kind: {} for kind in pubsub.KINDS}
         assert site.node.pubsub.pattern_bytes == 0
 
-    run(body, limits=Limits(max_subscriptions=3))
 
-
-def test_new_patterns_are_compiled_one_in_each_loop_turn(monkeypatch):
+async def test_new_patterns_are_compiled_one_in_each_loop_turn(monkeypatch):
     """Compiling a long pattern takes milliseconds."""
     made = []
 
@@ -98,8 +96,7 @@ def test_new_patterns_are_compiled_one_in_each_loop_turn(monkeypatch):
 
     monkeypatch.setattr("raftfast.valkey.server.pubsub_commands.glob", counted)
     monkeypatch.setattr("raftfast.runtime.pubsub.glob", None)
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         raw, patterns, most = await site.connect(), [b"%d" % number + b"*a" * 120 for number in range(50)], 0
         raw.writer.write(b"PSUBSCRIBE " + b" ".join(patterns) + b"\r\n")
         while site.node.pubsub.subscribers[pubsub.PATTERNS].keys() != set(patterns):
@@ -109,13 +106,10 @@ def test_new_patterns_are_compiled_one_in_each_loop_turn(monkeypatch):
         assert sorted(made) == sorted(patterns)
         assert most == 1
 
-    run(body)
 
-
-def test_message_is_never_sent_in_the_middle_of_a_long_reply():
+async def test_message_is_never_sent_in_the_middle_of_a_long_reply():
     value = b"v" * (1 << 20)
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         raw = await site.connect()
         await raw.ask(b"HELLO 3\r\n", b"%7\r\n")
         await raw.reader.readuntil(b"modules\r\n*0\r\n")
@@ -130,16 +124,13 @@ def test_message_is_never_sent_in_the_middle_of_a_long_reply():
         assert got.index(message) % len(reply) == 0
         assert got.replace(message, b"") == reply * 8
 
-    run(body)
-
 
 @pytest.mark.medium
-def test_publisher_waits_while_many_messages_are_still_undelivered(monkeypatch):
+async def test_publisher_waits_while_many_messages_are_still_undelivered(monkeypatch):
     """Other clients are served meanwhile, and no message is lost. Messages from other members can't wait."""
     monkeypatch.setattr(pubsub, "_DELIVERIES_PER_TURN", 1)
     monkeypatch.setattr(pubsub, "_MAX_WAITING_BYTES", 16 << 10)
-
-    async def body(site: ServerSite) -> None:
+    async with open_site() as site:
         listeners = [await subscribed(site, b"a") for _ in range(10)]
         publisher, other = await site.connect(), await site.connect()
         publisher.writer.write(b"PUBLISH a hello\r\n" * 200)
@@ -154,12 +145,10 @@ def test_publisher_waits_while_many_messages_are_still_undelivered(monkeypatch):
             site.node.pubsub.receive(Publish(False, b"a", b"from another member"))
         assert 900 < site.node.pubsub.lost < 1000
 
-    run(body)
-
 
 @pytest.mark.medium
-def test_publish_to_a_long_channel_works_with_many_patterns():
-    async def body(site: ServerSite) -> None:
+async def test_publish_to_a_long_channel_works_with_many_patterns():
+    async with open_site() as site:
         listener, publisher, other = [await site.connect() for _ in range(3)]
         patterns = [b"a*", *(b"*%d" % number + b"a" * 250 for number in range(100, 300))]
         listener.writer.write(b"PSUBSCRIBE " + b" ".join(patterns) + b"\r\n")
@@ -172,57 +161,48 @@ def test_publish_to_a_long_channel_works_with_many_patterns():
             b"-ERR a channel may have at most 1 KiB, and at most 1 MiB together with its message\r\n",
         )
 
-    run(body)
 
-
-def test_message_from_another_member_is_matched_in_several_loop_turns(monkeypatch):
+async def test_message_from_another_member_is_matched_in_several_loop_turns(monkeypatch):
     """In this test, each comparison takes a millisecond."""
     compared, told = [], []
 
     def slow(pattern: bytes) -> Callable[[bytes], object]:
         return lambda channel: compared.append(pattern) or pattern == b"last"
 
-    async def main() -> None:
-        monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: len(compared) / 1000)
-        node = pubsub.PubSub()
-        for number in range(100):
-            node.subscribe(pubsub.PATTERNS, b"%d" % number, told.append)
-        node.subscribe(pubsub.PATTERNS, b"last", told.append)
-        node.receive(Publish(False, b"a" * 1024, b""))
-        most = 0
-        while not told:
-            before = len(compared)
-            await asyncio.sleep(0)
-            most = max(most, len(compared) - before)
-        assert len(compared) == 101
-        assert most <= 4
-
     monkeypatch.setattr(pubsub, "glob", slow)
-    asyncio.run(main())
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: len(compared) / 1000)
+    node = pubsub.PubSub()
+    for number in range(100):
+        node.subscribe(pubsub.PATTERNS, b"%d" % number, told.append)
+    node.subscribe(pubsub.PATTERNS, b"last", told.append)
+    node.receive(Publish(False, b"a" * 1024, b""))
+    most = 0
+    while not told:
+        before = len(compared)
+        await asyncio.sleep(0)
+        most = max(most, len(compared) - before)
+    assert len(compared) == 101
+    assert most <= 4
 
 
-def test_long_message_goes_to_few_subscribers_in_each_loop_turn():
-    async def main() -> None:
-        node, told = pubsub.PubSub(), []
-        for number in range(100):
-            node.subscribe(pubsub.CHANNELS, b"a", lambda message, number=number: told.append(number))
-        assert node.publish(Publish(False, b"a", b"x" * (1 << 20))) == 100
-        most = 0
-        while len(told) < 100:
-            before = len(told)
-            await asyncio.sleep(0)
-            most = max(most, len(told) - before)
-        assert most <= 4
-        assert sorted(told) == list(range(100))
-
-    asyncio.run(main())
+async def test_long_message_goes_to_few_subscribers_in_each_loop_turn():
+    node, told = pubsub.PubSub(), []
+    for number in range(100):
+        node.subscribe(pubsub.CHANNELS, b"a", lambda message, number=number: told.append(number))
+    assert node.publish(Publish(False, b"a", b"x" * (1 << 20))) == 100
+    most = 0
+    while len(told) < 100:
+        before = len(told)
+        await asyncio.sleep(0)
+        most = max(most, len(told) - before)
+    assert most <= 4
+    assert sorted(told) == list(range(100))
 
 
-def test_user_without_permission_loses_subscriptions_and_cannot_publish():
+async def test_user_without_permission_loses_subscriptions_and_cannot_publish():
     users = users_of()
     users.all["al"] = users.changed(users.parsed("user al on >pw +@all ~* &*")["al"], [])
-
-    async def body(site: ServerSite) -> None:
+    async with open_site(users=users) as site:
         raw, admin = await site.connect(), await site.connect()
         await raw.ask(b"AUTH al pw\r\n", b"+OK\r\n")
         await raw.ask(b"PSUBSCRIBE a\r\n", b"*3\r\n$10\r\npsubscribe\r\n$1\r\na\r\n:1\r\n")
@@ -244,5 +224,3 @@ def test_user_without_permission_loses_subscriptions_and_cannot_publish():
         await admin.ask(b"ACL SETUSER al +@all resetchannels\r\n", b"+OK\r\n")
         await raw.ask(b"PUBLISH a x\r\n", b"-NOPERM User al has no permissions to run the 'publish' command\r\n")
         await raw.ask(b"SET a x\r\n", b"+OK\r\n")
-
-    run(body, users=users)

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from client_cluster import on_a_loop, until
+from client_cluster import until
 from node_cluster import PATIENCE
 from raftfast import Config, Job, Node, blocking
 from raftfast.node.internals import tables_of
@@ -186,7 +186,6 @@ def check(kind: str, told: str | None, tenants: list[str], caplog: pytest.LogCap
 
 @pytest.mark.parametrize("ending", IN_TASKS)
 @pytest.mark.parametrize("kind", KINDS)
-@on_a_loop
 async def test_next_call_runs_in_a_task(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, kind: str, ending: str
 ) -> None:
@@ -440,7 +439,6 @@ def test_exit_in_a_task_of_the_program_uses_no_attempt(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("cleans_up", [True, False])
-@on_a_loop
 async def test_stop_of_the_node_is_no_error_of_a_job(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, cleans_up: bool
 ) -> None:
@@ -463,7 +461,6 @@ async def test_stop_of_the_node_is_no_error_of_a_job(
 
 
 @pytest.mark.parametrize("kind", ["worker", "periodic"])
-@on_a_loop
 async def test_work_goes_on_after_a_function_has_cancelled_all_tasks(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
@@ -494,7 +491,6 @@ class Parcel:
             raise Panic
 
 
-@on_a_loop
 async def test_item_whose_class_panics_holds_no_other_job_up(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     weights = []
     async with Node(tmp_path) as node:

@@ -10,12 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from client_cluster import on_a_loop, site, until
+from client_cluster import site, until
 from node_cluster import PATIENCE
 from raftfast import Config, Job, Node, blocking
 
 
-@on_a_loop
 async def test_worker_logs_errors_goes_on_and_keeps_to_its_concurrency(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -57,7 +56,6 @@ async def test_worker_logs_errors_goes_on_and_keeps_to_its_concurrency(
 @pytest.mark.medium
 @pytest.mark.parametrize("in_threads", [False, True])
 @pytest.mark.parametrize("in_time", [False, True])
-@on_a_loop
 async def test_stop_takes_no_more_jobs_and_waits_as_long_as_it_may(
     tmp_path: Path, in_threads: bool, in_time: bool
 ) -> None:
@@ -96,7 +94,6 @@ async def test_stop_takes_no_more_jobs_and_waits_as_long_as_it_may(
         assert not jobs.failed()
 
 
-@on_a_loop
 async def test_worker_goes_on_after_it_has_lost_a_job(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with Node(tmp_path) as node:
         jobs = node.queue("jobs", int)
@@ -114,7 +111,6 @@ async def test_worker_goes_on_after_it_has_lost_a_job(tmp_path: Path, caplog: py
     assert "has lost job" in caplog.text
 
 
-@on_a_loop
 async def test_worker_goes_on_after_a_timeout_that_leaves_its_cancellation_counted(tmp_path: Path) -> None:
     async with Node(tmp_path) as node:
         jobs = node.queue("jobs", int)

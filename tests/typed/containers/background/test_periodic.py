@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from prometheus_client import CollectorRegistry
 
-from client_cluster import Site, on_a_loop, site, until
+from client_cluster import Site, site, until
 from node_cluster import PATIENCE
 from raftfast import Config, Lease, Node, blocking
 from raftfast.metrics import NodeCollector
@@ -51,7 +51,6 @@ async def done(period: float, *nodes: Node[Any]) -> None:
         await until(lambda node=node: record(node).period == period and not tables_of(node).table("lock:every task"))
 
 
-@on_a_loop
 async def test_one_process_runs_each_period_once_and_missed_ones_together(
     tmp_path: Path, clock: SimpleNamespace, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -82,7 +81,6 @@ async def test_one_process_runs_each_period_once_and_missed_ones_together(
     caplog.clear()
 
 
-@on_a_loop
 async def test_run_that_outlasts_its_period_delays_the_next_one(tmp_path: Path, clock: SimpleNamespace) -> None:
     tokens = []
     may_end = asyncio.Event()
@@ -103,7 +101,6 @@ async def test_run_that_outlasts_its_period_delays_the_next_one(tmp_path: Path, 
         assert len(tokens) == 2
 
 
-@on_a_loop
 async def test_another_process_repeats_the_period_of_one_that_died(tmp_path: Path, clock: SimpleNamespace) -> None:
     runs = []
 
@@ -121,7 +118,6 @@ async def test_another_process_repeats_the_period_of_one_that_died(tmp_path: Pat
         assert len(runs) == 2
 
 
-@on_a_loop
 async def test_daily_task_waits_for_its_time_and_catches_up_after_a_restart(
     tmp_path: Path, clock: SimpleNamespace
 ) -> None:
@@ -183,7 +179,6 @@ async def settle(*nodes: Node[Any]) -> None:
 
 
 @pytest.mark.parametrize("ahead", [1200, 365 * DAY])
-@on_a_loop
 async def test_clock_that_was_ahead_holds_a_task_back_for_one_period_even_across_restarts(
     tmp_path: Path, clock: SimpleNamespace, caplog: pytest.LogCaptureFixture, ahead: float
 ) -> None:
@@ -199,7 +194,6 @@ async def test_clock_that_was_ahead_holds_a_task_back_for_one_period_even_across
 
 @pytest.mark.parametrize("hours", [-365 * 24, -30, -2, 2, 18, 30, 54, 365 * 24])
 @pytest.mark.parametrize("options", [{"at": "04:00"}, {"period": DAY}], ids=["at", "period"])
-@on_a_loop
 async def test_one_wrong_clock_repeats_and_skips_no_period(
     tmp_path: Path,
     clock: SimpleNamespace,
@@ -229,7 +223,6 @@ async def test_one_wrong_clock_repeats_and_skips_no_period(
     assert "ahead of the clock" in caplog.text or hours == 2
 
 
-@on_a_loop
 async def test_overdue_run_waits_for_an_answer_no_longer_than_its_period(
     tmp_path: Path, clock: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -245,7 +238,6 @@ async def test_overdue_run_waits_for_an_answer_no_longer_than_its_period(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("hours", [25, 30, 47, 54, 100])
-@on_a_loop
 async def test_clock_that_was_ahead_and_alone_skips_no_period_when_it_leaves(
     tmp_path: Path, clock: SimpleNamespace, hours: int
 ) -> None:
@@ -261,7 +253,6 @@ async def test_clock_that_was_ahead_and_alone_skips_no_period_when_it_leaves(
     assert max(later - earlier for earlier, later in pairwise(program.runs)) <= DAY + 3600
 
 
-@on_a_loop
 async def test_task_goes_on_after_the_only_clock_was_set_back(tmp_path: Path, clock: SimpleNamespace) -> None:
     program = Program(clock, at="03:00")
     began = clock.now
@@ -277,7 +268,6 @@ async def test_task_goes_on_after_the_only_clock_was_set_back(tmp_path: Path, cl
 @pytest.mark.parametrize(
     ("moved", "hour"), [({"at": "04:00"}, 4), ({"at": "02:00"}, 2), ({"at": "03:00", "tz": "Etc/GMT+5"}, 8)]
 )
-@on_a_loop
 async def test_moved_task_waits_for_its_new_time(
     tmp_path: Path, clock: SimpleNamespace, moved: dict[str, str], hour: int, side_by_side: bool
 ) -> None:
@@ -297,7 +287,6 @@ async def test_moved_task_waits_for_its_new_time(
     assert [(each - began) / 3600 for each in old.runs] == ([12, 27, 51] if side_by_side else [12])
 
 
-@on_a_loop
 async def test_record_of_0_4_counts_and_a_moved_task_catches_up_after_a_restart(
     tmp_path: Path, clock: SimpleNamespace
 ) -> None:
@@ -318,7 +307,6 @@ async def test_record_of_0_4_counts_and_a_moved_task_catches_up_after_a_restart(
     assert [(each - began) / 3600 for each in runs] == [29, 76]
 
 
-@on_a_loop
 async def test_start_up_code_may_register_its_task_at_each_start(tmp_path: Path, clock: SimpleNamespace) -> None:
     node = Node(tmp_path)
     runs = []
@@ -336,7 +324,6 @@ async def test_start_up_code_may_register_its_task_at_each_start(tmp_path: Path,
     assert runs == [0, 1]
 
 
-@on_a_loop
 async def test_setting_leaves_out_all_background_work(tmp_path: Path) -> None:
     async def task() -> None:
         pass
@@ -351,7 +338,6 @@ async def test_setting_leaves_out_all_background_work(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("patience", [PATIENCE, 0.01])
-@on_a_loop
 async def test_stop_waits_for_a_run_as_long_as_it_may(tmp_path: Path, clock: SimpleNamespace, patience: float) -> None:
     async with site(tmp_path, 1) as s:
         client = Node(mode="client", peers=s.peers, config=Config(shutdown_timeout=patience, node_timeout=20))
@@ -397,7 +383,6 @@ def test_blocking_node_runs_the_task_in_one_thread(
     caplog.clear()
 
 
-@on_a_loop
 async def test_decorated_task_gets_the_lease_only_if_it_asks_for_it(tmp_path: Path) -> None:
     got = {}
 
