@@ -377,11 +377,13 @@ def texts_of(module: Any) -> dict[str, bytes]:
 @pytest.mark.parametrize("library", SCRIPTS)
 def test_known_scripts_of_libraries_get_the_same_replies(both: tuple[Talk, Talk], library: str) -> None:
     texts = texts_of(pytest.importorskip(library))
-    if any(sha1(text).hexdigest().encode() not in KNOWN for text in texts.values()):
-        pytest.skip("this version of the library has scripts that raftfast does not know")
     rng, lines = random.Random(library), []
     forms = SCRIPTS[library].strip().replace("\n", "|").split("|")
-    assert texts.keys() <= {form.split()[0] for form in forms}
+    tried = texts.keys() & {form.split()[0] for form in forms}  # a newer version may add scripts, which Lua runs
+    known = {name for name, text in texts.items() if sha1(text).hexdigest().encode() in KNOWN}
+    if not tried or tried - known:
+        pytest.skip("this version of the library has scripts that raftfast does not know")
+    assert known == tried
     for form in rng.choices(forms, k=2000):
         name, *rest = [rng.choice(word.split("/")).encode() for word in form.split()]
         lines.append([b"eval", texts[name.decode()], *rest] if name.decode() in texts else [name, *rest])
