@@ -344,6 +344,9 @@ class UpdatedMember(LoadedLargeDictMember):
         while (status := self.node.status()).agreed_program != status.program:
             await asyncio.sleep(0.1)
 
+    async def is_sweeping(self) -> bool:
+        return getattr(self.node._machine._router, "is_sweeping", False)  # releases before 0.14 have no sweep
+
 
 def user_by_uuid(number: int, kind: type) -> tuple[uuid.UUID, User]:
     """The odd factor scatters the keys as if they were random."""
@@ -614,11 +617,17 @@ def agree(group: Group) -> None:
     group.ask_all(MEMBERS, "wait_for_agreement")
 
 
+def compact_and_sweep(group: Group) -> None:
+    group.ask_all(MEMBERS, "compact")
+    while any(group.ask_all(MEMBERS, "is_sweeping")):
+        time.sleep(0.5)
+
+
 def update(records: int, rate: int) -> Iterator[list[str]]:
     """Each member in turn stops, starts with the new program and compacts, while the other two take the writes.
 
     A leader resigns before its step, so no step needs an election. Then commands of 1,000 keys change all orders as
-    fast as they can, beside a tenth of the rate. The agreement has the full rate again.
+    fast as they can, beside a tenth of the rate. The agreement and the sweep have the full rate again.
     """
     times = ["median, ms", "99th percentile, ms", "longest call, ms"]
     yield [f"{records:,} orders", "seconds", *times, "compactions", "failed calls", "elections"]
@@ -637,6 +646,7 @@ def update(records: int, rate: int) -> Iterator[list[str]]:
         group.ask_all(MEMBERS, "set_shipping", False)
         check_cities(group, records, "Lisbon")
         yield ["the agreement", *measure_step(group, agree, rate, records)]
+        yield ["all compact, and sweep to the end", *measure_step(group, compact_and_sweep, rate, records)]
         check_cities(group, records, "")
         check_digests(group, MEMBERS)
 
