@@ -23,11 +23,7 @@ PUBLIC_TESTS = (
     "tests/testing/test_document.py tests/testing/test_plugin.py tests/testing/test_updating.py"
 )
 
-RENAMED: dict[str, str] = {
-    r"\b_BATCH_BYTES\b": "_MAX_ROW_BYTES",
-    r'load_twin\((\S+), "dispatch"\)(?!\.Spec|\n.*\n\n    class Spec)': r'load_twin(\1, "table_set")',
-    '"dispatch": "typed.state"': r'\g<0>, "table_set": "typed.containers.tables"',
-}
+RENAMED: dict[str, str] = {}
 """Patterns for internal names of the last release, and their replacements. A public name must never be listed."""
 
 FROM_THIS_CHECKOUT = ("src", "tests/support/wiring.py")
