@@ -9,6 +9,7 @@ import errno
 import fcntl
 import os
 import shutil
+import socket
 import subprocess
 import threading
 from collections import defaultdict
@@ -24,6 +25,7 @@ from platforms import linux_only, open_files, path_of
 from raftfast.errors import StorageError
 from raftfast.records import HardState
 from raftfast.runtime.storage import Disk, Storage, folder, old_files
+from raftfast.runtime.storage.old_files import STEP_BYTES
 from raftfast.runtime.storage.snapshot_files import app_line
 
 pytestmark = linux_only
@@ -173,6 +175,20 @@ def test_reader_in_another_process_gets_the_whole_file(storage, old) -> None:
         compact(storage)
         wait_until_freed()
         assert reader.communicate(b"\n")[0] == content
+
+
+def test_bytes_that_sendfile_has_left_in_a_socket_stay_as_they_were(storage, disk, monkeypatch) -> None:
+    """The socket refers to the cached pages without an open file, so no lease shows it."""
+    monkeypatch.setattr(old_files, "STEP_BYTES", STEP_BYTES)  # a shorter step may end inside a folio
+    app = storage.write_app(1, [b"x" * (1 << 20)] * 5)
+    sender, receiver = socket.socketpair()
+    with sender, receiver:
+        with open(storage.file(app.name), "rb") as file:
+            sender.sendfile(file, STEP_BYTES - 100, 200)
+        storage.discard_app(app)
+        wait_until_freed()
+        assert disk.steps[app.name] == [STEP_BYTES]
+        assert receiver.recv(200, socket.MSG_WAITALL) == b"x" * 200
 
 
 def test_state_is_freed_only_after_its_transfer(storage, disk) -> None:
