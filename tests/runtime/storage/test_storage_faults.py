@@ -270,6 +270,21 @@ def test_unused_file_that_cannot_be_removed_is_removed_later(tmp_path):
     storage.close()
 
 
+def test_file_that_cannot_be_removed_is_logged_once_and_a_missing_one_never(tmp_path, caplog):
+    def refuse(path: str) -> None:
+        raise OSError(errno.EPERM, "Operation not permitted")
+
+    disk = QuickDisk()
+    storage = base(tmp_path, disk, vote_behind=True)
+    old = tmp_path / storage.current.name
+    storage.remove("missing")
+    disk.unlink = refuse
+    for _ in range(3):
+        storage.rewrite(state_of(0), 0)
+    storage.close()
+    assert caplog.messages == [f"can't remove {old}, which is no longer needed: Operation not permitted"]
+
+
 @pytest.mark.parametrize("call", ["rename", "fsync_folder"])
 def test_storage_goes_on_if_its_folder_is_removed_during_a_rewrite(tmp_path, call):
     """The file is still open, so the node goes on, and writes its files again."""
