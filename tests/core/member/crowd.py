@@ -62,6 +62,7 @@ class Line(End):
     """A connection that is closed later, so that closing it is not part of a measured step."""
 
     def close(self, reason: str) -> None:
+        self.before_close()
         self.host.wiring.closing.append((self.id, reason))
 
 

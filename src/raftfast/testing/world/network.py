@@ -8,7 +8,7 @@ that, but members must survive it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from math import inf
 from random import Random
 from typing import TYPE_CHECKING
@@ -52,6 +52,7 @@ class End:
 
     __slots__ = (
         "backlog",
+        "before_close",
         "close_reason",
         "closed",
         "has_lost",
@@ -79,6 +80,7 @@ class End:
         self.peer_ip = peer.ip
         self.key = key
         self.other: End = self
+        self.before_close: Callable[[], None] = lambda: None
         self.closed = False
         self.swallows = False
         self.has_lost = False
@@ -117,6 +119,7 @@ class End:
 
     def close(self, reason: str) -> None:
         """Closes the link. Does nothing if it is closed already."""
+        self.before_close()
         if not self.closed:
             self.site.close_link(self, reason)
 
@@ -314,7 +317,7 @@ class Network:
         path = self._slow_paths.get(end.pair) or SlowPath(self._timeline, self._transmit)
         if end.unsent.size > path.max_buffer:
             end.unsent.clear()
-            end.close("send buffer limit")
+            end.site.close_link(end, "send buffer limit")
         elif not end.is_sending:
             end.is_sending = True
             path.serve(end)
