@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import re
 from dataclasses import fields
+from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
+import time_machine
 from user_pytest import ROOT, UserPytest
 
-from raftfast.testing import Faults, SimulatedNode, Simulation
+from node_cluster import CONFIG, PATIENCE
+from raftfast import blocking
+from raftfast.testing import BlockingCluster, Faults, SimulatedNode, Simulation
 from raftfast.testing.checks.workload import Operation
 
 TEXT = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
@@ -26,6 +31,30 @@ def test_examples_in_the_document_pass(user: UserPytest):
 def test_document_names_all_options_of_the_plugin(user: UserPytest):
     named = set(re.findall(r"--raft-[a-z-]+", TEXT))
     assert named == set(re.findall(r"--raft-[a-z-]+", user.run("--help").stdout))
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(("year", "tick"), [(2001, False), (2090, True)])
+def test_running_cluster_works_while_time_machine_sets_the_date(tmp_path: Path, year: int, tick: bool):
+    assert "`time-machine`" in TEXT
+    with BlockingCluster(directory=tmp_path, config=CONFIG) as cluster, blocking.timeout(PATIENCE):
+        node = cluster.followers()[0]
+        visits = node.dict("visits", datetime)
+
+        def visit(name: str) -> None:
+            with visits.transaction(lease=lease) as t:
+                t.set(name, datetime.now(UTC), ttl=1000)
+                t.set("brief", datetime.now(UTC), ttl=0.01)
+            node.wait_for(lambda: "brief" not in visits)
+            lease.check()
+
+        with node.lock("visits", ttl=1000) as lease:
+            visit("before")
+            with time_machine.travel(datetime(year, 6, 1, tzinfo=UTC), tick=tick):
+                visit("during")
+            visit("after")
+        assert visits.keys() == ["before", "during", "after"]
+        assert visits["during"].year == year
 
 
 def test_the_reference_describes_each_fault():
