@@ -182,6 +182,24 @@ def test_founder_continues_after_a_restart_with_only_the_founding() -> None:
     assert {(host.member.cluster_id, host.member.raft.current_term) for host in world.hosts.values()} == {(cluster, 1)}
 
 
+def test_only_founder_continues_after_a_restart_with_only_the_founding() -> None:
+    """No other founder's answer tells it that all have stored the founding."""
+    world = Wiring("a", peers="a")
+    a = world["a"]
+    a.start()
+    a.disk_held = True
+    world.until(lambda: lengths(world, "a") == [1])
+    while not a.disk.lines:
+        a.do_job()
+        a.turn()
+    a.crash()
+    a.disk_held = False
+    a.start()
+    assert lengths(world, "a") == [1]
+    world.until(lambda: is_one(world, "a"))
+    world.done(a.propose(b"x"))
+
+
 def test_founder_stores_the_entries_after_the_founding_before_it_sends_them() -> None:
     """After a restart it leads again in the same term, and must not write another entry at the same index."""
     world = Wiring("abc", peers="abc")
