@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 
 import pytest
 
@@ -33,7 +34,8 @@ def test_calls_start_in_order_after_one_wake_up_even_if_a_thread_never_resumes(m
 async def test_cancelled_call_ends_once_and_its_task_is_cancelled(steps: int) -> None:
     inbox = Inbox(asyncio.get_running_loop())
     ends = []
-    call = ThreadCall(asyncio.sleep(60), lambda: ends.append(1), is_awaited=False)
+    work = asyncio.sleep(60)
+    call = ThreadCall(work, lambda: ends.append(1), is_awaited=False)
     inbox.put(call)
     for _ in range(steps):
         await asyncio.sleep(0)
@@ -41,5 +43,5 @@ async def test_cancelled_call_ends_once_and_its_task_is_cancelled(steps: int) ->
     assert ends == [1]
     for _ in range(5):
         await asyncio.sleep(0)
-    assert call.task.cancelled()
+    assert inspect.getcoroutinestate(work) == inspect.CORO_CLOSED
     assert ends == [1]

@@ -65,7 +65,7 @@ async def test_only_the_first_in_line_asks_and_a_dead_one_is_passed(tmp_path: Pa
 
         workers[order[0]].cancel()
         await leader.queue("jobs", int).put(1)
-        second = tables_of(nodes[order[1]]).workers["jobs"]
+        second = tables_of(nodes[order[1]]).workers.get("jobs")
         second._line._patience = 0.01
         second._schedule()
         assert await done.get() == order[1]
