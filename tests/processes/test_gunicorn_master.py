@@ -57,10 +57,10 @@ else:
 """
 
 
-def serve(folder: Path, command: str, mode: str = "auto", application: str = APPLICATION) -> Server:
+def serve(folder: Path, command: str, mode: str = "auto", application: str = APPLICATION, name: str = "app") -> Server:
     (folder / "app.py").write_text(application)
     variables = {"RAFTFAST_MODE": mode, "RAFTFAST_DIR": "data", "RAFTFAST_LISTEN": f"{HOST}:{unused_ports(1)[0]}"}
-    return Server(folder, f"{command} --bind {HOST}:{{port}} app", RAFTFAST_NODE_TIMEOUT="5", **variables)
+    return Server(folder, f"{command} --bind {HOST}:{{port}} {name}", RAFTFAST_NODE_TIMEOUT="5", **variables)
 
 
 @pytest.mark.parametrize("kind", ["sync", "gthread", "gevent"])
@@ -76,6 +76,45 @@ def test_workers_do_the_work_before_any_request_and_after_a_reload(tmp_path: Pat
         assert server.stop() == 0
         assert "in the master" not in server.log()
         assert "--max-requests" not in server.log()
+        assert "Traceback" not in server.log()
+
+
+FACTORY = """
+import gc, logging, os
+from flask import Flask
+from raftfast import blocking
+
+def create_app():
+    logging.basicConfig(level=logging.INFO)
+    app = Flask(__name__)
+    node = blocking.Node.from_env()
+    jobs = node.queue("jobs", int)
+
+    @jobs.worker()
+    def work(job):
+        os.write(2, f"job {job.item} is done\\n".encode())
+
+    @app.post("/<int:number>")
+    def add(number):
+        gc.collect()
+        jobs.put(number)
+        return "ok"
+
+    node.start()
+    return app
+"""
+
+
+@pytest.mark.parametrize("options", ["--preload", ""])
+def test_node_of_an_application_factory_does_its_jobs_and_stops_gracefully(tmp_path: Path, options: str) -> None:
+    """Nothing of the program refers to the node once the factory has returned."""
+    with serve(tmp_path, f"gunicorn {options}", application=FACTORY, name="app:create_app()") as server:
+        server.wait_for("Booting worker")
+        for number in range(3):
+            assert server.ask("POST", f"/{number}") == "ok"
+            server.wait_for(f"job {number} is done")
+        assert server.stop() == 0
+        assert "the node is stopping" in server.log()
         assert "Traceback" not in server.log()
 
 
