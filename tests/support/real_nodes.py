@@ -37,7 +37,7 @@ def no_thread_left() -> Iterator[None]:
     yield
     started = [thread for thread in set(threading.enumerate()) - before if thread.name.startswith("raftfast")]
     for thread in started:
-        if thread.name in ("raftfast-secret", "raftfast-name"):  # these answer before they end
+        if thread.name in ("raftfast-secret", "raftfast-name", "raftfast-backup"):  # these answer before they end
             thread.join(10)
     left = [thread.name for thread in started if thread.is_alive()]
     assert not left, f"threads left behind: {left}"

@@ -9,10 +9,12 @@ from contextlib import suppress
 
 import pytest
 
+from node_cluster import PATIENCE
 from raftfast import Config, State, command
 from raftfast.core.snapshots.sender import SnapshotSender
+from raftfast.node.internals import engine_of
 from raftfast.runtime.snapshots import early_restore, transfers
-from raftfast.runtime.storage import folder
+from raftfast.runtime.storage import folder, snapshot_files
 from raftfast.testing import Cluster
 
 pytestmark = pytest.mark.medium
@@ -151,6 +153,19 @@ async def test_new_leader_replaces_the_snapshot_that_was_being_read(spy: Spy) ->
         node = await joining
         await cluster.wait_until(cluster.converged)
         assert node.state.text == TEXT.upper()
+
+
+async def test_reader_gives_up_in_a_long_pause_and_the_snapshot_is_still_installed(
+    spy: Spy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Python's exit joins the reader's thread, even if the event loop has stopped for good."""
+    monkeypatch.setattr(snapshot_files, "_POLL_SECONDS", 0.005)
+    async with Cluster(1, state=Note, config=CONFIG) as cluster:
+        joining = await begin_stalled_join(cluster, spy)
+        engine_of(cluster.nodes[-1]).workers["state"].submit(int).result(PATIENCE)  # blocks the loop
+        spy.stalls = False
+        assert (await joining).state.text == TEXT
+        assert spy.ways[0] == "early"
 
 
 async def test_stop_during_the_transfer_leaves_no_thread(spy: Spy) -> None:
