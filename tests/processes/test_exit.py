@@ -68,21 +68,26 @@ else:
 
 def test_exit_waits_for_no_backup_after_the_loop_has_stopped(tmp_path: Path) -> None:
     program = """
-from raftfast.node.backup import Backup
+import time
+from raftfast.runtime.storage import BackupWriter
 
-async def read(*_):
-    loop.stop()
-    await loop.create_future()
+def begin_until_the_exit(*arguments):
+    begin(*arguments)
+    loop.call_soon_threadsafe(loop.stop)
+    while loop.is_running():
+        time.sleep(0.01)
+    time.sleep(0.2)
 
 async def main():
     node = raftfast.Node("data", bus_port=0)
     await node.start()
     await node.save_backup("backup")
 
-Backup.read = read
+begin = BackupWriter.__init__
+BackupWriter.__init__ = begin_until_the_exit
 loop = asyncio.new_event_loop()
 saving = loop.create_task(main())
 loop.run_forever()
 """
     log_of(program, tmp_path)
-    assert not (tmp_path / "backup").exists()
+    assert not list(tmp_path.glob("backup.part*"))
