@@ -16,6 +16,7 @@ import pytest
 
 from node_cluster import PATIENCE
 from raftfast import CommandFailed, NodeClosed, TimedOut, blocking, command
+from raftfast.node.threads import loop_thread
 from raftfast.node.threads.loop_thread import LoopThread
 from raftfast.typed.values.encoding import form_of
 
@@ -177,6 +178,8 @@ CALLS: dict[str, Callable[[blocking.Node[Shop]], object]] = {
     "job": do_a_job,
     "lock": hold_a_lock,
     "transaction": transact,
+    "subscription": lambda node: node.subscribe("news"),
+    "watch": lambda node: node.dict("stock", int).watch(),
 }
 
 
@@ -186,7 +189,7 @@ def test_call_runs_no_finalizer_in_its_thread(node: blocking.Node[Shop], name: s
     finalizers: list[str] = []
 
     def profile(frame: types.FrameType, event: str, _: object) -> None:
-        if event == "call" and frame.f_code.co_name in ("__del__", "remove", "_remove"):
+        if event == "call" and frame.f_code.co_name in ("__del__", "remove", "_remove", "call_soon"):
             finalizers.append(frame.f_code.co_qualname)
 
     gc.disable()  # a collection runs the finalizers of other tests
@@ -198,3 +201,21 @@ def test_call_runs_no_finalizer_in_its_thread(node: blocking.Node[Shop], name: s
         sys.setprofile(None)
         gc.enable()
     assert finalizers == []
+
+
+def test_dropped_subscription_ends_before_the_next_call(node: blocking.Node[Shop]) -> None:
+    for _ in range(30):
+        messages = node.subscribe("news")
+        assert node.publish("news", "a") == 1
+        del messages
+        assert node.publish("news", "b") == 0
+
+
+def test_finalizer_runs_without_a_further_call(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(loop_thread, "_FINALIZE_SECONDS", 0.01)
+    thread = LoopThread(None, nothing, nothing)
+    thread.start()
+    ran = threading.Event()
+    thread.when_freed(threading.Event(), ran.set)
+    assert ran.wait(PATIENCE)
+    thread.stop()
