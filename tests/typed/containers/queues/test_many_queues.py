@@ -30,7 +30,7 @@ async def test_queue_without_workers_gives_the_garbage_collector_few_objects(tmp
         await asyncio.gather(*(queue.put(1) for queue in queues))
         while_open = tracked_objects()
         queues.clear()
-        assert (while_open - tracked_objects()) / len(NAMES) < 5.5
+        assert (while_open - tracked_objects()) / len(NAMES) < 4.5
 
 
 async def test_stored_queue_gives_the_garbage_collector_two_objects_beside_its_jobs(tmp_path: Path) -> None:
