@@ -10,9 +10,10 @@ BARS = {
 """The name, the remark and the colour of each bar, by system and call."""
 
 LIST_BARS = {
-    ("typed", "list"): ("raftfast", "call_many", "#1f77b4"),
-    ("redis", "list"): ("redis-py", "a pipeline", "#999"),
+    ("typed", "one command"): ("raftfast", "dict.set_many", "#1f77b4"),
+    ("redis", "one command"): ("redis-py", "MSET", "#999"),
 }
+"""The same for batches. These are the calls whose rates the text of the README quotes."""
 
 Rates = dict[tuple[str, str, int], float]
 
@@ -44,12 +45,17 @@ def draw(rates: Rates) -> str:
                 rate = rates[*bar, count]
                 length = LONGEST_BAR * rate / highest
                 pieces.append(f'<rect x="{x}" y="{tops[bar]}" width="{length:.1f}" height="16" fill="{colour}"/>')
-                pieces.append(text(x + length + 5, tops[bar] + 12, f"{float(f'{rate:.2g}'):,.0f}"))
+                pieces.append(text(x + length + 5, tops[bar] + 12, rounded(rate)))
         height += TOP + len(bars) * ROW_HEIGHT + 4
     width = LEFT + len(counts) * PANEL_WIDTH
     head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}"'
     font = 'font-family="sans-serif" font-size="12" fill="#222"'
     return "\n".join([f"{head} {font}>", '<rect width="100%" height="100%" rx="6" fill="#fff"/>', *pieces, "</svg>\n"])
+
+
+def rounded(rate: float) -> str:
+    """Rounds as the published tables do: to two digits, but to no more than whole thousands."""
+    return f"{round(rate, -3) if rate >= 100_000 else float(f'{rate:.2g}'):,.0f}"
 
 
 def text(x: float, y: float, words: str, style: str = "") -> str:

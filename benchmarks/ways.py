@@ -7,8 +7,8 @@ caller with as many records, and `blocking.Node` has 8 threads. `--against` adds
 imported from the folder OTHER: see `builds.py`.
 
 In each round, the way, its plain form and the same way in the other build take turns in a random order. A ratio is the
-median of the rounds. The brackets have the 95 % confidence interval of that median. Only plain forms show a rate,
-because the machine's speed changes between the rows, and their rates would not divide to these ratios.
+median of the rounds. The brackets have the 95 % confidence interval of that median. The table has no rates,
+because the machine's speed changes between the rows. `services.py` measures rates.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ import itertools
 import random
 from collections.abc import Iterator
 from pathlib import Path
-from statistics import median
 from typing import NamedTuple
 
 from builds import median_ratio
@@ -83,11 +82,8 @@ def row(name: str, this: Group, other: Group | None, options: argparse.Namespace
         turns["plain"] = (this, way.plain)
     if other is not None:
         turns["other"] = (other, name)
-    rates = measure(turns, options)
-    if way.plain is None:
-        cells = [way.title, f"{median(rates['this']):,.0f}", ""]
-    else:
-        cells = [way.title, "", median_ratio(rates["this"], rates["plain"])]
+    rates = measure(turns, options) if len(turns) > 1 else {}
+    cells = [way.title, "" if way.plain is None else median_ratio(rates["this"], rates["plain"])]
     if other is not None:
         cells.append(median_ratio(rates["this"], rates["other"]))
     return cells
@@ -96,7 +92,7 @@ def row(name: str, this: Group, other: Group | None, options: argparse.Namespace
 def table(options: argparse.Namespace) -> Iterator[list[str]]:
     """Yields the head, and then each row as soon as it is measured."""
     against = [] if options.against is None else ["gain"]
-    yield [f"{options.callers:,} callers", "calls a second", "share of the plain form", *against]
+    yield [f"{options.callers:,} callers", "share of the plain form", *against]
     names = [name for name in WAYS if name in options.only]
     for system, of_system in itertools.groupby(names, lambda name: WAYS[name].system):
         with contextlib.ExitStack() as stack:
