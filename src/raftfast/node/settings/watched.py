@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Generic, TypeVar
 
 from raftfast.errors import ConfigError
-from raftfast.runtime.net.threads import in_own_thread
+from raftfast.runtime.threads import in_own_thread
 
 __all__ = ["Watched"]
 
