@@ -12,7 +12,7 @@ from asyncio import Future
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftfast.errors import CommandFailed, EntryError, InvariantViolation
+from raftfast.errors import FATAL_ERRORS, CommandFailed, EntryError
 from raftfast.messages import MAX_ENTRY_BYTES
 
 __all__ = [
@@ -53,7 +53,6 @@ _MAX_U64 = (1 << 64) - 1
 _LENGTH_BYTES = 8  # the digits of a command's length in an entry, and a comma
 _ID = frozenset(b"0123456789abcdef")
 _SWAP = bytes.maketrans(b"\\\n", b"\n\\")
-_FATAL = (MemoryError, RecursionError, OSError, ImportError, InvariantViolation)
 
 
 def measure(command: bytes) -> int:
@@ -342,7 +341,7 @@ def run(apply: Callable[[int, bytes], Any], number: int, commands: Sequence[byte
                 nbytes += len(result)
                 if nbytes - len(result) >= MAX_ANSWER_BYTES:
                     result = CommandFailed(_LOST)
-        except _FATAL:
+        except FATAL_ERRORS:
             raise
         except Exception as error:
             result = CommandFailed.of(error)
