@@ -350,6 +350,60 @@ def test_backup_without_a_majority_names_the_dump_of_a_folder(node, cli, monkeyp
     assert "raftfast dump FOLDER" in cli("backup", "--out", "monday", code=1)
 
 
+class Unstorable(raftfast.StateMachine):
+    error: Exception | None = None
+
+    def apply(self, index, command):
+        return None
+
+    def snapshot(self):
+        if self.error is not None:
+            raise self.error
+        return [b"{}"]
+
+    def restore(self, pieces):
+        list(pieces)
+
+
+@pytest.mark.medium
+def test_failed_backup_names_the_error_of_the_snapshot(make, cli, caplog, tmp_path) -> None:
+    machine = Unstorable()
+    errors = [TypeError("a set"), KeyError("tag"), FileNotFoundError("schema"), RuntimeError(NASTY + "x" * 100_000)]
+    with make(state_machine=machine):
+        for machine.error in errors:
+            text = cli("backup", "--out", "monday", code=1)
+            assert f"{type(machine.error).__name__}: " in text
+            assert "update this node" not in text
+            assert len(text) < 20_000
+            assert machine.error in [each.exc_info[1] for each in caplog.records if each.exc_info]
+            assert not (tmp_path / "monday").exists()
+        machine.error = None
+        cli("backup", "--out", "monday")
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("error", [ValueError("no luck"), OSError("no luck"), raftfast.Rejected("no luck \udcff")])
+def test_each_failed_request_names_its_error(node, cli, monkeypatch, error) -> None:
+    async def fail(*args, **kwargs):
+        raise error
+
+    for method in ("_get", "_failed_jobs", "_end_failures", "_read"):
+        monkeypatch.setattr(AdminRequests, method, fail)
+    monkeypatch.setattr("raftfast.typed.shared.Machine.confirm_program", fail)
+    for words in ("get users ann", "jobs retry mail all", "agree", "backup --out monday"):
+        assert "no luck" in cli(*words.split(), code=1)
+
+
+def test_unknown_question_is_answered_with_the_advice_to_update(node, cli, monkeypatch) -> None:
+    dispatch = AdminRequests._dispatch
+
+    async def renamed(self, link, question):
+        return await dispatch(self, link, {"ask": "later"} if question["ask"] == "agree" else question)
+
+    monkeypatch.setattr(AdminRequests, "_dispatch", renamed)
+    assert "does not know this question: update this node" in cli("agree", code=1)
+
+
 def test_misspelt_queue_is_answered_with_the_queues_that_have_failed_jobs(node, cli, capsys) -> None:
     for name in ("mail", "new\nline", "mended"):
         jobs = node.queue(name, str)
