@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 from random import Random
+from typing import Any
+from uuid import UUID
 
 import pytest
 
@@ -95,3 +97,20 @@ def test_state_and_ready_made_types_can_share_one_log(raft_sim) -> None:
         return name + draw(rng)
 
     raft_sim(3, state_machine=lambda: Router(Bank()), command=command).run()
+
+
+@pytest.mark.parametrize("id_type", [UUID, str, bytes, int])
+def test_command_that_remembers_request_ids_keeps_getting_new_ones(id_type: type) -> None:
+    def charge(self: Any, request: Any) -> None:
+        self.seen.add(request)
+
+    charge.__annotations__["request"] = id_type
+    members = {"__annotations__": {"seen": set[id_type]}, "charge": raftfast.command(charge)}  # type: ignore[valid-type]
+    kind = type("Payments", (State,), members)
+    state, draw, rng = kind(), commands_of(kind), Random(1)
+    sizes = []
+    for index in range(1, 301):
+        state.apply(index, draw(rng))
+        sizes.append(len(state.seen))
+    new_ids = sizes[299] - sizes[99]
+    assert 10 < new_ids < 100  # most calls are still repeats
