@@ -10,8 +10,9 @@ from .dialer import Dialer
 from .link import Link
 from .listener import Listener, check_free, listen
 from .names import is_ours
-from .peer_auth import PeerAuth, key_of, load_certificates
+from .peer_auth import PeerAuth, key_of
 from .stats import LinkStats
+from .tls import load_certificates, new_context
 
 __all__ = [
     "Acceptor",
@@ -25,4 +26,5 @@ __all__ = [
     "key_of",
     "listen",
     "load_certificates",
+    "new_context",
 ]
