@@ -11,6 +11,8 @@ from typing import Generic, TypeVar
 from raftfast.errors import ConfigError
 from raftfast.runtime.threads import in_own_thread
 
+from .secret_frames import hides_variables
+
 __all__ = ["Watched"]
 
 CHECK_INTERVAL = 10.0
@@ -54,6 +56,7 @@ class Watched(Generic[_T]):
         forever: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
         return await forever
 
+    @hides_variables
     def _reload(self) -> bool:
         """Reads the files. Returns whether they have changed since the last successful read. Blocking."""
         try:
