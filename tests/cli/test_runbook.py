@@ -135,7 +135,7 @@ async def test_former_leader_with_unacknowledged_entries_is_not_chosen(
 
 
 async def test_status_tells_whether_a_damaged_folder_is_needed(tmp_path: Path, stop: Stop, command: Command) -> None:
-    assert "If `raftfast status` shows a leader, move the folder away" in RUNBOOK
+    assert "If `raftfast status` shows a leader, move the directory away" in RUNBOOK
     async with members(tmp_path) as s:
         damaged, other, stale = await leader_first(s)
         await stop(s.members[stale])

@@ -129,7 +129,7 @@ def test_throughput_example_prints_the_rows_of_its_guide_and_leaves_nothing(prog
     example.run("all", "program.py", "0.1")
     assert example.processes["all"].wait(PATIENCE) == 0, example.log("all")
     rows = [line.rsplit(maxsplit=2) for line in example.told("all")[3:]]
-    table = guide.partition("## Measure it")[2].partition("\n## ")[0]
+    table = guide.partition("## Maximum throughput")[2].partition("\n## ")[0]
     published = re.findall(r"^\| (.*?) \| [\d,]+ \|", table.replace("`", ""), re.MULTILINE)
     assert [name for name, _, _ in rows] == published != []
     assert all(int(rate.replace(",", "")) > 0 for _, rate, _ in rows)
