@@ -6,7 +6,7 @@
 ROWS is a part of `large,dict,state,raw`.
 
 Three members have a secret and default settings. One caller replaces their records at up to 20 MB a second. The log
-grows until it is almost due for a compaction by its size. "Peaks of memory" in README.md describes the columns.
+grows until it is almost due for a compaction by its size. "Peak memory" in README.md describes the columns.
 
 With `--outage`, two members are killed, and the last one takes 200 uploads of 100 kB a second, which all fail. The
 program fails if the peak after 100 seconds is more than 16 MB above that after 10 seconds.
