@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from datetime import date
 from enum import Enum
 from functools import partial
+from random import Random
 from typing import Any, Literal, NamedTuple, Union
 
 from hypothesis import strategies as st
@@ -71,19 +72,21 @@ class Type:
     def _default(self, at: int) -> Any:
         return self.places[at].value(self.places[at].completed(self.defaults[at]))
 
-    def outline(self, draw: Any) -> Any:
+    def outline(self, rng: Random) -> Any:
         if self.kind in PLAIN:
-            return draw(st.sampled_from(PLAIN[self.kind][1]))
+            return rng.choice(PLAIN[self.kind][1])
         if self.words:
-            return draw(st.sampled_from(self.words))
-        rows = 1 if self.kind in ("record", "pair") else draw(st.sampled_from([1, 2, 0]))
-        return [{at: place.outline(draw) for at, place in enumerate(self.places)} for _ in range(rows)]
+            return rng.choice(self.words)
+        rows = 1 if self.kind in ("record", "pair") else rng.choice([1, 2, 0])
+        kind = rng.choice([list, tuple]) if self.kind == "Sequence" else list
+        return kind({at: place.outline(rng) for at, place in enumerate(self.places)} for _ in range(rows))
 
     def completed(self, outline: Any) -> Any:
         if not self.places:
             return outline
         defaults = {} if self.library == TYPED_DICT else self.defaults
-        return [{at: self.places[at].completed(each) for at, each in (defaults | row).items()} for row in outline]
+        rows = ({at: self.places[at].completed(each) for at, each in (defaults | row).items()} for row in outline)
+        return type(outline)(rows)
 
     def value(self, outline: Any) -> Any:
         if not self.places:
@@ -93,7 +96,8 @@ class Type:
             return getattr(self.made, "model_construct", self.made)(**{f"f{at}": v for at, v in rows[0].items()})
         if self.kind == "dict":
             return {row[0]: row[1] for row in rows}
-        return CONTAINERS[self.kind](each for row in rows for each in row.values())
+        kind = type(outline) if self.kind == "Sequence" else CONTAINERS[self.kind]
+        return kind(each for row in rows for each in row.values())
 
 
 @dataclass
@@ -111,9 +115,9 @@ class Place:
             clear()
         return Union[hints]  # noqa: UP007
 
-    def outline(self, draw: Any) -> Any:
-        at = draw(st.sampled_from([*range(len(self.types)), *[None] * self.has_none]))
-        return None if at is None else (at, self.types[at].outline(draw))
+    def outline(self, rng: Random) -> Any:
+        at = rng.choice([*range(len(self.types)), *[None] * self.has_none])
+        return None if at is None else (at, self.types[at].outline(rng))
 
     def completed(self, outline: Any) -> Any:
         """Returns an outline with the defaults of the fields that it lacks."""
@@ -123,11 +127,11 @@ class Place:
         return outline and self.types[outline[0]].value(outline[1])
 
 
-class _Author:
+class Author:
     """Writes the releases of a type."""
 
-    def __init__(self, draw: Any) -> None:
-        self.draw = draw
+    def __init__(self, rng: Random) -> None:
+        self.rng = rng
         self._names = 0
 
     def _name(self) -> str:
@@ -136,7 +140,7 @@ class _Author:
 
     def place(self, depth: int, *, is_key: bool = False) -> Place:
         place = Place([], depth, is_key)
-        for _ in range(self.draw(st.sampled_from([1, 1, 2]))):
+        for _ in range(self.rng.choice([1, 1, 2])):
             self.add_type(place)
         return place
 
@@ -149,12 +153,12 @@ class _Author:
         if any(each.was_dict for each in place.types):
             taken.add("dict")
         kinds = [kind for kind in (KEYS if place.is_key or place.depth >= 3 else KINDS) if kind not in taken]
-        new = Type(self.draw(st.sampled_from(kinds)), self._name())
+        new = Type(self.rng.choice(kinds), self._name())
         place.types.append(new)
         if new.kind in ("enum", "literal"):
             new.words = ["w0", "w1"]
         elif new.kind not in PLAIN:
-            count = self.draw(st.integers(1, 2)) if new.kind == "record" else 1 + (new.kind in ("dict", "pair"))
+            count = self.rng.randint(1, 2) if new.kind == "record" else 1 + (new.kind in ("dict", "pair"))
             keys = (new.kind in ("set", "dict"), False)
             new.places = [self.place(place.depth + 1, is_key=is_key) for is_key in keys[:count]]
         if new.kind == "record":
@@ -162,7 +166,7 @@ class _Author:
 
     def change_library(self, place: Place, record: Type) -> None:
         has_dict = any(each.kind == "dict" or each.was_dict for each in place.types if each is not record)
-        record.library = self.draw(st.integers(0, TYPED_DICT - has_dict))
+        record.library = self.rng.randint(0, TYPED_DICT - has_dict)
         record.was_dict |= record.library == TYPED_DICT
 
     def add_field(self, place: Place, record: Type) -> None:
@@ -170,10 +174,10 @@ class _Author:
         self.change_default(record, len(record.places) - 1)
 
     def change_default(self, record: Type, at: int) -> None:
-        record.defaults[at] = record.places[at].outline(self.draw)
+        record.defaults[at] = record.places[at].outline(self.rng)
 
     def add_word(self, choice: Type) -> None:
-        choice.words = self.draw(st.permutations([*choice.words, f"w{len(choice.words)}"]))
+        choice.words = self.rng.sample([*choice.words, f"w{len(choice.words)}"], len(choice.words) + 1)
 
     def updates(self, place: Place, *, is_in_union: bool = False) -> Iterator[Any]:
         """Yields each change that the table allows in a place, and inside it."""
@@ -184,6 +188,8 @@ class _Author:
         for each in place.types:
             if each.words:
                 yield partial(self.add_word, each)
+            if each.kind == "list" and not is_in_union:
+                yield partial(setattr, each, "kind", "Sequence")
             if each.kind in ("record", "enum") and not is_in_union:
                 yield partial(setattr, each, "name", self._name())
             if each.kind == "record":
@@ -208,14 +214,15 @@ class Release(NamedTuple):
 @st.composite
 def releases(draw: st.DrawFn) -> list[Release]:
     """Draws a first release and up to four later ones."""
-    author = _Author(draw)
+    rng = draw(st.randoms())
+    author = Author(rng)
     place = author.place(0)
     found = []
     for number in range(draw(st.integers(2, 5))):
         for _ in range(draw(st.integers(1, 3)) if number else 0):
             draw(st.sampled_from(list(author.updates(place))))()
         own = copy.deepcopy(place)
-        found.append(Release(own, own.hint(), [own.outline(draw) for _ in range(2)]))
+        found.append(Release(own, own.hint(), [own.outline(rng) for _ in range(2)]))
     return found
 
 
