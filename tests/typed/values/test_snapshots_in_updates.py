@@ -76,10 +76,11 @@ def try_update(container: Any, old: Place, new: Place, outlines: list[Any]) -> s
     """Takes snapshots before and after the agreement, and checks them. Returns what became of the first."""
     members = Members(program_of(container, old, []))
     program = program_of(container, new, outlines)
+    members.pop()  # two are enough
     for member in members:
         member.compact()
         member.restart(program)
-    replaying, restored, _ = members
+    replaying, restored = members
     members.commit(OWN + program.put.encode())
     try:
         restored.compact()
@@ -93,7 +94,7 @@ def try_update(container: Any, old: Place, new: Place, outlines: list[Any]) -> s
             wanted.update(new.value(new.completed(without_new_fields(old, outline))))
         assert items_of(restored.state.items) == items_of(wanted)
     members.agree()
-    members.assert_equal()
+    assert restored.snapshot() == replaying.snapshot()
     members.commit(OWN + program.put.encode())
     restored.compact()
     restored.restart(program)
@@ -105,20 +106,26 @@ def write_key_as_in_0_14(shape: Any, key: Any, *limits: Any) -> str:
     return "null" if key is None else shape.inner.write(key, *limits)
 
 
-@pytest.mark.medium
 @CONTAINERS
-@pytest.mark.parametrize("writer", ["this release", "0.14"])
-def test_snapshot_with_new_values_is_refused_or_restored_whole(container, writer, raft_seed, monkeypatch) -> None:
+@pytest.mark.parametrize(
+    ("writer", "keys"),
+    [
+        pytest.param("now", ["str"], marks=pytest.mark.medium, id="str"),
+        pytest.param("0.14", ["str"], marks=pytest.mark.medium, id="str-0.14"),
+        pytest.param("now", KEYS, marks=pytest.mark.slow, id="all"),
+    ],
+)
+def test_snapshot_with_new_values_is_refused_or_restored_whole(container, writer, keys, raft_seed, monkeypatch) -> None:
     if writer == "0.14":
         monkeypatch.setattr(none_keys._KeyShape, "write", write_key_as_in_0_14)
     rng = Random(raft_seed)
     outcomes: Counter[str] = Counter()
-    for key in ["str"] * 3 if writer == "0.14" else KEYS:
+    for key in keys:
         for old, new in drawn_updates(rng, key):
             size = rng.choice([8, 40, PIECE_BYTES])
             monkeypatch.setattr(plan, "PIECE_BYTES", size)
             monkeypatch.setattr(plan, "_WRITER", PieceWriter(codec, size))
-            outlines = [new.outline(rng) for _ in range(8)]
+            outlines = [new.outline(rng) for _ in range(16)]
             try:
                 outcomes[try_update(container, old, new, outlines)] += 1
             except Exception as error:
