@@ -4,9 +4,9 @@
 #   tools/pythons.sh [pytest arguments]   all tests, with the compiled modules and with the pure ones, on each version
 #   tools/pythons.sh --newest             on the newest version, compiled and with eager tasks: the short and medium
 #                                         tests of tests/node and tests/typed, and of what differs most between versions;
-#                                         then the tests with processes of gunicorn and gevent
+#                                         then the tests with processes of gunicorn, gevent and the exit
 #   tools/pythons.sh --free-threaded      on a free-threaded version, with the pure package and without the GIL: the short
-#                                         and medium tests of threads
+#                                         and medium tests of threads, and those of the exit
 #
 # Uses the interpreters on the path and those of pyenv. If the newest or the free-threaded version is missing, micromamba
 # installs it for this run, if there is one. Needs PyPI. The exit code is 0 if all tests passed, and 3 if no interpreter
@@ -76,7 +76,7 @@ run() {
     .venv/bin/python -c 'import raftfast, sys; sys.exit(not raftfast.COMPILED)' &&
     .venv/bin/python -m pytest -q "${tests[@]}" </dev/null &&
     if [ "$newest" ]; then
-      .venv/bin/python -m pytest -q -n auto --dist loadgroup tests/processes -m '' -k 'gunicorn or gevent' </dev/null
+      .venv/bin/python -m pytest -q -n auto --dist loadgroup tests/processes -m '' -k 'gunicorn or gevent or test_exit.py' </dev/null
     else
       RAFTFAST_NO_EXTENSIONS=1 RAFTFAST_PURE_TESTS=1 .venv/bin/python -m pytest -q "${tests[@]}" </dev/null
     fi
@@ -87,7 +87,8 @@ run_without_gil() {
   export RAFTFAST_NO_EXTENSIONS=1 RAFTFAST_PURE_TESTS=1
   enter_copy "$@" &&
     .venv/bin/python -m pip install --quiet --editable '.[cli,metrics,uvloop]' anyio hypothesis pytest{,-timeout,-xdist} &&
-    PYTHON_GIL=0 .venv/bin/python -m pytest -q "${tests[@]}" </dev/null
+    PYTHON_GIL=0 .venv/bin/python -m pytest -q "${tests[@]}" </dev/null &&
+    PYTHON_GIL=0 .venv/bin/python -m pytest -q -n auto -m '' tests/processes/test_exit.py </dev/null
 }
 
 passed=() failed=()

@@ -7,6 +7,7 @@ stops that need no signal. SIGUSR1 prints all stacks, and kills it.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import faulthandler
 import itertools
 import json
@@ -17,8 +18,9 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -26,6 +28,9 @@ import raftfast
 from raftfast import Config, NodeClosed, RaftError, blocking
 
 CONFIG = Config(node_timeout=0.5, shutdown_timeout=0.5, snapshot_piece_bytes=1 << 16)
+
+LAST_WRITERS = ("pool", "thread", "handler")
+"""Each of these writes the key `last-NAME-0` after the main thread has ended, if the service has dropped its node."""
 
 
 @dataclass
@@ -37,13 +42,22 @@ class Plan:
     folder: str
     peers: list[str]
     """The last one is the service."""
+    is_dropped: bool = False
+    """Whether the service keeps only containers of its blocking node, and makes last calls."""
+    shutdown_timeout: float = CONFIG.shutdown_timeout
+
+    @property
+    def has_time_for_handlers(self) -> bool:
+        return self.shutdown_timeout > CONFIG.shutdown_timeout
 
     @property
     def options(self) -> dict[str, Any]:
-        return {"peers": self.peers, "listen": self.peers[-1], "config": CONFIG}
+        config = replace(CONFIG, shutdown_timeout=self.shutdown_timeout)
+        return {"peers": self.peers, "listen": self.peers[-1], "config": config}
 
 
 is_asked_to_stop = False
+kept: list[blocking.Node[None]] = []
 
 
 def say(text: str) -> None:
@@ -89,6 +103,8 @@ def call_in_main(node: blocking.Node[None], call: str, number: int) -> None:
         node.queue("jobs", int).put(number)
         with node.queue("jobs", int).take(ttl=1):
             pass
+    elif call == "compact":
+        node.compact()
     elif call == "lock":
         with node.lock("turn", ttl=1):
             pass
@@ -96,15 +112,15 @@ def call_in_main(node: blocking.Node[None], call: str, number: int) -> None:
         node.queue("nothing", int).get()
 
 
-def arrange_stop(node: blocking.Node[None], way: str) -> None:
+def arrange_stop(way: str) -> None:
     def close_and_exit(*_: object) -> None:
-        node.close()
+        kept[0].close()
         sys.exit()
 
     def await_request() -> None:
         os.read(0, 1)
         if way == "another thread":
-            node.close()
+            kept[0].close()
         note_request()
 
     handlers = {"handler closes": close_and_exit, "handler exits": lambda *_: sys.exit(), "handler notes": note_request}
@@ -114,10 +130,29 @@ def arrange_stop(node: blocking.Node[None], way: str) -> None:
         threading.Thread(target=await_request, daemon=True).start()
 
 
+def arrange_last_calls(values: blocking.SharedDict[int], nothing: blocking.SharedQueue[int]) -> None:
+    def write_last(writer: str) -> None:
+        with suppress(NodeClosed):
+            nothing.get()  # ends with the main thread
+        while True:
+            try:
+                return write(values, f"last-{writer}", 0)
+            except NodeClosed:
+                return
+            except RaftError:  # there is no leader
+                time.sleep(0.01)
+
+    ThreadPoolExecutor().submit(write_last, "pool")
+    threading.Thread(target=write_last, args=["thread"]).start()
+    atexit.register(write_last, "handler")
+
+
 def serve_in_threads(plan: Plan) -> None:
-    """The node is in a local variable, and this function never closes it."""
+    """Never closes the node."""
     node = blocking.Node(plan.folder, **plan.options)
-    arrange_stop(node, plan.way)
+    if not plan.is_dropped:
+        kept.append(node)
+    arrange_stop(plan.way)
     say("starting")
     with suppress(NodeClosed):
         node.start()
@@ -126,10 +161,13 @@ def serve_in_threads(plan: Plan) -> None:
         steps: list[Callable[[int], object]] = [lambda _: mail.get()]
         if plan.situation != "idle":
             steps += [partial(write, values, writer) for writer in ("one", "two")]
-        if plan.situation == "compacting":
+        if plan.situation == "compacting" and not plan.is_dropped:  # the thread refers to the node
             steps.append(partial(compact, node, plan.folder))
         for step in steps:
-            threading.Thread(target=until_closed, args=[step]).start()
+            # Python runs the exit handlers only after it has joined the threads, and these would use up their time.
+            threading.Thread(target=until_closed, args=[step], daemon=plan.has_time_for_handlers).start()
+        if plan.is_dropped:
+            arrange_last_calls(values, node.queue("nothing", int))
         say("ready")
         for number in itertools.count():
             if is_asked_to_stop:

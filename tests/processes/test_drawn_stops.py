@@ -1,6 +1,6 @@
 """Stops real processes at drawn moments and in drawn ways. Each must end, and lose no write that it has acknowledged.
 
-The test's own process runs the other members. STOPS=1000 makes that many stops.
+The test's own process runs the other members. STOPS=1000 makes that many stops, and `-n 4` makes four at a time.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from pathlib import Path
 import pytest
 import stopped_service
 from real_cluster import PATIENCE
-from stopped_service import CONFIG, Plan
+from stopped_service import CONFIG, LAST_WRITERS, Plan
 
 from raftfast import RaftError, blocking
 from raftfast.cli.node_process import HOST, poll, unused_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cached_bytecode")]
 
 OTHER_MEMBERS = {"idle": (0, 2), "busy": (0, 2), "no majority": (1,), "compacting": (0, 2), "installing": (1,)}
 
@@ -46,6 +46,8 @@ EXIT_CODES = {
 }
 WITHOUT_SIGNAL = ("another thread", "end of main")
 ON_ASYNCIO = ("async with", "loop stops")
+WITHOUT_CLOSE = ("no handler", "handler exits", "handler notes", "end of main")
+"""The ways in which the exit finds a running blocking node."""
 
 KINDS = list(itertools.product(OTHER_MEMBERS, EXIT_CODES))
 STOPS = int(os.environ.get("STOPS", len(KINDS)))
@@ -72,13 +74,6 @@ class Members:
     def close(self) -> None:
         while self.nodes:
             self.nodes.popitem()[1].close()
-
-
-@pytest.fixture(autouse=True)
-def cached_bytecode(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lets the services share their bytecode. Compiling the package would take half the time of a test."""
-    monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
-    monkeypatch.setenv("PYTHONPYCACHEPREFIX", str(tmp_path_factory.getbasetemp() / "bytecode"))
 
 
 @pytest.fixture
@@ -141,14 +136,15 @@ def stored_bytes(folder: Path) -> int:
     return 0
 
 
-def stop(process: subprocess.Popen[bytes], way: str, rng: random.Random) -> None:
+def stop(process: subprocess.Popen[bytes], way: str, rng: random.Random) -> bool:
+    """Returns whether it has sent a second signal."""
     if way in WITHOUT_SIGNAL:
         assert process.stdin is not None
         process.stdin.write(b"\n")
     else:
         process.terminate()
     codes = EXIT_CODES[way]
-    if rng.random() < 0.4:
+    if is_repeated := rng.random() < 0.4:
         # A KeyboardInterrupt may break asyncio itself, if it is raised inside the event loop.
         second = signal.SIGTERM if way in ON_ASYNCIO else rng.choice([signal.SIGTERM, signal.SIGINT])
         time.sleep(rng.choice([0.003, 0.03, 0.3]) * rng.random())
@@ -159,6 +155,7 @@ def stop(process: subprocess.Popen[bytes], way: str, rng: random.Random) -> None
         assert process.wait(PATIENCE) in codes
     except subprocess.TimeoutExpired:
         pytest.fail("the service hangs")
+    return is_repeated
 
 
 @pytest.mark.parametrize("number", range(STOPS))
@@ -169,6 +166,12 @@ def test_stopped_process_ends_and_loses_no_write(folder: Path, shown_seed: int, 
     members = Members(folder, own + 1)
     call = "wait" if situation == "idle" else rng.choice(["write", "read", "job", "lock"])
     plan = Plan(situation, way, call, str(members.folders[own]), members.peers)
+    if way in WITHOUT_CLOSE and rng.random() < 0.6:
+        plan.is_dropped = True
+        if situation == "compacting":
+            plan.call = "compact"
+        if situation != "no majority" and rng.random() < 0.8:
+            plan.shutdown_timeout = PATIENCE
     print(plan)
 
     def said() -> list[str]:
@@ -189,7 +192,10 @@ def test_stopped_process_ends_and_loses_no_write(folder: Path, shown_seed: int, 
             if situation == "no majority":
                 members.close()
             time.sleep(rng.choice([0.02, 0.2 if situation == "installing" else 0.5]) * rng.random())
-            stop(process, way, rng)
+            was_ready = "ready" in said()
+            is_repeated = stop(process, way, rng)
+        if plan.has_time_for_handlers and was_ready and not is_repeated:
+            assert {f"last-{writer}-0" for writer in LAST_WRITERS} <= set(said())
         members.start(*(each for each in range(own + 1) if each not in members.nodes))
         node = members.nodes[own]
         despite_elections(node.barrier)

@@ -1,4 +1,8 @@
-"""Python's exit closes each blocking node, and waits for no thread of a node whose event loop has stopped."""
+"""Python's exit closes each blocking node, and waits for no thread of a node whose event loop has stopped.
+
+A node that the program has dropped first serves its last calls. That relies on the order of Python's exit, so
+`tools/pythons.sh` runs this file on the newest and on a free-threaded Python too.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +10,16 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from real_cluster import PATIENCE
 
+from raftfast import blocking
 from raftfast.cli.node_process import HOST, unused_ports
 
+pytestmark = pytest.mark.usefixtures("cached_bytecode")
+
 IMPORTS = f"""
-import asyncio, atexit, contextlib, faulthandler, gc, logging, os, signal, sys, threading
+import asyncio, atexit, contextlib, faulthandler, gc, logging.handlers, os, signal, sys, threading, time
 import raftfast
 from raftfast import blocking
 
@@ -22,9 +30,10 @@ logging.basicConfig(level=logging.INFO)
 """
 
 
-def log_of(program: str, folder: Path) -> str:
+def log_of(program: str, folder: Path, address: str = "") -> str:
     """Runs a program, which gets a free address and must end with the code 0."""
-    command = [sys.executable, "-c", IMPORTS + program, f"{HOST}:{unused_ports(1)[0]}"]
+    (folder / "program.py").write_text(IMPORTS + program)
+    command = [sys.executable, "program.py", address or f"{HOST}:{unused_ports(1)[0]}"]
     ended = subprocess.run(command, cwd=folder, capture_output=True, text=True)
     assert ended.returncode == 0, ended.stderr
     return ended.stderr
@@ -35,35 +44,301 @@ def consume(mail):
     with contextlib.suppress(raftfast.NodeClosed):
         mail.get()
 
-def start(mode):
-    node = blocking.Node("data", mode=mode, listen=sys.argv[1])
+def start(mode="member", kind=blocking.Node, **options):
+    node = kind("data", mode=mode, listen=sys.argv[1], **options)
     node.start()
     node.counter("starts").add()
     return node.queue("mail", str)
 """
 
+STORED = "the node is stopping"
+REFUSED = "a call was refused"
 
-def test_exit_closes_a_node_that_the_program_has_dropped(tmp_path: Path) -> None:
-    program = """
-threading.Thread(target=consume, args=[start("member")]).start()
-gc.collect()
+
+def mail_in(folder: Path, address: str) -> list[str]:
+    with blocking.Node(folder / "data", listen=address) as node:
+        return sorted(node.queue("mail", str))
+
+
+@pytest.fixture
+def address() -> str:
+    return f"{HOST}:{unused_ports(1)[0]}"
+
+
+LAST_CALLS = """
+from concurrent.futures import ThreadPoolExecutor
+
+class ToMail(logging.Handler):
+    def emit(self, record):
+        mail.put(record.getMessage())
+
+def put_after_main(text):
+    consume(nothing)
+    mail.put(text)
+
+def arrange_last_calls():
+    ThreadPoolExecutor().submit(put_after_main, "pool")
+    threading.Thread(target=put_after_main, args=["thread"]).start()
+    atexit.register(mail.put, "handler")
+    audit = logging.getLogger("audit")
+    audit.propagate = False
+    audit.addHandler(logging.handlers.MemoryHandler(100, target=ToMail()))
+    audit.warning("log")
+
+def start_queues(**options):
+    node = blocking.Node(config=raftfast.Config(shutdown_timeout=PATIENCE), **options)
+    node.start()
+    return node.queue("mail", str), node.queue("nothing", str)
 """
-    assert "the node is stopping" in log_of(DROPPED + program, tmp_path)
+
+ALL_WRITERS = ["handler", "log", "pool", "thread"]
 
 
-def test_exit_of_a_forked_child_closes_a_node_that_its_parent_has_dropped(tmp_path: Path) -> None:
+def test_dropped_member_serves_last_calls_and_then_closes(tmp_path: Path, address: str) -> None:
+    """The pool also shows that the exit ends `get` before it joins the pools."""
     program = """
-mail = start("auto")
-gc.collect()
+class Last:
+    def __del__(self, threads=threading.enumerate, write=os.write):
+        write(2, b"left: %r" % [each.name for each in threads() if each.name.startswith("raftfast")])
+
+last = Last()
+mail, nothing = start_queues(directory="data", listen=sys.argv[1])
+mail.put("main")
+arrange_last_calls()
+"""
+    log = log_of(DROPPED + LAST_CALLS + program, tmp_path, address)
+    assert log.count(STORED) == 1
+    assert REFUSED not in log
+    assert "left: []" in log
+    assert mail_in(tmp_path, address) == sorted([*ALL_WRITERS, "main"])
+
+
+def test_dropped_client_serves_last_calls_after_sigterm(tmp_path: Path, address: str) -> None:
+    program = """
+mail, nothing = start_queues(mode="client", peers=[sys.argv[1]])
+arrange_last_calls()
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+signal.raise_signal(signal.SIGTERM)
+"""
+    with blocking.Node(tmp_path / "data", peers=[address], listen=address) as member:
+        log_of(DROPPED + LAST_CALLS + program, tmp_path, address)
+        member.barrier()
+        assert sorted(member.queue("mail", str)) == ALL_WRITERS
+
+
+def test_forked_child_serves_last_calls_of_a_node_that_its_parent_has_dropped(tmp_path: Path, address: str) -> None:
+    program = """
+mail, nothing = start_queues(directory="data", mode="auto", listen=sys.argv[1])
 if os.fork() == 0:
     signal.alarm(PATIENCE)
-    gc.collect()
-    mail.put("from the child")
-    atexit.register(mail.put, "too late")
+    mail.put("child")
+    arrange_last_calls()
 else:
     sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
 """
-    assert "closed when the main thread ended" in log_of(DROPPED + program, tmp_path)
+    log_of(DROPPED + LAST_CALLS + program, tmp_path, address)
+    assert mail_in(tmp_path, address) == ["child", *ALL_WRITERS]
+
+
+@pytest.mark.parametrize(("method", "expected"), [("spawn", ["handler", "main"]), ("fork", ["main"])])
+def test_child_of_multiprocessing_stores_its_state(
+    tmp_path: Path, address: str, method: str, expected: list[str]
+) -> None:
+    program = f"""
+import multiprocessing
+
+def child():
+    mail = start()
+    mail.put("main")
+    atexit.register(mail.put, "handler")
+
+if __name__ == "__main__":
+    process = multiprocessing.get_context({method!r}).Process(target=child)
+    process.start()
+    process.join()
+    sys.exit(process.exitcode)
+"""
+    assert STORED in log_of(DROPPED + program, tmp_path, address)
+    assert mail_in(tmp_path, address) == expected
+
+
+def test_state_is_stored_before_an_exit_handler_ends_the_process(tmp_path: Path) -> None:
+    assert STORED in log_of(DROPPED + "start()\natexit.register(os._exit, 0)", tmp_path)
+
+
+def test_no_snapshot_follows_the_exit_handler_that_has_spoiled_the_state(tmp_path: Path, address: str) -> None:
+    """The writes would make a compaction due."""
+    program = """
+class Sum(blocking.State):
+    total: int = 0
+
+    @raftfast.command
+    def add(self, padding: str) -> None:
+        self.total += is_open
+
+def start_state():
+    node = blocking.Node("data", state=Sum(), peers=[sys.argv[1]], listen=sys.argv[1], config=CONFIG)
+    node.start()
+    return node.state
+
+def close_and_write():
+    global is_open
+    is_open = False
+    for _ in range(20):
+        state.add("x" * 1000)
+
+CONFIG = raftfast.Config(rewrite_min_bytes=1000, shutdown_timeout=PATIENCE)
+is_open = True
+state = start_state()
+if state.total:
+    print("total:", state.total, file=sys.stderr)
+else:
+    state.add("")
+    atexit.register(close_and_write)
+"""
+    log_of(program, tmp_path, address)
+    assert "total: 21" in log_of(program, tmp_path, address)
+
+
+def test_exit_ends_idle_waits_without_an_error_or_a_warning(tmp_path: Path) -> None:
+    program = """
+def take(jobs):
+    with contextlib.suppress(raftfast.NodeClosed), jobs.take():
+        pass
+
+def start_waits():
+    node = blocking.Node("data", listen=sys.argv[1], config=raftfast.Config(shutdown_timeout=PATIENCE))
+    node.start()
+    mail = node.queue("mail", str)
+    streams = [node.dict("names", str).watch(), node.subscribe("news"), node.events()]
+    for wait, argument in [(consume, mail), (take, mail), *((list, each) for each in streams)]:
+        threading.Thread(target=wait, args=[argument]).start()
+    while len(node._thread._inbox._open) < 5:
+        time.sleep(0.01)
+    return node.counter("last")
+
+atexit.register(start_waits().add)  # it would be refused if a wait had used up the time
+"""
+    log = log_of(DROPPED + program, tmp_path)
+    assert "Traceback" not in log
+    assert REFUSED not in log
+
+
+def test_thread_that_polls_is_ended_although_shutdown_timeout_is_long(tmp_path: Path) -> None:
+    program = """
+from raftfast.node.process import last_calls
+
+def poll(mail):
+    with contextlib.suppress(raftfast.NodeClosed):
+        while True:
+            mail.put("again")
+
+last_calls._MAX_SECONDS /= 40
+threading.Thread(target=poll, args=[start(config=raftfast.Config(shutdown_timeout=10 * PATIENCE))]).start()
+"""
+    log = log_of(DROPPED + program, tmp_path)
+    assert STORED in log
+    assert log.count(REFUSED) == 1
+
+
+def test_exit_ends_although_a_handler_has_blocked_the_loop(tmp_path: Path) -> None:
+    program = """
+class Notes(blocking.State):
+    @raftfast.command
+    def add(self) -> None:
+        with lock:
+            pass
+
+def start_state():
+    config = raftfast.Config(node_timeout=0.2, shutdown_timeout=0.2)
+    node = blocking.Node("data", state=Notes(), listen=sys.argv[1], config=config)
+    node.start()
+    return node.state
+
+lock = threading.Lock()
+state = start_state()
+atexit.register(state.add)
+atexit.register(lock.acquire)
+"""
+    assert "NodeClosed" in log_of(program, tmp_path)
+
+
+def test_kept_node_closes_at_once_and_warns_of_the_first_refused_call(tmp_path: Path, address: str) -> None:
+    program = """
+node = blocking.Node("data", listen=sys.argv[1])
+node.start()
+mail, nothing = node.queue("mail", str), node.queue("nothing", str)
+arrange_last_calls()
+"""
+    log = log_of(DROPPED + LAST_CALLS + program, tmp_path, address)
+    assert log.count(REFUSED) == 1
+    assert "closed when the main thread ended" in log
+    assert mail_in(tmp_path, address) == []
+
+
+@pytest.mark.parametrize("method", ["close", "__del__"])
+def test_exit_lets_a_dropped_subclass_close_itself(tmp_path: Path, address: str, method: str) -> None:
+    program = f"""
+class Own(blocking.Node):
+    def {method}(self):
+        self.queue("mail", str).put("goodbye")
+        blocking.Node.close(self)
+
+start(kind=Own)
+"""
+    assert STORED in log_of(DROPPED + program, tmp_path, address)
+    assert mail_in(tmp_path, address) == ["goodbye"]
+
+
+def test_forked_child_leaves_the_watch_that_its_parent_has_dropped(tmp_path: Path) -> None:
+    program = """
+from raftfast.node.threads import loop_thread
+
+loop_thread._FINALIZE_SECONDS = PATIENCE
+with blocking.Node("data", mode="auto", listen=sys.argv[1]) as node:
+    names = node.dict("names", int)
+    names.set("ann", 1)
+    next(names.watch())
+    if os.fork() == 0:
+        signal.alarm(PATIENCE)
+        names.get("ann")
+        gc.collect()
+        os._exit(0)
+    assert os.wait()[1] == 0
+"""
+    assert "Traceback" not in log_of(program, tmp_path)
+
+
+def test_exit_waits_for_the_snapshot_of_an_asyncio_node_that_was_not_closed(tmp_path: Path) -> None:
+    """Otherwise Python would end the worker in the user's code, which aborts the process if that is in C++."""
+    program = """
+class Slow(raftfast.StateMachine):
+    is_slow = False
+
+    def apply(self, index, command):
+        self.is_slow = True
+
+    def snapshot(self):
+        if self.is_slow:
+            has_begun.set()
+            time.sleep(0.5)
+            print("the piece is done", file=sys.stderr)
+        yield b"piece"
+
+    def restore(self, pieces):
+        list(pieces)
+
+async def main():
+    node = raftfast.Node("data", bus_port=0, state_machine=Slow())
+    await node.start()
+    await node.propose(b"slow")
+    compacting = asyncio.create_task(node.compact())
+    await asyncio.to_thread(has_begun.wait)
+
+has_begun = threading.Event()
+asyncio.run(main())
+"""
+    assert "the piece is done" in log_of(program, tmp_path)
 
 
 def test_exit_waits_for_no_backup_after_the_loop_has_stopped(tmp_path: Path) -> None:
