@@ -130,6 +130,25 @@ def test_many_keys_that_expire_at_once_are_removed_in_parts() -> None:
     assert not site.tables.table("t")
 
 
+def test_keys_of_many_steps_are_removed_by_one_command() -> None:
+    site = ExpirySite()
+    for number in range(40):
+        site.put(str(number), 1.0 + number / 20)
+    site.put("later", 10.0)
+    assert [key for _, key, _ in site.over_after(3.2)] == [str(number) for number in range(40)]
+
+
+def test_keys_that_expire_days_apart_are_all_removed() -> None:
+    site = ExpirySite()
+    site.put("first", 1.0)
+    site.put("second", 100.0)
+    site.now += 1e6
+    for key in ("first", "second"):
+        (found,) = site.tables.over()
+        assert found[1] == key
+        site.apply(Tables.end.encode([found]))
+
+
 def test_only_a_leader_removes_expired_keys_and_tries_again_after_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(expiry, "_PAUSE", 0.0)
     keys, steps = list(range(10)), list[str]()
