@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, IntFlag
 from importlib.util import find_spec
 from pathlib import Path
+from types import ModuleType
 from typing import Any, Literal, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
+
+from raftfast.typed.values.encoding import Form
 
 
 class Colour(Enum):
@@ -112,3 +115,18 @@ ODD_TEXTS = [
     b'{"y?":0.5,"z?":[1]}',
     b"[" * 200 + b"]" * 200,
 ]
+
+
+def updated_forms(key: type, hint: Any, value: Any, twin: ModuleType) -> tuple[Form, Form]:
+    """Returns the forms of a dict of records for an updated program, and for its cluster, which lacks one field.
+
+    The record has `value` in a known field and in the new one, and needs no arguments.
+    """
+
+    def record(*names: str) -> type:
+        fields = [(name, hint, field(default_factory=lambda: value)) for name in names]
+        return make_dataclass("Record", [("first", int, 1), *fields, ("last", str, "z")])
+
+    known = Form(dict[key, record("known")]).tree
+    updated = dict[key, record("known", "new")]
+    return Form(updated, twin=twin), Form(updated, known, twin=twin)
