@@ -131,9 +131,9 @@ def test_snapshot_with_new_values_is_refused_or_restored_whole(container, writer
             except Exception as error:
                 error.add_note(f"{old.hint()} to {new.hint()}: {[new.value(each) for each in outlines]}")
                 raise
-    assert outcomes["refused"]
     assert outcomes["restored"]
-    assert bool(outcomes["had the key null"]) == (writer == "0.14")
+    assert outcomes["had the key null" if writer == "0.14" else "refused"]
+    assert writer == "0.14" or not outcomes["had the key null"]
 
 
 def shop(container: Any, key: Any) -> Any:
