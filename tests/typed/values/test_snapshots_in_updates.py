@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -88,11 +89,13 @@ def try_update(container: Any, old: Place, new: Place, outlines: list[Any]) -> s
         outcome = "refused"
     else:
         outcome = "had the key null" if b"null:" in restored.stored[1] else "restored"
-        restored.restart(program)
         wanted = {}
         for outline in outlines:
             wanted.update(new.value(new.completed(without_new_fields(old, outline))))
-        assert items_of(restored.state.items) == items_of(wanted)
+        for size in (8, 40, PIECE_BYTES):  # the reader takes single items, groups of them, or the whole field
+            with patch.object(plan, "PIECE_BYTES", size):
+                restored.restart(program)
+            assert items_of(restored.state.items) == items_of(wanted)
     members.agree()
     assert restored.snapshot() == replaying.snapshot()
     members.commit(OWN + program.put.encode())
@@ -107,6 +110,7 @@ def write_key_as_in_0_14(shape: Any, key: Any, *limits: Any) -> str:
 
 
 @CONTAINERS
+@pytest.mark.raft_seeds(1)
 @pytest.mark.parametrize(
     ("writer", "keys"),
     [
@@ -122,9 +126,7 @@ def test_snapshot_with_new_values_is_refused_or_restored_whole(container, writer
     outcomes: Counter[str] = Counter()
     for key in keys:
         for old, new in drawn_updates(rng, key):
-            size = rng.choice([8, 40, PIECE_BYTES])
-            monkeypatch.setattr(plan, "PIECE_BYTES", size)
-            monkeypatch.setattr(plan, "_WRITER", PieceWriter(codec, size))
+            monkeypatch.setattr(plan, "_WRITER", PieceWriter(codec, rng.choice([8, 40, PIECE_BYTES])))
             outlines = [new.outline(rng) for _ in range(16)]
             try:
                 outcomes[try_update(container, old, new, outlines)] += 1
