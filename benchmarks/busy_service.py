@@ -33,7 +33,7 @@ WORK = {
     "none": "none",
     "web": f"FastAPI, {CONNECTIONS} connections",
     "passes": f"passes of {1e3 * PASS_SECONDS:.0f} ms",
-    "join": "the same, and a new member joins",
+    "join": f"passes of {1e3 * PASS_SECONDS:.0f} ms, and a new member joins",
 }
 ROLES = {"follower": "a follower", "leader": "the leader", "client": "a client"}
 
