@@ -2,6 +2,7 @@
 
 Each line on standard input names a step of `main`. The member prints `[STEP, RESULT]` when the step is done.
 Between the steps `write` and `rest`, it prints `["wrote", LABELS]` or `["failed", ERROR]` for each batch of calls.
+With `PASS_SECONDS`, its own handlers block each pass of the event loop for that long, from its start until `rest`.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import json
 import logging
 import os
 import sys
+import time
 from datetime import UTC, datetime
 from decimal import Decimal
 from random import Random
@@ -21,6 +23,7 @@ from pydantic import BaseModel
 import raftfast
 
 RECORDS = int(os.environ["LARGE_RECORDS"])
+PASS_SECONDS = float(os.environ.get("PASS_SECONDS", "0"))
 BATCH = 500
 
 
@@ -70,6 +73,12 @@ async def read(node: raftfast.Node[Shop]) -> None:
         say("scanned", sum([1 async for _ in node.state.orders.values()]))
 
 
+async def block_each_pass(resting: asyncio.Event) -> None:
+    while PASS_SECONDS and not resting.is_set():
+        time.sleep(PASS_SECONDS)
+        await asyncio.sleep(0)
+
+
 async def contents(node: raftfast.Node[Shop]) -> dict[str, object]:
     await node.barrier()
     labels = [label async for order in node.state.orders.values() for label in order.labels]
@@ -81,7 +90,7 @@ async def main() -> None:
     lines = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     resting = asyncio.Event()
-    tasks = []
+    tasks = [asyncio.create_task(block_each_pass(resting))]
     async with raftfast.Node.from_env(state=Shop()) as node:
         while step := (await lines.readline()).decode().strip():
             result: object = None
@@ -108,6 +117,7 @@ async def main() -> None:
                     result = {
                         "leads": node.is_leader,
                         "caught_up_by": status.caught_up_by,
+                        "has_trimmed": status.boundary_index > 0,
                         "voters": len(status.voters),
                     }
             say(step, result)
