@@ -8,6 +8,7 @@
 | `--overload` | `overload` | `service` |
 | `--majority` | `sound_majority` | `lasting_faults`, `service` |
 | any other, for every 20th seed | `partial_faults` | |
+| any other, for another 20th seed | `busy_service` | |
 | any other, for every 5th seed | `short_faults` | `service` |
 
 Services and administrators run their tasks on `loop`, an event loop in virtual time.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from raftfast.testing.faults.busy_loop import BusyLoop
 from raftfast.testing.world.process import SimulatedNode
 
 __all__ = ["LastingFaults", "is_frozen"]
@@ -63,6 +64,9 @@ class LastingFaults:
 
     def give_starvation(self) -> None:
         self._node.starve(_FOR_EVER, self._rng.uniform(0.05, 0.4))
+
+    def give_busy_loop(self) -> None:
+        BusyLoop(self._node, self._rng.uniform(0.02, 0.3))
 
     def give_slow_commands(self) -> None:
         self._node.command_seconds = self._rng.uniform(0.1, 0.5)
