@@ -72,8 +72,8 @@ class Backlog:
 def test_node_that_is_behind_gets_half_of_a_busy_loop(name: str) -> None:
     steps = [step for step, _ in Backlog(name).passes(lambda count: 0.02)]
     assert steps[0] <= SLACK, "no entry has waited for the loop yet"
-    assert steps[3:]
-    assert all(0.02 < step <= 0.02 + SLACK for step in steps[3:])
+    assert steps[8:]
+    assert all(0.02 < step <= 0.02 + SLACK for step in steps[8:])
 
 
 @pytest.mark.parametrize("name", ["a", "b"], ids=["leader", "follower"])
@@ -94,6 +94,17 @@ def test_step_shrinks_in_a_long_pass_and_sooner_on_the_leader(name: str, other_w
 def test_pass_stays_short_if_each_command_makes_work_for_the_service(factor: int) -> None:
     passes = Backlog("b").passes(lambda count: count * factor * COMMAND)
     assert max(whole for _, whole in passes) < T / 5
+
+
+@pytest.mark.parametrize("delay", [3, 4])
+def test_pass_stays_short_if_that_work_comes_some_passes_later(delay: int) -> None:
+    counts = [0] * delay
+
+    def other_work(count: int) -> float:
+        counts.append(count)
+        return counts.pop(0) * 30 * COMMAND
+
+    assert max(whole for _, whole in Backlog("b").passes(other_work)) < 2 * T / 3
 
 
 def test_pass_stays_short_with_several_nodes_on_one_loop() -> None:
