@@ -113,6 +113,25 @@ arrange_last_calls()
     assert mail_in(tmp_path, address) == sorted([*ALL_WRITERS, "main"])
 
 
+def test_node_that_an_idle_thread_has_created_counts_as_dropped(tmp_path: Path, address: str) -> None:
+    """Free-threaded Python leaves the freeing of an object to the thread that has created it."""
+    program = """
+started = []
+is_started = threading.Event()
+
+def serve_one_request():
+    started.append(start())
+    is_started.set()
+    time.sleep(PATIENCE)
+
+threading.Thread(target=serve_one_request, daemon=True).start()
+is_started.wait()
+atexit.register(started[0].put, "handler")
+"""
+    assert REFUSED not in log_of(DROPPED + program, tmp_path, address)
+    assert mail_in(tmp_path, address) == ["handler"]
+
+
 def test_dropped_client_serves_last_calls_after_sigterm(tmp_path: Path, address: str) -> None:
     program = """
 mail, nothing = start_queues(mode="client", peers=[sys.argv[1]])

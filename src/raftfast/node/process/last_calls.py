@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import concurrent.futures.thread  # noqa: F401  # see the end of this module
+import gc
 import logging
 import multiprocessing
 import sys
@@ -38,6 +39,8 @@ _MAX_SECONDS = 8.0
 
 _CLOSE_TIMEOUTS = 6
 """Node timeouts by which `close` may exceed its deadline: each of its waits for the cluster gets at least one."""
+
+_IS_FREE_THREADED = "t" in getattr(sys, "abiflags", "")
 
 _log = logging.getLogger("raftfast.node")
 
@@ -141,6 +144,8 @@ def _sort_nodes() -> tuple[list[Owner], list[_Dropped]]:
             thread.note_exit()
         if thread.running and _runs_exit_handlers() and not node.has_own_close:
             thread.owner = None  # frees the node, unless the program refers to it
+            if _IS_FREE_THREADED and node.owner() is not None:
+                gc.collect()  # otherwise only the thread that has created the node frees it, and that may be idle
         if (owner := node.owner()) is not None:
             kept.append(owner)
         elif thread.running:  # a subclass may just have closed it in `__del__`
