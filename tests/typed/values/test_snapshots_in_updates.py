@@ -197,3 +197,14 @@ def test_key_null_of_a_snapshot_is_told_from_strings_that_look_like_it(widened, 
 def test_snapshot_may_have_the_key_null_only_where_an_update_allows_none(widened, hint, agreed, text) -> None:
     with pytest.raises((ValueError, Unreadable)):
         widened(hint, agreed).decode_pieces([text])
+
+
+@pytest.mark.parametrize("size", [1, 1000])
+def test_key_none_does_not_move_a_value_to_another_type_of_its_union(widened, size) -> None:
+    """An agreement writes the field, so another choice than that of 0.14 would change the result of a replay."""
+    other = dict[str | None, int | str]
+    form = widened(list[dict[str | None, float] | other], list[dict[str, float] | other])
+    with pytest.raises(TypeError, match="has None as a key"):
+        list(form.pieces([{None: 1}], size=size))
+    fits_only_the_other = [{None: 1, "a": "b"}]
+    assert form.decode_pieces(form.pieces(fits_only_the_other, size=size)) == fits_only_the_other

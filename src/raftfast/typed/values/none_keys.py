@@ -14,7 +14,7 @@ from uuid import uuid4
 
 from .shapes import DictShape, OptionalShape, Refused, Shape, SizeBudget
 
-__all__ = ["WidenedDictShape", "read_with_none_keys"]
+__all__ = ["NoneKeyRefused", "TrialBudget", "WidenedDictShape", "read_with_none_keys"]
 
 _STRING_OR_NONE_KEY = re.compile(r'("[^"\\]*+(?:\\.[^"\\]*+)*+")|null(?=:)', re.DOTALL)
 
@@ -23,11 +23,21 @@ class DictWithNoneKey(dict[str | None, object]):
     """A parsed object with the key None. Shapes check the exact class, so only `WidenedDictShape` reads it."""
 
 
+class NoneKeyRefused(Refused):
+    """Raised for the key None. A union must not pass over a type for it, because 0.14 does not in the same replay."""
+
+
+class TrialBudget(SizeBudget):
+    """The budget of a text that only shows whether a value fits a type. Such a text may have the key None."""
+
+
 class _KeyShape(OptionalShape):
     def write(self, value: Any, depth: int, budget: SizeBudget) -> str:
-        if value is None:
-            raise Refused("has None as a key, which the cluster has not agreed on yet")
-        return self.inner.write(value, depth, budget)
+        if value is not None:
+            return self.inner.write(value, depth, budget)
+        if isinstance(budget, TrialBudget):
+            return "null"
+        raise NoneKeyRefused("has None as a key, which the cluster has not agreed on yet")
 
 
 class WidenedDictShape(DictShape):
