@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -366,7 +367,9 @@ class Unstorable(raftfast.StateMachine):
 
 
 @pytest.mark.medium
-def test_failed_backup_names_the_error_of_the_snapshot(make, cli, caplog, tmp_path) -> None:
+def test_failed_backup_names_the_error_of_the_snapshot(make, cli, monkeypatch, tmp_path) -> None:
+    records = []  # not `caplog`, because xdist can't send a captured log that has a lone surrogate
+    monkeypatch.setattr(logging.getLogger("raftfast.node"), "handle", records.append)
     machine = Unstorable()
     errors = [TypeError("a set"), KeyError("tag"), FileNotFoundError("schema"), RuntimeError(NASTY + "x" * 100_000)]
     with make(state_machine=machine):
@@ -375,7 +378,7 @@ def test_failed_backup_names_the_error_of_the_snapshot(make, cli, caplog, tmp_pa
             assert f"{type(machine.error).__name__}: " in text
             assert "update this node" not in text
             assert len(text) < 20_000
-            assert machine.error in [each.exc_info[1] for each in caplog.records if each.exc_info]
+            assert machine.error in [each.exc_info[1] for each in records if each.exc_info]
             assert not (tmp_path / "monday").exists()
         machine.error = None
         cli("backup", "--out", "monday")
