@@ -104,7 +104,7 @@ def median_ratio(rates: list[float], others: list[float]) -> str:
 def table(rates: Rates) -> Iterator[str]:
     """Yields the lines of the table."""
     columns = {title: pair for title, pair in RATIOS.items() if all(set(pair) <= set(each) for each in rates.values())}
-    yield f"{'outstanding':18}{'secret, a second':>18}" + "".join(f"{title:>22}" for title in columns)
+    yield f"{'commands in flight':18}{'secret, a second':>18}" + "".join(f"{title:>22}" for title in columns)
     for load, of_cluster in rates.items():
         line = f"{load:18}{median(of_cluster['secret']):>18,.0f}"
         for one, other in columns.values():

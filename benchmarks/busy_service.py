@@ -6,7 +6,7 @@
     join    the same on the leader, while a new member catches up by InstallSnapshot
 
 Three processes each send a third of the writes: the members, or two members and the busy client. The other work ends
-with the load, so the longest call shows how far the busy process has fallen behind by then.
+with the load, so the max latency shows how far the busy process has fallen behind by then.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ def table(
     work: Collection[str], roles: Collection[str], rate: int, seconds: float, records: int
 ) -> Iterator[list[str]]:
     """Yields the head, and a row for each kind of work in each role. The new member gets so many `records`."""
-    times = ["median, ms", "99th percentile, ms", "longest call, ms"]
+    times = ["median, ms", "p99, ms", "max latency, ms"]
     yield ["other work", "on", "seconds", *times, "failed calls", "elections", "own requests a second"]
     setup = Setup(record=Order, make=order)
     if set(work) - {"join"}:

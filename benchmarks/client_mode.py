@@ -54,7 +54,7 @@ class ClientProcess(Process):
         await asyncio.gather(asyncio.sleep(seconds), *(caller() for _ in range(callers)))
 
     async def usage(self) -> tuple[float, float]:
-        """Returns the processor seconds and the peak MiB of this process."""
+        """Returns the CPU seconds and the peak MiB of this process."""
         return time.process_time(), resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
 
 

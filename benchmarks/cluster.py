@@ -2,7 +2,7 @@
 
     python benchmarks/cluster.py [--through follower] [--payload 64,1024] [--nodes 1,3,5,7] [--twin pure]
 
-Prints the commands (and linearizable reads) per second, how long one takes, and its processor time on the leader and on
+Prints the commands (and linearizable reads) per second, how long one takes, and its CPU time on the leader and on
 a follower, for the compiled and the pure package. Every command is synced on a majority before it is answered. The
 callers run in the process of the member that they use, as in a service that embeds a node. So the figures include their
 work.
@@ -218,7 +218,7 @@ async def serve(folder: str, state_mib: int, secret: str | None, is_random: bool
 class Row:
     """The rate per second, and times in seconds.
 
-    `leader` and `follower` are the processor time of one command. `follower` is 0 if there is none.
+    `leader` and `follower` are the CPU time of one command. `follower` is 0 if there is none.
     """
 
     rate: float
@@ -467,7 +467,7 @@ def main() -> None:
     for size in given.nodes:
         for payload in given.payload:
             table(given, size, payload)
-    print("\n* processor time of one command or read: the leader's / a follower's (the mean of them)")
+    print("\n* CPU time of one command or read: the leader's / a follower's (the mean of them)")
 
 
 def loop_factory(name: str) -> Any:

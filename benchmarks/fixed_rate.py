@@ -5,7 +5,7 @@
 Three members have a secret and default settings, and each gets a third of the requests. A request is timed from the
 moment at which it was due, so a pause counts for every request that it delays.
 
-    ordinary    `dict.set` at random moments, 100 to 3,000 a second, with the processor time of each member
+    ordinary    `dict.set` at random moments, 100 to 3,000 a second, with the CPU time of each member
     overload    `propose` of commands that take 0.5 ms, below and above the highest rate of 2,000 a second
     compaction  30 s of 6,000 writes a second, while an aged state of each kind grows to its size in docs/limits.md
     update      the same rate, while each member gets a program that adds a field to the orders in a `LargeDict`.
@@ -147,8 +147,9 @@ def sleep_until(moment: float) -> None:
 
 def ordinary(seconds: float, rates: Sequence[int] = ORDINARY_RATES, rounds: int = 3) -> Iterator[list[str]]:
     """Each figure is the median of the rounds. Raises RuntimeError after a failed call or an election."""
-    shares = ["leader, % of a core", "one follower", "the other"]
-    yield ["writes a second", *shares, "processor time of a write, ms", "median, ms", "99th percentile, ms"]
+    shares = ["leader CPU, % of a core", "one follower", "the other"]
+    times = ["CPU time per write, all members, ms", "median latency, ms", "p99 latency, ms"]
+    yield ["writes a second", *shares, *times]
     found: dict[int, list[list[float]]] = {rate: [] for rate in rates}
     seeds = itertools.count()
     with Group("replica", None, OrdinaryMember) as group:
@@ -162,15 +163,15 @@ def ordinary(seconds: float, rates: Sequence[int] = ORDINARY_RATES, rounds: int 
             outcomes = group.ask_all(members, "outcomes")
             if any(each.refused + each.unknown for each in outcomes) or group.ask(leader, "term") != term:
                 raise RuntimeError(f"the cluster has not kept up with {rate} writes a second")
-            times = (1e3 * sum(used) / rate, quantile_ms(outcomes, 0.5), quantile_ms(outcomes, 0.99))
-            found[rate].append([*(100 * share for share in used), *times])
+            figures = (1e3 * sum(used) / rate, quantile_ms(outcomes, 0.5), quantile_ms(outcomes, 0.99))
+            found[rate].append([*(100 * share for share in used), *figures])
     for rate, rows in found.items():
         yield [f"{rate:,}", *(f"{statistics.median(column):.1f}" for column in zip(*rows, strict=True))]
 
 
 def overload(seconds: float, rates: Sequence[int] = OVERLOAD_RATES) -> Iterator[list[str]]:
-    times = ["median, ms", "99th percentile, ms"]
-    yield ["requests a second", "answers a second", *times, "refused", "unknown outcome", "elections"]
+    times = ["median, ms", "p99, ms"]
+    yield ["requests a second", "answers a second", *times, "rejected", "unknown outcome", "elections"]
     with Group("replica", None, SlowMember) as group:
         for rate in rates:
             term = max(group.ask_all(MEMBERS, "term"))
@@ -244,7 +245,7 @@ def compaction(
 
     Three members with a `LargeDict` then take the `steps`.
     """
-    times = ["median, ms", "99th percentile, ms", "longest call, ms"]
+    times = ["median, ms", "p99, ms", "max latency, ms"]
     heading = f"{members} member{'s' * (members > 1)}, records in"
     yield [heading, "records", "snapshot, MB", "seconds", *times, "compactions", "failed calls", "elections"]
     for kind in kinds:
@@ -298,7 +299,7 @@ def update(records: int, rate: int) -> Iterator[list[str]]:
     A leader resigns before its step, so no step needs an election. Then commands of 1,000 keys change all orders as
     fast as they can, beside a tenth of the rate. The agreement and the sweep have the full rate again.
     """
-    times = ["median, ms", "99th percentile, ms", "longest call, ms"]
+    times = ["median, ms", "p99, ms", "max latency, ms"]
     yield [f"{records:,} orders", "seconds", *times, "compactions", "failed calls", "elections"]
     setup = Setup(record=Order, make=order, config=raftfast.Config(agreement_delay=math.inf))
     with Group("replica", None, UpdatedMember, setup) as group:

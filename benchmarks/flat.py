@@ -2,7 +2,7 @@
 
     python benchmarks/flat.py [--length 10000000] [--seconds 2] [--out benchmarks/flat]
 
-Writes OUT.csv and OUT.svg with the processor time of one command on the leader and on a follower. Each cluster consists
+Writes OUT.csv and OUT.svg with the CPU time of one command on the leader and on a follower. Each cluster consists
 of real processes on loopback; see `cluster.py`. For the length of the log, each point is the mean since the point
 before.
 """
@@ -99,7 +99,7 @@ def text(x: float, y: float, words: str) -> str:
 
 
 def costs(row: Row) -> dict[str, float]:
-    """Returns the processor time by role, in microseconds. A single node has no follower."""
+    """Returns the CPU time by role, in microseconds. A single node has no follower."""
     return {role: getattr(row, role) * 1e6 for role in COLOURS if getattr(row, role) > 0}
 
 

@@ -156,7 +156,7 @@ class Replica(Process):
         self.is_ageing = False
 
     async def catch_up(self, records: int) -> tuple[float, float]:
-        """Waits until all records are here. Returns the seconds since the start, by the clock and in processor time."""
+        """Waits until all records are here. Returns the seconds since the start, by the clock and in CPU time."""
         while await self.count() != records:
             await asyncio.sleep(POLL_SECONDS)
         return time.perf_counter() - self.began, time.process_time() - self.used_before
@@ -253,7 +253,7 @@ class Member(Replica):
         return self.node.status().term
 
     async def collect_garbage(self) -> float:
-        """Returns the processor time of a full garbage collection, in seconds."""
+        """Returns the CPU time of a full garbage collection, in seconds."""
         began = time.thread_time()
         gc.collect()
         return time.thread_time() - began

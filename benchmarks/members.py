@@ -1,4 +1,4 @@
-"""Measures what the members of a cluster cost each other: processor time, and how long it blocks their event loops.
+"""Measures what the members of a cluster cost each other: CPU time, and how long it blocks their event loops.
 
     python benchmarks/members.py [10 100 1000]
 
@@ -96,7 +96,7 @@ def asked(ask: Callable[[], Reply]) -> tuple[float, float]:
 
 
 def main(sizes: list[int]) -> None:
-    print("milliseconds of processor time: in all, and the longest step")
+    print("milliseconds of CPU time: in all, and the longest step")
     columns = [list(measure(size)) for size in sizes]
     print(f"{'members':24}" + "".join(f"{size:>18,}" for size in sizes))
     for rows in zip(*columns, strict=True):

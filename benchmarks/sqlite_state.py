@@ -50,7 +50,7 @@ class TableMember(Process):
 
         began = monotonic()
         await asyncio.gather(*(caller() for _ in range(CALLERS)))
-        return f"{len(keys) / (monotonic() - began):,.0f} a second; longest call {max(waits):.1f} s"
+        return f"{len(keys) / (monotonic() - began):,.0f} a second; max latency {max(waits):.1f} s"
 
     async def compact(self) -> str:
         await self.write([0])

@@ -92,7 +92,7 @@ def row(name: str, this: Group, other: Group | None, options: argparse.Namespace
 def table(options: argparse.Namespace) -> Iterator[list[str]]:
     """Yields the head, and then each row as soon as it is measured."""
     against = [] if options.against is None else ["gain"]
-    yield [f"{options.callers:,} callers", "share of the plain form", *against]
+    yield [f"{options.callers:,} callers", "relative throughput", *against]
     names = [name for name in WAYS if name in options.only]
     for system, of_system in itertools.groupby(names, lambda name: WAYS[name].system):
         with contextlib.ExitStack() as stack:

@@ -4,7 +4,7 @@
 
 Three members run FastAPI under uvicorn, and answer with 503 if `node.overloaded` is true. Their commands sleep, so the
 highest rate is the same on every machine. Requests come at random times, and their users wait for 2 s. `load` is the
-requests, and `share` the timely answers, each divided by the highest rate. A row leaves out its first 2 s.
+requests, and `goodput` the timely answers, each divided by the highest rate. A row leaves out its first 2 s.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ HANDLERS = {
     "one": Handler("one command of 10 ms"),
     "two": Handler("two commands of 10 ms", commands=2),
     "threads": Handler("one of 20 ms, in 64 threads", command_seconds=0.02, threads=64),
-    "never": Handler("one of 10 ms, never refused", refuses=False, loads=(2,)),
+    "never": Handler("one of 10 ms, never rejected", refuses=False, loads=(2,)),
 }
-HEAD = ["request", "load", "share", "median, s", "refused", "late or failed"]
+HEAD = ["request", "load", "goodput", "median latency, s", "rejected", "late or failed"]
 
 
 class Orders(raftfast.State):
