@@ -1,8 +1,8 @@
 // Ranks the results of the site's search. Sphinx gives many pages the same score, and sorts those by their titles.
-// So the manual gets a point more, and the pages for contributors get a point less.
+// So the manual and the page on compaction get a point more, and the other pages for contributors a point less.
 var Scorer = {
   score: ([page, , , , score]) => {
-    if (/^docs\/[^/]+$/.test(page)) return score + 1;
+    if (/^docs\/([^/]+|internals\/snapshots)$/.test(page)) return score + 1;
     if (/^(docs\/internals\/|tests\/|CONTRIBUTING|CHANGELOG)/.test(page)) return score - 1;
     return score;
   },
