@@ -25,7 +25,7 @@ SHORT_LOG = {"trim_keep": 1, "trim_keep_time": 0.0, "max_log_bytes": 400}
 
 def session_of(host: Host, window: int = 8) -> Session:
     loop = SimpleNamespace(create_future=asyncio.get_running_loop().create_future, time=host.clock)
-    engine: Any = SimpleNamespace(member=host.member, loop=loop, schedule=host.driver.schedule)
+    engine: Any = SimpleNamespace(member=host.member, loop=loop, schedule=host.driver.schedule, check_loop=int)
     return Session(lambda: engine, window, host.member.new_session_id())
 
 

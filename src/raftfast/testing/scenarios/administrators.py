@@ -109,6 +109,9 @@ class _SimulatedServer(MembershipCalls, DataPlane):
     def _running(self) -> Engine:
         return cast(Engine, self)
 
+    def check_loop(self) -> None:
+        """Does nothing, because a simulated node has only one event loop."""
+
     async def turn(self) -> None:
         await asyncio.sleep(_STEP / 5)
 
