@@ -53,6 +53,11 @@ class BusyProcess(LoadedLargeDictMember):
 
         return self._serve(app)
 
+    async def write_until_trimmed(self) -> None:
+        """Makes sure that a new member needs a snapshot. A small state may have too few entries for that."""
+        while not self.node.status().boundary_index:
+            await self.put(0)
+
     async def begin_passes(self, seconds: float) -> None:
         """Blocks each pass of the event loop for that long, or until the load stops."""
 
@@ -130,6 +135,7 @@ def measure(group: Group, work: str, role: str, rate: int, seconds: float, recor
 
 def measure_join(group: Group, rate: int, records: int) -> list[str]:
     leader = group.leader()
+    group.ask(leader, "write_until_trimmed")
     group.ask(leader, "begin_passes", 3600)
     measured = measure_step(group, add_member, rate, records)
     return cells(measured, group.ask(leader, "end_passes"))
