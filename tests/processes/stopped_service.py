@@ -132,8 +132,9 @@ def arrange_stop(way: str) -> None:
 
 def arrange_last_calls(values: blocking.SharedDict[int], nothing: blocking.SharedQueue[int]) -> None:
     def write_last(writer: str) -> None:
-        with suppress(NodeClosed):
-            nothing.get()  # ends with the main thread
+        if writer != "handler":  # after a second signal, Python may run it without the hook that ends `get`
+            with suppress(NodeClosed):
+                nothing.get()  # ends with the main thread
         while True:
             try:
                 return write(values, f"last-{writer}", 0)
