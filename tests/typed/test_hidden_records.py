@@ -15,6 +15,7 @@ import pytest
 from test_updates import agree, member
 
 import raftfast
+from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.router import OWN, Router
 from raftfast.typed.values.encoding import form_of
 from raftfast.version import since
@@ -193,3 +194,11 @@ def test_snapshot_reveals_a_record_that_has_got_a_reference(count: int) -> None:
     gone = weakref.ref(shop.flats.pop())
     gc.collect()
     assert gone() is None
+
+
+@pytest.mark.parametrize("part", [UUID(int=1), Color.RED, (UUID(int=1), "a")])
+def test_tuple_keys_of_a_large_dict_are_hidden(part: Any) -> None:
+    form = LargeForm(raftfast.LargeDict[tuple[int, tuple[UUID, str] if type(part) is tuple else type(part)], int])
+    written = form.of({(number, part): number for number in range(10)})
+    restored = form.decode_pieces([form.encode(written)])
+    assert not any(gc.is_tracked(key) for large in (written, restored) for key in large)
