@@ -295,6 +295,39 @@ arrange_last_calls()
     assert mail_in(tmp_path, address) == []
 
 
+@pytest.mark.parametrize("last_call", ['logging.warning, "goodbye"', 'put, "goodbye"'])
+def test_warning_of_a_refused_call_runs_no_log_handler(tmp_path: Path, last_call: str) -> None:
+    """The refused caller holds a lock that the handler needs."""
+    program = f"""
+class ToMail(logging.Handler):
+    def emit(self, record):
+        put(record.getMessage())
+
+def put(text):
+    with lock, contextlib.suppress(raftfast.NodeClosed):
+        mail.put(text)
+
+lock = threading.Lock()
+node = blocking.Node("data", listen=sys.argv[1])
+node.start()
+mail = node.queue("mail", str)
+atexit.register({last_call})
+atexit.register(logging.getLogger().addHandler, ToMail())
+"""
+    assert log_of(program, tmp_path).count(REFUSED) == 1
+
+
+def test_node_can_be_created_while_a_test_has_replaced_its_class(tmp_path: Path, address: str) -> None:
+    program = """
+import functools
+
+blocking.Node = functools.partial(blocking.Node, config=raftfast.Config(shutdown_timeout=PATIENCE))
+atexit.register(start(kind=blocking.Node).put, "handler")
+"""
+    log_of(DROPPED + program, tmp_path, address)
+    assert mail_in(tmp_path, address) == ["handler"]
+
+
 @pytest.mark.parametrize("method", ["close", "__del__"])
 def test_exit_lets_a_dropped_subclass_close_itself(tmp_path: Path, address: str, method: str) -> None:
     program = f"""
