@@ -126,7 +126,7 @@ def refused(node: ServedNode) -> str:
     """Starts a node that must fail, and returns the only line above the level INFO that it logged."""
     node.start()
     assert node.wait_exit(within=PATIENCE) == 1
-    (line,) = [line for line in node.log_lines() if " INFO " not in line]
+    (line,) = node.problems()
     return line
 
 

@@ -42,7 +42,7 @@ def test_idle_clients_leave_the_node_enough_descriptors(tmp_path: Path) -> None:
             assert isinstance(known.call("RAFTFAST", "BACKUP", "BEGIN"), list)
             assert len(list(Path(f"/proc/{node.pid}/fd").iterdir())) < DESCRIPTORS * 7 // 8
         poll(lambda: node.call("PING") == "PONG", within=PATIENCE, what="there is room again")
-        loud = [line for line in node.log_lines() if " INFO " not in line]
+        loud = node.problems()
         assert len(loud) <= 2, loud
         assert "max number of clients reached" in loud[0]
         assert node.stop(within=PATIENCE) == 0

@@ -50,7 +50,7 @@ def test_copied_folder_is_refused_until_its_lock_file_is_removed(tmp_path: Path,
             for _ in range(2):  # a second attempt does not help
                 second.start()
                 assert second.wait_exit(within=PATIENCE) == 1
-                loud = [line for line in second.log_lines() if " INFO " not in line]
+                loud = second.problems()
                 assert len(loud) == 1, loud
                 assert f"{copy} is a copy of a node's folder" in loud[0]
                 assert f"remove {copy}/raftfast.lock and start again" in loud[0]

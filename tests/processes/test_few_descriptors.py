@@ -65,7 +65,7 @@ def test_node_without_free_descriptors_still_stores_its_state(
 
         poll(rewritten, within=PATIENCE, what=f"{REWRITES} rewrites")
         assert node.running
-        assert [line for line in node.log_lines() if " INFO " not in line] == []
+        assert node.problems() == []
         assert node.stop(within=PATIENCE) == 0
 
 

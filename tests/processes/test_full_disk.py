@@ -66,7 +66,7 @@ def test_node_without_a_reserve_ends_with_code_3_if_the_disk_is_full(small_disk:
         node.wait_ready(within=PATIENCE)
         acknowledged, _ = write_until_refused(node, "k")
         assert node.wait_exit(within=PATIENCE) == STORAGE_FAILED
-        loud = [line for line in node.log_lines() if " INFO " not in line]
+        loud = node.problems()
         assert len(loud) == 1, loud
         assert "the node stops" in loud[0]
         assert "No space left on device" in loud[0] or "full" in loud[0]

@@ -53,7 +53,7 @@ def test_a_second_process_is_refused_and_the_first_goes_on(node: ServedNode) -> 
     with another(node) as second:
         second.start()
         assert second.wait_exit(within=PATIENCE) == 1
-        loud = [line for line in second.log_lines() if " INFO " not in line]
+        loud = second.problems()
         assert len(loud) == 1
         assert f"{node.directory} is in use by another process (pid {node.pid})" in loud[0]
     assert node.call("SET", "still", "there") == "OK"

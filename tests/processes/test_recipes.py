@@ -19,6 +19,7 @@ import pytest
 from real_cluster import PATIENCE
 from servers import Server
 
+from load_warnings import without_load_warnings
 from raftfast import Node, blocking
 from raftfast.cli import run
 from raftfast.cli.node_process import HOST, NodeProcess, poll, unused_ports
@@ -64,7 +65,7 @@ def as_member(name: str) -> dict[str, str]:
 
 def output_of(*arguments: str, cwd: Path | None = None) -> str:
     done = subprocess.run([sys.executable, *arguments], cwd=cwd, capture_output=True, text=True, timeout=PATIENCE)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (done.returncode, without_load_warnings(done.stderr.splitlines())) == (0, [])
     return done.stdout
 
 

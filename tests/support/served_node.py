@@ -7,6 +7,7 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
+from load_warnings import without_load_warnings
 from raftfast.cli.node_process import HOST, NodeProcess, ProcessFailed, poll
 from raftfast.cli.resp_client import Argument, RespClient
 from raftfast.valkey.resp import Value
@@ -113,6 +114,10 @@ class ServedNode(NodeProcess):
     def number(self, field: str) -> int:
         """Returns one field of `info()` as a number. Raises KeyError if it is missing."""
         return int(self.info()[field])
+
+    def problems(self) -> list[str]:
+        """Returns the log lines above the level INFO since the last start, except those that a busy machine causes."""
+        return without_load_warnings(line for line in self.log_lines() if " INFO " not in line)
 
     def _disconnect(self) -> None:
         if self._client is not None:

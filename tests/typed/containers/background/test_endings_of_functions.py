@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from client_cluster import until
+from load_warnings import without_load_warnings
 from node_cluster import PATIENCE
 from raftfast import Config, Job, Node, blocking
 from raftfast.node.internals import tables_of
@@ -312,7 +313,8 @@ def test_signal_in_a_task_stops_the_program(
 
     with pytest.raises(stop_error):
         asyncio.run(main())
-    assert not [each for each in caplog.records if each.levelno >= logging.WARNING and "C compiler" not in each.message]
+    warnings = [each.message for each in caplog.records if each.levelno >= logging.WARNING]
+    assert not [each for each in without_load_warnings(warnings) if "C compiler" not in each]
     asyncio.run(check_next_start(tmp_path, kind))
 
 
