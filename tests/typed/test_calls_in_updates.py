@@ -47,3 +47,12 @@ def check_update(old_hint: Any, new_hint: Any, old_value: object, new_value: obj
 @at_each_place
 def test_record_may_become_optional(hint_of: Any, value_of: Any) -> None:
     check_update(hint_of(Address), hint_of(Address | None), value_of(Address("Oslo")), value_of(None))
+
+
+@at_each_place
+@pytest.mark.parametrize("becomes_optional", [False, True])
+def test_empty_record_may_get_a_field(hint_of: Any, value_of: Any, becomes_optional: bool) -> None:
+    empty = make_dataclass("Pending", [])
+    grown = make_dataclass("Pending", [("note", str, "")])
+    hint = grown | None if becomes_optional else grown
+    check_update(hint_of(empty), hint_of(hint), value_of(grown()), value_of(grown("new")))
