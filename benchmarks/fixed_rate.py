@@ -9,7 +9,8 @@ moment at which it was due, so a pause counts for every request that it delays.
     overload    `propose` of commands that take 0.5 ms, below and above the highest rate of 2,000 a second
     compaction  30 s of 6,000 writes a second, while an aged state of each kind grows to its size in docs/limits.md
     update      the same rate, while each member gets a program that adds a field to the orders in a `LargeDict`.
-                `agreement_delay` holds the agreement until a command has set that field in every order
+                `agreement_delay` holds the agreement until a command has set that field in every order.
+                It runs for the `--kinds` large-order and large-union, a discriminated union of pydantic models
     busy        3,000 writes a second, while a follower, the leader or a client also serves requests on its event loop.
                 Then a new member joins a busy leader with a million orders. `--work` and `--on` choose the rows
 
@@ -78,6 +79,7 @@ from large_state_process import (
 )
 from service_process import User, user
 from services import Group, markdown
+from union_orders import First, Updated, union_order
 
 ORDINARY_RATES = (100, 300, 1000, 3000)
 OVERLOAD_RATES = (1000, 1500, 4000, 20_000, 1000)
@@ -118,10 +120,12 @@ class ModelUser(pydantic.BaseModel):
 class Kind(NamedTuple):
     title: str
     member: type[LoadedMember]
-    record: type
+    record: Any
     limit: int
     """The number of records for which docs/limits.md says to plan."""
     make: Callable[[int, type], tuple[Any, Any]] = user
+    updated: Any = None
+    """The type of the records after `update`, or None if that part does not measure this kind."""
 
 
 KINDS = {
@@ -130,7 +134,15 @@ KINDS = {
     "counters": Kind("a shared counter each", LoadedCounterMember, int, 100_000),
     "queues": Kind("a shared queue each", LoadedQueueMember, int, 100_000),
     "large": Kind("a `LargeDict`, plain dataclasses", LoadedLargeDictMember, User, 2_500_000),
-    "large-order": Kind("a `LargeDict`, orders", LoadedLargeDictMember, Order, 2_500_000, order),
+    "large-order": Kind("a `LargeDict`, orders", LoadedLargeDictMember, Order, 2_500_000, order, UpdatedOrder),
+    "large-union": Kind(
+        "a `LargeDict`, a union of pydantic models",
+        LoadedLargeDictMember,
+        First.Order,
+        2_000_000,  # their size reaches its limit before their number does
+        union_order,
+        Updated.Order,
+    ),
     "large-pydantic": Kind("a `LargeDict`, pydantic models", LoadedLargeDictMember, ModelUser, 2_500_000),
     "large-uuid": Kind("a `LargeDict`, `UUID` keys", LoadedLargeDictMember, User, 2_500_000, user_by_uuid),
     "slots": Kind("a dict field, dataclasses with slots", LoadedStateMember, SlotsUser, 1_000_000),
@@ -293,18 +305,18 @@ def compact_and_sweep(group: Group) -> None:
         time.sleep(0.5)
 
 
-def update(records: int, rate: int) -> Iterator[list[str]]:
+def update(kind: Kind, records: int, rate: int) -> Iterator[list[str]]:
     """Each member in turn stops, starts with the new program and compacts, while the other two take the writes.
 
     A leader resigns before its step, so no step needs an election. Then commands of 1,000 keys change all orders as
     fast as they can, beside a tenth of the rate. The agreement and the sweep have the full rate again.
     """
     times = ["median, ms", "p99, ms", "max latency, ms"]
-    yield [f"{records:,} orders", "seconds", *times, "compactions", "failed calls", "elections"]
-    setup = Setup(record=Order, make=order, config=raftfast.Config(agreement_delay=math.inf))
+    yield [f"{records:,} records in {kind.title}", "seconds", *times, "compactions", "failed calls", "elections"]
+    setup = Setup(record=kind.record, make=kind.make, config=raftfast.Config(agreement_delay=math.inf))
     with Group("replica", None, UpdatedMember, setup) as group:
         fill_and_age(group, records)
-        setup.record = UpdatedOrder  # for the processes that start from now on
+        setup.record = kind.updated  # for the processes that start from now on
         for number, title in enumerate(["update of the first member", "of the second", "of the third"]):
             others = [each for each in MEMBERS if each != number]
             group.ask(number, "resign")
@@ -356,6 +368,10 @@ def main() -> None:
         parser.error(f"the parts are {','.join(PARTS)}")
     if not set(options.kinds) <= set(KINDS):
         parser.error(f"the kinds are {','.join(KINDS)}")
+    kinds = [KINDS[name] for name in options.kinds]
+    updated_kinds = [kind for kind in kinds if kind.updated]
+    if "update" in options.only and not updated_kinds:
+        parser.error("the part `update` needs large-order or large-union in --kinds")
     if not set(options.then) <= set(STEPS):
         parser.error(f"the steps are {','.join(STEPS)}")
     if not set(options.work) <= set(busy_service.WORK):
@@ -375,11 +391,11 @@ def main() -> None:
     if "overload" in options.only:
         print_table(overload(options.seconds))
     if "compaction" in options.only:
-        kinds = [KINDS[name] for name in options.kinds]
         for members in map(int, options.members):
             print_table(compaction(kinds, options.records, 30, rate, options.then, members))
     if "update" in options.only:
-        print_table(update(options.records or KINDS["large"].limit, rate))
+        for kind in updated_kinds:
+            print_table(update(kind, options.records or kind.limit, rate))
     if "busy" in options.only:
         records = options.records or 1_000_000
         print_table(busy_service.table(options.work, options.on, options.rate or 3000, options.seconds, records))

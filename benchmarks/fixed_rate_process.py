@@ -19,6 +19,7 @@ from large_state_process import (
     DictMember,
     LargeDictMember,
     Member,
+    NoRecord,
     StateMember,
     batches,
     order_key,
@@ -203,13 +204,6 @@ class LoadedQueueMember(LoadedCounterMember):
 
 class LoadedStateMember(LoadedMember, StateMember):
     """Writes the records of a `State`."""
-
-
-class NoRecord:
-    """Stands in for a costly class of records if the caller needs only the key."""
-
-    def __init__(self, *fields: object) -> None:
-        pass
 
 
 class LoadedLargeDictMember(LoadedMember, LargeDictMember):

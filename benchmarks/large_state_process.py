@@ -66,6 +66,13 @@ class Order:
     status: Status
 
 
+class NoRecord:
+    """Stands in for a costly class of records if the caller needs only the key."""
+
+    def __init__(self, *fields: object) -> None:
+        pass
+
+
 def order_key(number: int) -> str:
     return f"order:{number:07}"
 
@@ -79,7 +86,8 @@ def order(number: int, kind: type) -> tuple[str, Order]:
 class Setup:
     """The settings that all processes of a run share."""
 
-    record: type = User
+    record: Any = User
+    """The type hint of the records."""
     certificate: str = ""
     """A file with a private key, its certificate, and that of the authority."""
     server: str = ""
@@ -89,7 +97,7 @@ class Setup:
     padding: int = 0
     """Bytes by which each record of a raftfast node is longer than usual."""
     make: Callable[[int, type], tuple[Any, Any]] = user
-    """Takes a number and the class `record`, and returns a key and a record."""
+    """Takes a number and the hint `record`, and returns a key and a record."""
     config: raftfast.Config | None = None
     """The settings of a node with a `State`, if they are not the defaults."""
 
