@@ -22,6 +22,7 @@ PANEL_WIDTH = 170
 LONGEST_BAR = 105
 TOP = 34
 ROW_HEIGHT = 22
+REMARK_STYLE = 'font-size="11" fill="#666"'
 
 
 def draw(rates: Rates) -> str:
@@ -33,7 +34,7 @@ def draw(rates: Rates) -> str:
         tops = {bar: height + TOP + row * ROW_HEIGHT for row, bar in enumerate(bars)}
         pieces.append(text(10, height + 22, title, 'font-weight="bold"'))
         for bar, (name, remark, _) in bars.items():
-            pieces += [text(10, tops[bar] + 12, name), text(84, tops[bar] + 12, remark, 'font-size="11" fill="#666"')]
+            pieces += [text(10, tops[bar] + 12, name), text(84, tops[bar] + 12, remark, REMARK_STYLE)]
         for column, count in enumerate(counts):
             if any((*bar, count) not in rates for bar in bars):
                 continue
@@ -47,6 +48,8 @@ def draw(rates: Rates) -> str:
                 pieces.append(f'<rect x="{x}" y="{tops[bar]}" width="{length:.1f}" height="16" fill="{colour}"/>')
                 pieces.append(text(x + length + 5, tops[bar] + 12, rounded(rate)))
         height += TOP + len(bars) * ROW_HEIGHT + 4
+    pieces.append(text(LEFT, height + 12, "Each column has its own scale.", REMARK_STYLE))
+    height += ROW_HEIGHT
     width = LEFT + len(counts) * PANEL_WIDTH
     head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}"'
     font = 'font-family="sans-serif" font-size="12" fill="#222"'

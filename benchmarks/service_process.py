@@ -88,6 +88,7 @@ class Process:
         command = Service.put.encode(*user(0))
         submit = self.node.submit
         self.calls["raw"] = lambda key, record: submit(command)
+        self.calls["propose"] = lambda key, record: self.node.propose(command)
 
     async def start_typed(self) -> None:
         await self._start_node(state=Service())
@@ -109,6 +110,7 @@ class Process:
             "counter": lambda key, record: node.state.add(1),
             "command": node.state.put,
             "set": users.set,
+            "set on a follower": users.set,
             "add": lambda key, record: hits.add(key, 1, ttl=60),
             "get": lambda key, record: users.get(key),
             "job": job,
