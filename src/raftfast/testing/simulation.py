@@ -74,14 +74,15 @@ class SimulationFailure(AssertionError):
 class Simulation:
     """One simulated run. The same seed and arguments always give the same run.
 
-    - `state`: called for each start of a node; returns a new typed state. Commands are drawn from the type hints of its
-      command methods, unless `command` is given.
-    - `updated_from`: the previous version of `state`. The run is then a rolling update, in which nodes also go back.
+    - `state`: called for each start of a node; returns a new typed state. Commands are generated from the type hints of
+      its command methods, unless `command` is given.
+    - `updated_from`: the previous version of `state`. The run is then a rolling deploy, in which nodes also roll back.
     - `state_machine`, `command`: for a machine that takes bytes. `state_machine` returns an empty machine, `command`
-      draws a command for it. With `state_machine=None` the nodes replicate only the cluster's metadata, as nodes beside
-      servers do. Clients then change slots, shards and addresses, and snapshots are sent whole, in Valkey's form.
+      generates a command for it. With `state_machine=None` the nodes replicate only the cluster's metadata, as nodes
+      beside servers do. Clients then change slots, shards and addresses, and snapshots are sent whole, in Valkey's
+      form.
     - `digest`: returns what must be equal on all nodes; by default the machine's `snapshot()`.
-    - `config`, `faults`: drawn from the seed if None.
+    - `config`, `faults`: generated from the seed if None.
     - `by_name`: the nodes list each other in `peers`, form their cluster and replace lost nodes by themselves.
       Otherwise simulated operators have them MEET, and replace lost nodes.
     - `keep`: the number of trace lines to keep.
@@ -163,7 +164,7 @@ class Simulation:
         self.is_healed = False
         self._small_budget = self.rng.random() < 0.3
         self.padding = 0
-        """Bytes that are added to each snapshot of a state machine, so that it takes long on a slow link."""
+        """Bytes that are added to each snapshot of a state machine, so that it takes long on a slow connection."""
         if self.faults.slow_link and self.rng.random() < 0.5:
             self.padding = min(20 * self.config.snapshot_piece_bytes, 50_000)
         for _ in range(nodes):
@@ -186,7 +187,7 @@ class Simulation:
         return PeerNames(tuple(sorted((*self.names.listed, node.name))))
 
     def successor_of(self, node: SimulatedNode, origin: Origin) -> SimulatedNode | None:
-        """Returns the client that takes over the folder of a node which starts, or None if a new process does."""
+        """Returns the client that takes over the data directory of a starting node, or None if a new process does."""
         return None
 
     def node_at(self, host: str) -> SimulatedNode | None:
@@ -237,7 +238,7 @@ class Simulation:
     def run(self, duration: float | None = None) -> None:
         """Runs the whole test: forms a cluster, injects faults, heals it and checks the end. Raises SimulationFailure.
 
-        `duration` is how many seconds of virtual time the faults last; by default it is drawn.
+        `duration` is how many seconds of virtual time the faults last; by default it is random.
         """
         timeout = self.config.node_timeout
         has_slow_links = self.faults.slow_link > 0
@@ -375,14 +376,14 @@ class Simulation:
         return node
 
     def add_twin(self, node: SimulatedNode) -> SimulatedNode:
-        """Starts a second process with the name of `node`, but with its own folder."""
+        """Starts a second process with the name of `node`, but with its own data directory."""
         twin = self._new_node()
         twin.name = node.name
         twin.start()
         return twin
 
     def retire(self, node: SimulatedNode) -> None:
-        """Ends a process for good and deletes its folder."""
+        """Ends a process for good and deletes its data directory."""
         node.wipe()
         node.life += 1
         self.nodes.remove(node)
@@ -411,7 +412,7 @@ class Simulation:
         self.network.block([(sender.number, receiver.number)])
 
     def cut(self, one: SimulatedNode, other: SimulatedNode) -> int:
-        """Breaks all links between two nodes and loses the messages on their way. Returns how many links there were.
+        """Breaks all connections between two nodes and loses the messages on their way. Returns their number.
 
         The nodes can connect again.
         """
@@ -421,7 +422,7 @@ class Simulation:
         return len(ends)
 
     def half_open(self, one: SimulatedNode, other: SimulatedNode) -> int:
-        """Silently loses all that `one` sends on its present links to `other`. Returns how many links these are."""
+        """Silently loses all that `one` sends on its present connections to `other`. Returns their number."""
         ends = self._ends_between(one, other)
         for end in ends:
             end.swallows = True
@@ -430,8 +431,8 @@ class Simulation:
     def throttle(self, node: SimulatedNode, rate: float, *, max_buffer: int | None = None) -> list[tuple[int, int]]:
         """Limits the bandwidth between `node` and each other node to `rate` bytes a second each way, until `heal`.
 
-        A link is cut if more than `max_buffer` bytes wait to be sent; the default is the setting `max_link_buffer`.
-        Returns the pairs of node numbers that are slow now.
+        A connection is cut if more than `max_buffer` bytes wait to be sent; the default is the setting
+        `max_link_buffer`. Returns the pairs of node numbers that are slow now.
         """
         others = [other.number for other in self.nodes if other is not node]
         pairs = [pair for other in others for pair in ((node.number, other), (other, node.number))]
@@ -454,7 +455,7 @@ class Simulation:
                 self.operators.forget(member, node_id)
 
     def heal(self) -> None:
-        """Ends all faults: starts all nodes, unblocks all links, and makes links, processes and disks fast."""
+        """Ends all faults: starts all nodes, unblocks the network, and makes connections, processes and disks fast."""
         self.trace.note(self.timeline.now, 0, "healed")
         self.is_healed = True
         self.network.unthrottle()
@@ -473,8 +474,8 @@ class Simulation:
     def catch_up(self, node: SimulatedNode) -> None:
         """Waits until a running member is ready, and has applied what the leader has committed now.
 
-        Raises SimulationFailure if that takes longer than the bytes that it lacks need on its link. The cluster must
-        have a leader, and no other fault.
+        Raises SimulationFailure if that takes longer than the bytes that it lacks need on its connection. The cluster
+        must have a leader, and no other fault.
         """
         catching_up.wait_for(self, node)
 

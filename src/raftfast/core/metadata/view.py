@@ -120,7 +120,7 @@ class Metadata:
     def record(self, node_id: str, *, myself: str | None = None) -> NodeRecord:
         """Returns a member's node line as a value. The node `myself` gets the flag of that name.
 
-        Links are not part of the state, so `connected` is always true and the times are 0 (NODESCONF 2).
+        Connections are not part of the state, so `connected` is always true and the times are 0 (NODESCONF 2).
         """
         member = self._nodes[node_id]
         return record_of(member, self._epochs[member.shard_id], myself=node_id == myself)

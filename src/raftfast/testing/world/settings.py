@@ -22,24 +22,24 @@ class Faults:
 
     `message_chaos` is the chance that a single message is lost, duplicated or reordered, which TCP never does.
     `clock_drift` is how much faster or slower than real time a node's clock may run: 0.05 is five percent. Safety does
-    not depend on clocks, because reads do not rely on leases. Drawn runs drift by at most 0.2, so that the cluster
+    not depend on clocks, because reads do not rely on leases. Random runs drift by at most 0.2, so that the cluster
     recovers in time at the end.
 
-    The other fields are rates, in faults per node timeout over the whole cluster:
+    The other fields are rates, in faults per election timeout over the whole cluster:
 
     - `crash`: one process is killed, or all are, with or without a power cut.
     - `power_cut`: a machine, or all of them, loses power in the middle of its next write.
     - `pause`: a process does not run for a while.
-    - `starve`: a process gets little processor time for a while.
+    - `starve`: a process gets little CPU time for a while.
     - `overload`: commands are slow for a while, on one node or on all, and a burst of them exceeds the capacity.
     - `partition`: the nodes are split into two groups.
     - `one_way`: messages get through in one direction only.
     - `closed_port`: some or all nodes can't connect to a node for a while, although it can connect to them.
-    - `cut`: a link breaks.
-    - `half_open`: a link stays open but delivers nothing.
-    - `slow_link`: the links of a node have little bandwidth for a while, and sometimes a small send buffer.
+    - `cut`: a connection breaks.
+    - `half_open`: a connection stays open but delivers nothing.
+    - `slow_link`: the connections of a node have little bandwidth for a while, and sometimes a small send buffer.
     - `slow_disk`, `stalled_disk`: a disk is slow, or does not respond for a while.
-    - `hung_disk`: for many node timeouts, one disk or all hang, or take more than a node timeout for a write.
+    - `hung_disk`: for many election timeouts, one disk or all hang, or take more than an election timeout for a write.
     - `failing_disk`: a write fails, and the node stops.
     - `full_disk`: another program fills a disk for a while. In a run with this fault, all disks have a size. At its
       end disks also run short while voters are down, and the cluster's writes must not end a member that it needs.
@@ -51,7 +51,7 @@ class Faults:
     - `stop`: a node stops gracefully, and starts again later.
     - `entry`: a random cluster entry is proposed, such as a change of slots.
     - `reset`: a node is reset, and joins again.
-    - `wipe`: a node loses its folder and starts again as a new node.
+    - `wipe`: a node loses its data directory and starts again as a new node.
     """
 
     delay: float = 0.002
