@@ -178,3 +178,13 @@ async def test_stop_during_the_transfer_leaves_no_thread(spy: Spy) -> None:
             await joining
         await cluster.nodes[-1].close()
         await cluster.wait_until(lambda: not reader.is_alive())
+
+
+async def test_early_restore_counts_as_progress(spy: Spy) -> None:
+    async with Cluster(1, state=Note, config=CONFIG) as cluster:
+        joining = await begin_stalled_join(cluster, spy)
+        receiver = engine_of(cluster.nodes[-1]).member.snapshot_receiver
+        await cluster.wait_until(lambda: 30 < receiver.restore.percent < 60)
+        spy.stalls = False
+        await joining
+        assert receiver.restore.percent == 0, "the next snapshot counts from the beginning"
