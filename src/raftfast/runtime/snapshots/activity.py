@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import StrEnum
 from typing import NamedTuple
 
 from raftfast.core.histogram import Histogram
@@ -26,6 +27,8 @@ class LastCompaction(NamedTuple):
     seconds: float
     ended_at: float
     pause_seconds: float
+    reason: StrEnum
+    """A `compaction.Reason`."""
 
 
 class SnapshotActivity:
@@ -41,11 +44,11 @@ class SnapshotActivity:
         self._clock = clock
 
     def on_compacted(
-        self, index: int, log_bytes: int, state_bytes: int, began_at: float, pause_seconds: float, reason: str
+        self, index: int, log_bytes: int, state_bytes: int, began_at: float, pause_seconds: float, reason: StrEnum
     ) -> None:
         """Records a compaction that has just become durable."""
         now = self._clock()
-        self.last_compaction = LastCompaction(index, log_bytes, state_bytes, now - began_at, now, pause_seconds)
+        self.last_compaction = LastCompaction(index, log_bytes, state_bytes, now - began_at, now, pause_seconds, reason)
         self._member.count("compactions")
         self._member.count("compacted_bytes", log_bytes)
         figures = f"index {index}, {log_bytes} bytes of log replaced by a state of {state_bytes} bytes"
