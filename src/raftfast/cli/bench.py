@@ -64,7 +64,7 @@ def command(
     """Measure the writes per second of a cluster, and their latency.
 
     Starts a temporary cluster on this machine. With HOST:PORT, the client port of a `raftfast serve --kv` node,
-    measures that node's cluster instead, and deletes the test keys afterwards. The clients use processor time too.
+    measures that node's cluster instead, and deletes the test keys afterwards. The clients use CPU time too.
     """
     password = client_port.read_password(password_file) if password_file else None
     with _cluster(nodes) if address is None else nullcontext([endpoint(address)]) as places:

@@ -24,14 +24,14 @@ _FLAG = "--i-understand-that-acknowledged-writes-may-be-lost"
 
 @click.command("recover")
 @click.option(
-    "--dir", "directory", required=True, type=click.Path(path_type=Path), help="Folder of the surviving node."
+    "--dir", "directory", required=True, type=click.Path(path_type=Path), help="Data directory of the surviving node."
 )
 @click.option(_FLAG, "understood", is_flag=True, help="Make the change. Without this flag, only show it.")
 def command(directory: Path, understood: bool) -> int:
     """Rebuild a cluster from one surviving member.
 
-    Use this command only if the majority of the members is lost FOR GOOD. If the majority comes back later, there are
-    two clusters with different data.
+    Use this command only if the quorum is lost PERMANENTLY. If the lost members come back later, you have a split
+    brain: two clusters with different data.
 
     The node becomes a single-node cluster with a new cluster id. It forgets all other members and takes over their
     slots. Acknowledged writes that this node does not have are lost. Stop the node first.

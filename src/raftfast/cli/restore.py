@@ -19,17 +19,16 @@ __all__ = ["command"]
 
 @click.command("restore")
 @click.argument("file", type=click.Path(path_type=Path))
-@click.option(
-    "--dir", "directory", required=True, type=click.Path(path_type=Path), help="New or empty folder for the node."
-)
+@click.option("--dir", "directory", required=True, type=click.Path(path_type=Path), help="New or empty data directory.")
 def command(file: Path, directory: Path) -> int:
     """Create a new cluster from a backup.
 
     The cluster has one node, with a new node id and a new cluster id. It has all data of the backup and all slots that
-    the old nodes owned. Start the node, then the others with empty folders. If they have no `peers`, add them with
-    CLUSTER MEET. Running clients end, and must be started again.
+    the old nodes owned. Start the node, then the others with empty data directories. If they have no `peers`, add them
+    with CLUSTER MEET. Running clients stop, and must be restarted.
 
-    One lost member needs no backup: start it with an empty folder. A restore there would make a second cluster.
+    One lost member needs no backup: start it with an empty data directory. A restore there would cause a split brain: a
+    second cluster.
     """
     with advice_if_in_use(directory, "restore the backup into a new or empty folder"):
         done = restore(str(file), str(directory))
