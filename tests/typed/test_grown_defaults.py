@@ -1,7 +1,7 @@
 """A value at its default may be dropped, also if its type has changed since the cluster recorded that default."""
 
 from collections import deque
-from dataclasses import make_dataclass
+from dataclasses import field, make_dataclass
 from typing import Any
 
 import pydantic
@@ -72,6 +72,28 @@ def check_removal(members: Members, last: type[State], default: Any, other: Any)
 def test_field_of_the_state(change: tuple[Any, ...]) -> None:
     members = updated(with_field(*change[:2]), with_field(*change[2:4]))
     check_removal(members, WithoutTheme, *change[3:])
+
+
+def with_record(*theme: Any) -> type[State]:
+    """`theme` is the hint and the default of the record's second field, if it has one."""
+    fields = [("theme", theme[0], field(default_factory=lambda: theme[1]))] if theme else []
+    page = make_dataclass("Page", [("title", str, ""), *fields])
+
+    class Site(State):
+        pages: list[page]
+
+        if theme:
+
+            @command
+            def put(self, value: theme[0]) -> None:
+                self.pages = [page(theme=value)]
+
+    return Site
+
+
+def test_field_of_a_record(change: tuple[Any, ...]) -> None:
+    members = updated(with_record(*change[:2]), with_record(*change[2:4]))
+    check_removal(members, with_record(), *change[3:])
 
 
 def with_argument(hint: Any, default: Any) -> type[State]:
