@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -65,6 +66,19 @@ class Movie(TypedDict):
     year: NotRequired[int]
 
 
+class Both(TypedDict):
+    op: Literal["and", "or"]
+    terms: Sequence[Both | Negated | str]
+
+
+class Negated(TypedDict):
+    op: Literal["not"]
+    terms: Both | Negated | str
+
+
+Wide = TypedDict("Wide", {f"k{number}": int for number in range(64)}, total=False)
+"""Has the most keys that the compiled codec handles."""
+
 CASES: list[tuple[Any, Any]] = [
     (Any, {"a": [1, -2.5, None, True, 'é"\\\n\t\ud800'], "": {}}),
     (list[str], ["", "a", '"\\\n', "\0😀"]),
@@ -89,6 +103,9 @@ CASES: list[tuple[Any, Any]] = [
     ),
     (dict[int, datetime], {1: datetime.fromisoformat("2024-02-29T20:50:50.000010-03:30"), 12: datetime.max}),
     (dict[str, float], {"a": 1798761600.1234567, "ab": 0.00012345678901234567}),
+    (Both | Negated, {"op": "or", "terms": ("a", {"terms": "b", "op": "not"}, {"terms": [], "op": "and"})}),
+    (list[Literal["a"] | str | float | Spot | Movie], ["a", "b", 0.5, 1, Spot("c"), {"title": "d"}]),
+    (list[Wide], [{"k63": 1, "k0": 2, "k32": 3}, {}]),
 ]
 
 if find_spec("pydantic"):
@@ -96,6 +113,8 @@ if find_spec("pydantic"):
 
     Label = create_model("Label", text=(str, ...), sizes=(list[int], []))
     CASES.append((list[Label], [Label(text="a", sizes=[1]), Label(text="")]))
+    Open = create_model("Open", __cls_kwargs__={"extra": "allow"}, size=(int | str, 0))
+    CASES.append((list[Label | Open], [Open(size="a"), Open(more=[1]), Label(text="a")]))
 
 ODD_TEXTS = [
     b"",
@@ -113,6 +132,8 @@ ODD_TEXTS = [
     b"[nul]",
     b'{"x":1,"x":2}',
     b'{"y?":0.5,"z?":[1]}',
+    b'["Both",{"op":"or","op":"or"}]',
+    b'["Negated",{"op":"not","terms":["str","a",1]}]',
     b"[" * 200 + b"]" * 200,
 ]
 
