@@ -1,0 +1,44 @@
+"""Mistakes with types whose cause is hard to see: two classes of one name, and keys that are read without a hash."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import field, make_dataclass
+from enum import Enum
+from typing import Any
+
+import pytest
+
+from raftfast.typed.values.encoding import Form
+from raftfast.typed.values.unhashable import has_unhashable_keys
+
+
+@pytest.mark.parametrize("define", [lambda name: make_dataclass(name, [("id", int)]), lambda name: Enum(name, "ONE")])
+def test_error_tells_two_classes_of_one_name_apart(define: Any) -> None:
+    for hint in (define("Order"), define("Order") | int):
+        for name in ("Order", "Ord"):
+            with pytest.raises((TypeError, ValueError), match="must be") as caught:
+                Form(hint).write(define(name)(1))
+            assert ("another class of that name" in str(caught.value)) == (name == "Order")
+
+
+def test_stored_dict_of_the_wrong_form_is_not_called_another_class() -> None:
+    with pytest.raises(TypeError, match=r"not dict$"):
+        Form(dict[int, int]).decode("{}")
+
+
+@pytest.mark.parametrize(
+    ("key", "is_found"),
+    [
+        (Mapping[str, str], True),
+        (list[int] | None, True),
+        (tuple[str, tuple[set[int], ...]], True),
+        (tuple[str, frozenset[int]], False),
+        (Sequence[str], False),
+        (Any, False),
+        (make_dataclass("Tagged", [("tags", dict[str, str], field(hash=False))], frozen=True), False),
+    ],
+)
+def test_keys_that_are_read_without_a_hash_are_found(key: Any, is_found: bool) -> None:
+    for hint in (dict[key, int], list[set[key]], Counter[key]):
+        assert has_unhashable_keys(Form(hint).shape) == is_found
+    assert not has_unhashable_keys(Form(dict[str, list[key]]).shape)
