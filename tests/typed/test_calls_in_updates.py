@@ -6,6 +6,8 @@ from typing import Any
 import pytest
 
 from raftfast import State, command
+from raftfast.typed.state.mixed_calls import known_by_all
+from raftfast.typed.state.program import Program
 from raftfast.typed.values.encoding import Lacking
 from updated_members import Members
 
@@ -56,3 +58,13 @@ def test_empty_record_may_get_a_field(hint_of: Any, value_of: Any, becomes_optio
     grown = make_dataclass("Pending", [("note", str, "")])
     hint = grown | None if becomes_optional else grown
     check_update(hint_of(empty), hint_of(hint), value_of(grown()), value_of(grown("new")))
+
+
+@pytest.mark.parametrize(("kept", "deleted", "is_sent"), [(0, 0, True), (1, 0, True), (0, 1, False)])
+def test_only_the_default_of_an_omitted_field_must_be_the_agreed_one(kept: int, deleted: int, is_sent: bool) -> None:
+    def program(**defaults: int) -> Program:
+        item = make_dataclass("Item", [(name, int, default) for name, default in defaults.items()])
+        return taking(item)()._inner.plan.program({"count": 0})
+
+    known = known_by_all(program(kept=kept, deleted=deleted), program(kept=0, deleted=0), [program(kept=kept)])
+    assert ("take" in known) == is_sent

@@ -77,6 +77,7 @@ class Simulation:
     - `state`: called for each start of a node; returns a new typed state. Commands are generated from the type hints of
       its command methods, unless `command` is given.
     - `updated_from`: the previous version of `state`. The run is then a rolling deploy, in which nodes also roll back.
+      Until the agreement, half of the calls are written as an updated member writes them.
     - `state_machine`, `command`: for a machine that takes bytes. `state_machine` returns an empty machine, `command`
       generates a command for it. With `state_machine=None` the nodes replicate only the cluster's metadata, as nodes
       beside servers do. Clients then change slots, shards and addresses, and snapshots are sent whole, in Valkey's
