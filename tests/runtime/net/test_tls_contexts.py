@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import os
 import ssl
 import sys
 from collections.abc import Iterator
@@ -15,7 +16,7 @@ import trustme
 import raftfast
 from raftfast import Node, TimedOut
 from raftfast.cli.client_port import client_tls, server_tls
-from raftfast.cli.node_process import unused_ports
+from raftfast.cli.node_process import NodeProcess, unused_ports
 from raftfast.cli.resp_client import RespClient
 from raftfast.runtime.net import PeerAuth
 from raftfast.valkey.governor.connection import ServerConnection
@@ -43,8 +44,8 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
 
 
 @pytest.fixture(params=[1, 2], ids=["one truststore", "two truststores"], autouse=True)
-def injected(request: pytest.FixtureRequest, files: Files, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Injects truststore. With pip-system-certs, a second copy of it wraps the first."""
+def injected(request: pytest.FixtureRequest, files: Files, monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
+    """Injects truststore, and yields the number of its copies. With pip-system-certs, a second one wraps the first."""
     monkeypatch.setenv("SSL_CERT_FILE", str(files["system"][0].with_suffix(".ca")))
     copies = []
     for _ in range(request.param):
@@ -52,7 +53,7 @@ def injected(request: pytest.FixtureRequest, files: Files, monkeypatch: pytest.M
         copies[-1].inject_into_ssl()
         for name in [name for name in sys.modules if name.partition(".")[0] == "truststore"]:
             del sys.modules[name]
-    yield
+    yield len(copies)
     for copy in reversed(copies):
         copy.extract_from_ssl()
 
@@ -94,6 +95,7 @@ def test_bus_with_a_secret_loads_no_ca_and_issues_no_ticket() -> None:
     assert [context.cert_store_stats()["x509"] for context in contexts.values()] == [0, 0]
 
 
+@pytest.mark.both_loops
 async def test_only_a_client_of_the_bus_ca_can_write(files: Files, tmp_path: Path) -> None:
     name = f"{HOST}:{unused_ports(1)[0]}"
 
@@ -133,6 +135,34 @@ async def test_command_line_and_governor_talk_only_to_a_server_of_their_ca(files
 
     assert await answers("cluster") == [b"PONG", [b"PONG"]]
     assert [type(each) for each in await answers("system")] == [ssl.SSLCertVerificationError] * 2
+
+
+INJECT = """
+import sys, truststore
+truststore.inject_into_ssl()
+for name in [name for name in sys.modules if name.partition(".")[0] == "truststore"]:
+    del sys.modules[name]
+"""
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_serve_accepts_only_clients_of_its_ca_if_truststore_is_injected_before_all_imports(
+    files: Files, injected: int, loop: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "sitecustomize.py").write_text(INJECT * injected)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    flags = [f"--tls-{flag}={file}" for flag, file in zip(("cert", "key", "ca"), files["cluster"], strict=True)]
+
+    def ping(ca: str) -> object:
+        with RespClient(HOST, node.port, tls=client_tls(*files[ca])) as client:
+            return client.call("PING")
+
+    with NodeProcess(tmp_path / "data", extra=["--loop", loop, *flags]) as node:
+        node.start()
+        node.wait_ready(within=60)
+        with pytest.raises((ssl.SSLError, ConnectionError)):
+            ping("system")
+        assert ping("cluster") == "PONG"
 
 
 def test_no_other_file_creates_a_context() -> None:

@@ -12,7 +12,7 @@ from .listener import Listener, check_free, listen
 from .names import is_ours
 from .peer_auth import PeerAuth, key_of
 from .stats import LinkStats
-from .tls import load_certificates, new_context
+from .tls import load_certificates, new_context, restore_context_class
 
 __all__ = [
     "Acceptor",
@@ -27,4 +27,5 @@ __all__ = [
     "listen",
     "load_certificates",
     "new_context",
+    "restore_context_class",
 ]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from raftfast.errors import ConfigError
 
-__all__ = ["load_certificates", "new_context"]
+__all__ = ["load_certificates", "new_context", "restore_context_class"]
 
 
 def new_context(
@@ -29,6 +29,15 @@ def new_context(
         context.sslobject_class = ssl.SSLObject  # on macOS, those of truststore ask the system about the peer
         context.sslsocket_class = ssl.SSLSocket
     return context
+
+
+def restore_context_class() -> None:
+    """Makes `ssl.SSLContext` the class of `new_context`'s results again, if truststore has replaced it.
+
+    This affects the whole process, so only the command line may call it.
+    """
+    context = new_context(is_server=True, least=ssl.TLSVersion.TLSv1_2, requires_certificate=False)
+    ssl.SSLContext = type(context)  # type: ignore[misc]
 
 
 def load_certificates(context: ssl.SSLContext, cert: Path | None, key: Path | None, ca: Path | None) -> None:
