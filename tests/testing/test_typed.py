@@ -8,6 +8,7 @@ from typing import Any
 from uuid import UUID
 
 import pytest
+from pydantic import BaseModel, Field
 
 import raftfast
 from raftfast import State
@@ -59,6 +60,30 @@ class Unhinted(State):
     @raftfast.command
     def add(self, n: int) -> None:
         self.values.append(str(n))  # type: ignore[arg-type]
+
+
+class Order(BaseModel):
+    symbol: str = Field(pattern="^[A-Z]{1,5}$")
+    quantity: int = Field(ge=1)
+
+
+class Deposit(BaseModel):
+    amount: int = Field(ge=1)
+
+
+class Exchange(State):
+    @raftfast.command
+    def place(self, orders: list[Order], deposit: Deposit) -> None:
+        assert all(order.quantity >= 1 for order in orders)
+
+
+def test_each_run_names_the_model_that_it_cannot_draw(caplog: pytest.LogCaptureFixture) -> None:
+    for seed in (1, 2):
+        caplog.clear()
+        with pytest.raises(SimulationFailure, match="AssertionError"):
+            Simulation(seed, 3, state=Exchange).run()
+        assert caplog.text.count("can't draw a valid Order") == 1
+        assert "Deposit" not in caplog.text
 
 
 def test_state_without_commands_is_refused_with_a_reason() -> None:
