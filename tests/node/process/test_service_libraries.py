@@ -158,6 +158,48 @@ def test_idle_node_stops_under_gevent(tmp_path: Path, use: str) -> None:
     subprocess.run([sys.executable, "-c", UNDER_GEVENT + use], cwd=tmp_path, check=True, timeout=60)
 
 
+LATE_PATCH = """
+import asyncio, socket, threading
+import raftfast
+from raftfast import blocking
+from raftfast.runtime.net import names
+from gevent import monkey, sleep, spawn
+monkey.patch_all()
+
+def serve():
+    with blocking.Node("data", host="127.0.0.1", bus_port=0) as node:
+        with node.lock("report"):
+            assert node.counter("visits").add() == 1
+        node.compact()
+
+def look_up():
+    # An answer from a cache comes before `Thread.start` has returned.
+    socket.getaddrinfo = lambda *_, **__: [(0, 0, 0, "", ("127.0.0.1", 0))]
+    socket.getnameinfo = lambda address, _: address
+    assert asyncio.run(names.look_up("localhost")) == ["127.0.0.1"]
+
+def call_during_a_command():
+    began = threading.Event()
+
+    class Slow(blocking.State):
+        @raftfast.command
+        def run(self) -> None:
+            began.set()
+            sleep(0.01)  # like a log handler that writes to a socket
+
+    with blocking.Node("data", host="127.0.0.1", bus_port=0, state=Slow()) as node:
+        first = spawn(node.state.run)
+        began.wait()
+        node.state.run()
+        first.get()
+"""
+
+
+@pytest.mark.parametrize("use", ["serve()", "look_up()", "call_during_a_command()"])
+def test_node_works_if_gevent_patches_after_the_import(tmp_path: Path, use: str) -> None:
+    subprocess.run([sys.executable, "-c", LATE_PATCH + use], cwd=tmp_path, check=True, timeout=60)
+
+
 async def test_text_of_a_transaction_for_sentry_reads_no_record(tmp_path: Path) -> None:
     async with Node(tmp_path) as node:
         notes = node.dict("notes", str)
