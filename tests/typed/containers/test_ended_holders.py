@@ -39,8 +39,6 @@ def kind(request: pytest.FixtureRequest) -> str:
 
 @asynccontextmanager
 async def node_and_block(folder: Path, kind: str) -> AsyncIterator[tuple[Node[Any], Block]]:
-    """The tasks of the test are eager from Python 3.12 on."""
-    asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", None))
     async with Node(folder, bus_port=0, config=CONFIG) as node:
         if kind in ("lock", "lease"):
             lock = node.lock("x", TTL)
@@ -150,7 +148,7 @@ async def test_collected_generator_keeps_its_lock_during_its_clean_up(tmp_path: 
                 yield
             finally:
                 cleans_up.set()
-                await may_end.wait()
+                await until(may_end.is_set)
 
     async with node_and_block(tmp_path, "lock") as (node, _):
         cycle: list[Any] = []  # the collector clears weak references into a cycle before it closes the generator
