@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import pty
+import re
 import shutil
 import signal
 import sys
@@ -28,11 +29,11 @@ from raftfast.node.internals import engine_of
 
 pytestmark = pytest.mark.medium
 
-MIB = 1 << 20
+PIECE_BYTES = 32 << 10
 
 
 class Gated(StateMachine):
-    """A state of 2 MiB. While `gate` is closed, its snapshot and its restore stop halfway."""
+    """A state of two pieces. While `gate` is closed, its snapshot and its restore stop halfway."""
 
     def __init__(self) -> None:
         self.gate = threading.Event()
@@ -46,7 +47,7 @@ class Gated(StateMachine):
     def snapshot(self) -> Iterable[bytes]:
         if self.error is not None:
             raise self.error
-        return self._gated([bytes(MIB)] * 2)
+        return self._gated([bytes(PIECE_BYTES)] * 2)
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         list(self._gated(pieces))
@@ -78,13 +79,13 @@ class Members(Cluster):
 
 @asynccontextmanager
 async def members_of(folder: Path, count: int, **changes: Any) -> AsyncIterator[Members]:
-    """Gives members that owe no compaction, and have 100 KiB of applied log. The first one leads."""
+    """Gives members that owe no compaction, and have 10 KiB of applied log. The first one leads."""
     members = Members(folder, count, **changes)
     try:
         nodes = await members.start(*range(count))
         await members.elect(0)
         await asyncio.gather(*(node.compact() for node in nodes))
-        await nodes[0].propose(b"x" * (100 << 10), wait=True)
+        await nodes[0].propose(b"x" * (10 << 10), wait=True)
         await asyncio.gather(*(node.barrier() for node in nodes))
         yield members
     finally:
@@ -114,7 +115,7 @@ async def test_only_the_given_member_is_compacted(tmp_path: Path, cli) -> None:
     async with members_of(tmp_path, 2) as members:
         out, err = await cli("compact", members.names[1])
         assert (compacted(out), err) == ([members.names[1]], "")
-        assert out.endswith(" KiB -> 0 bytes, state 2.0 MiB -> 2.0 MiB\n")
+        assert re.search(r", log 1\d\.\d KiB -> 0 bytes, state 6\d\.\d KiB -> 6\d\.\d KiB$", out)
         other, own = json.loads((await cli("status", members.names[0], "--json")).out)["members"]
         assert own["stored_log_bytes"] == 0 < other["stored_log_bytes"]
         assert own["last_compaction"]["reason"] == "request"
@@ -168,7 +169,7 @@ async def test_member_that_ends_during_its_compaction_is_a_failure(tmp_path: Pat
 async def test_terminal_shows_progress_and_an_interrupt_leaves_the_compaction_running(tmp_path: Path, cli) -> None:
     async with members_of(tmp_path, 1, node_timeout=ELECTIONS) as members:
         (name,) = members.names
-        progress = f"{name} is compacting (request): 1.0 MiB of about 2.0 MiB in "
+        progress = rf"{name} is compacting \(request\): 32\.\d KiB of about 6\d\.\d KiB in "
         count = members[0].status().counters["compactions"]
         members.machines[0].gate.clear()
         screen, terminal = pty.openpty()
@@ -178,14 +179,14 @@ async def test_terminal_shows_progress_and_an_interrupt_leaves_the_compaction_ru
         os.close(terminal)
         try:
             shown = b""
-            while shown.count(progress.encode()) < 2:
+            while len(re.findall(progress.encode(), shown)) < 2:
                 shown += await asyncio.to_thread(os.read, screen, 1000)
         finally:
             process.send_signal(signal.SIGINT)
             await process.wait()
             os.close(screen)
         assert process.returncode == 130
-        assert progress in (await cli("status", name)).out
+        assert re.search(progress, (await cli("status", name)).out)
 
         members.machines[0].gate.set()
         await members.until(lambda: not engine_of(members[0]).driver.storage.log_bytes, "the log is dropped")
@@ -193,7 +194,8 @@ async def test_terminal_shows_progress_and_an_interrupt_leaves_the_compaction_ru
         assert members[0].status().counters["compactions"] == count + 2, "a repeated question begins no compaction"
 
 
-async def test_replacement_of_a_lost_member_can_be_followed(tmp_path: Path, cli) -> None:
+async def test_replacement_of_a_lost_member_can_be_followed(tmp_path: Path, cli, monkeypatch) -> None:
+    monkeypatch.setattr("raftfast.runtime.storage.disk.PIECE_BYTES", PIECE_BYTES)
     async with members_of(tmp_path, 3, node_timeout=ELECTIONS, replace_after=ELECTIONS, trim_keep=2) as members:
         a, _, c = members.names
         while not all(node.status().boundary_index for node in members.live):

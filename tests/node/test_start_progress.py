@@ -16,7 +16,7 @@ from raftfast.runtime import log_messages
 
 
 class Stepped(StateMachine):
-    """A state of 2 MiB, whose restore waits for a permit at each piece."""
+    """A state of 64 KiB, whose restore waits for a permit at each piece."""
 
     def __init__(self) -> None:
         self.permits = threading.Semaphore(0)
@@ -25,7 +25,7 @@ class Stepped(StateMachine):
         pass
 
     def snapshot(self) -> Iterable[bytes]:
-        return [bytes(2 << 20)]
+        return [bytes(64 << 10)]
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         for _ in pieces:
@@ -46,6 +46,7 @@ async def test_long_start_logs_its_progress(
         await node.propose(b"x")
     caplog.set_level(logging.INFO)
     monkeypatch.setattr(log_messages, "PROGRESS_PAUSE", 0.02)
+    monkeypatch.setattr("raftfast.runtime.storage.disk.PIECE_BYTES", 32 << 10)
     machine = Stepped()
     node = Node(tmp_path, state_machine=machine, mode=mode)
     starting = asyncio.create_task(node.start())
