@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+import raftfast
 from raftfast.typed.values.encoding import Form
 from raftfast.typed.values.unhashable import has_unhashable_keys
 
@@ -42,3 +43,13 @@ def test_keys_that_are_read_without_a_hash_are_found(key: Any, is_found: bool) -
     for hint in (dict[key, int], list[set[key]], Counter[key]):
         assert has_unhashable_keys(Form(hint).shape) == is_found
     assert not has_unhashable_keys(Form(dict[str, list[key]]).shape)
+
+
+def test_state_warns_once_of_such_a_key(caplog: pytest.LogCaptureFixture) -> None:
+    class Metrics(raftfast.State):
+        counts: raftfast.LargeDict[Mapping[str, str], int]
+        labels: dict[str, Mapping[str, str]]
+
+    Metrics()
+    Metrics()
+    assert [text.partition(" has ")[0] for text in caplog.messages] == ["Metrics.counts"]
