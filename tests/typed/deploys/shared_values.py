@@ -1,0 +1,95 @@
+"""Writes to the shared dicts, the set and the queue of a history, and checks what each release reads there."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any, NamedTuple
+
+import pytest
+
+from .schema import KEYS, Release, Value, completed
+from .service import Service
+
+
+class Written(NamedTuple):
+    value: Value
+    writer: Release
+
+    def is_known_to(self, release: Release, name: str) -> bool:
+        return release.holds(self.value, release.shared[name].type, self.writer.records)
+
+
+@dataclass
+class Contents:
+    dicts: dict[tuple[str, str], Written] = field(default_factory=dict)
+    """By the name of the dict and the key."""
+    appended: tuple[Written, ...] = ()
+    """What was put into the queue, and added to the set."""
+
+    def copy(self) -> Contents:
+        return Contents(dict(self.dicts), self.appended)
+
+
+class SharedValues:
+    def __init__(self, rng: Random, service: Service, note: Callable[..., None]) -> None:
+        self._rng = rng
+        self._service = service
+        self._note = note
+        self.contents = Contents()
+
+    def _open(self, at: int, container: str, name: str = "docs") -> Any:
+        service = self._service
+        return getattr(service.nodes[at], container)(name, service.sources[service.runs[at]].module.SHARED[name])
+
+    async def write(self, at: int) -> None:
+        service = self._service
+        if not await service.is_current(at):
+            return
+        release = service.runs[at]
+        value = release.draw(self._rng, release.shared["docs"].type, self._rng.choice([0, 0.7]))
+        written = Written(completed(value, release.records), release)
+        item = service.sources[release].object_of(value)
+        key = self._rng.choice([*KEYS[:2], None])
+        self._note("shared write", at, release, key, value)
+        if key:
+            await service.retried(lambda: self._open(at, "dict").set(key, item))
+            self.contents.dicts["docs", key] = written
+        else:
+            await service.retried(lambda: self._open(at, "queue").put(item))
+            await service.retried(lambda: self._open(at, "set").add(item))
+            self.contents.appended += (written,)
+
+    async def move_field(self, at: int, name: str) -> None:
+        """Copies a field of the state to the shared dict of that name."""
+        service = self._service
+        self._note("field moved to a shared dict", name)
+        await service.retried(lambda: self._open(at, "dict", name).set("", getattr(service.nodes[at].state, name)))
+        self.contents.dicts[name, ""] = Written(service.model.state[name], service.runs[at])
+
+    def check_dicts(self, at: int) -> None:
+        release = self._service.runs[at]
+        for (name, key), written in self.contents.dicts.items():
+            if name not in release.shared:
+                continue
+            shared = self._open(at, "dict", name)
+            if written.is_known_to(release, name):
+                self._compare(release, shared[key], written.value, f"{name}[{key!r}]")
+            else:
+                with pytest.raises(TypeError):
+                    self._note("wrong read", at, release, key, shared[key])
+
+    def check_set_and_queue(self, at: int) -> None:
+        """The node must run the last release."""
+        release = self._service.runs[at]
+        values = [completed(each.value, release.records) for each in self.contents.appended]
+        self._compare(release, list(self._open(at, "queue")), values, "queue")
+        members = self._open(at, "set")
+        self._compare(release, list(members), list({repr(each): each for each in values}.values()), "set")
+        for value in values:
+            assert self._service.sources[release].object_of(value) in members, f"the set lacks {value}"
+
+    def _compare(self, release: Release, found: object, value: Value, path: str) -> None:
+        differences = list(self._service.sources[release].differences(found, completed(value, release.records), path))
+        assert not differences, f"{release} misreads a shared value: {differences[0]}"
