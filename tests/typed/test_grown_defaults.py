@@ -1,5 +1,6 @@
 """A value at its default may be dropped, also if its type has changed since the cluster recorded that default."""
 
+import math
 from collections import deque
 from dataclasses import field, make_dataclass
 from typing import Any
@@ -27,6 +28,7 @@ CHANGES = {
     "union": (Old | int, Old(), Grown | int, Grown(), 0),
     "new union": (Old, Old(), Grown | Other, Grown(), Other()),
     "new union of scalars": (int, 0, int | str, 0, 1),
+    "nan": (float, math.nan, float | None, math.nan, 0.0),
     "renamed alternative": (list[int] | str, [1], list[int | bytes] | str, [1], [2]),
 }
 """The first hint and its default, the second hint and its default, and another value."""

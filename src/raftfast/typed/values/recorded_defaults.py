@@ -25,7 +25,7 @@ def is_default(record: Tree, name: str, value: Any) -> bool:
 
 def _is_same(tree: Tree, value: Any, default: Any) -> bool:
     """`value` has the type `tree`. `default` may have an earlier version of that type."""
-    if value == default:
+    if value == default or (value != value and default != default):  # NaN does not equal itself
         return True
     if NO_VALUE in (value, default) or not isinstance(value, (list, dict)):
         return False
