@@ -192,10 +192,23 @@ def call_during_a_command():
         began.wait()
         node.state.run()
         first.get()
+
+async def nest():
+    class Nested(raftfast.State):
+        @raftfast.command
+        def run(self) -> str:
+            try:
+                self.run()
+            except TypeError as error:
+                return str(error)
+            return "a process without gevent has another result"
+
+    async with raftfast.Node("data", host="127.0.0.1", bus_port=0, state=Nested()) as node:
+        assert "can't await another command" in await node.state.run()
 """
 
 
-@pytest.mark.parametrize("use", ["serve()", "look_up()", "call_during_a_command()"])
+@pytest.mark.parametrize("use", ["serve()", "look_up()", "call_during_a_command()", "asyncio.run(nest())"])
 def test_node_works_if_gevent_patches_after_the_import(tmp_path: Path, use: str) -> None:
     subprocess.run([sys.executable, "-c", LATE_PATCH + use], cwd=tmp_path, check=True, timeout=60)
 
