@@ -27,8 +27,8 @@ from .source import Source
 MAX_RELEASES = 5
 STEPS = 16
 
-_ALARMS = re.compile("docs/updating.md|can differ|different state|Traceback")
-"""What no node may log in a sound history, unless it stops."""
+_ALARMS = re.compile("^(?!refused the snapshot).*(docs/updating.md|can differ|different state|Traceback)", re.DOTALL)
+"""What no node may log in a sound history, unless it refuses to go on."""
 
 
 class Backup(NamedTuple):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import secrets
 import shutil
@@ -12,9 +13,38 @@ from random import Random
 from node_cluster import ELECTIONS, HOST, PATIENCE, PatientConfig, until
 from raftfast import Node, State
 from raftfast.cli.node_process import unused_ports
+from raftfast.errors import SnapshotError
 from raftfast.node.restore import restore
 
 from .sites import CLIENT, MEMBERS
+
+
+class _RefusalWatch(logging.Handler):
+    def __init__(self) -> None:
+        super().__init__()
+        self.refusal: asyncio.Future[str] = asyncio.Future()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if record.getMessage().startswith("refused the snapshot") and not self.refusal.done():
+            self.refusal.set_result(record.getMessage())
+
+
+async def _start(node: Node) -> None:
+    """Raises SnapshotError if the node can't read the leader's snapshot. It would only log that, and ask again."""
+    watch = _RefusalWatch()
+    logging.getLogger("raftfast").addHandler(watch)
+    starting = asyncio.ensure_future(node.start())
+    try:
+        await asyncio.wait([starting, watch.refusal], return_when=asyncio.FIRST_COMPLETED)
+        if not starting.done():
+            raise SnapshotError(watch.refusal.result())
+        starting.result()
+    except BaseException:
+        starting.cancel()
+        await node.abort()
+        raise
+    finally:
+        logging.getLogger("raftfast").removeHandler(watch)
 
 
 class Loopback:
@@ -42,7 +72,7 @@ class Loopback:
             **place, peers=self._peers, secret=self._secret, state=state, config=self._config, ready_timeout=PATIENCE
         )
         node._run.ends_process = False
-        await node.start()
+        await _start(node)
         self._ids[at] = node.node_id
         await until(lambda: bool(node.failure) or node.cluster.size == len(MEMBERS), "all members vote", lambda: [node])
         return node
