@@ -223,6 +223,9 @@ async def test_replacement_of_a_lost_member_can_be_followed(tmp_path: Path, cli,
             return registry.get_sample_value("raftfast_peer_snapshot_progress_ratio", {"peer": c})
 
         await members.until(lambda: ratio() == 1, "the leader knows that all has arrived")
+        of_c = [(each.name, each.value) for m in registry.collect() for each in m.samples if each.labels == {"peer": c}]
+        assert len(of_c) == len(dict(of_c)), "no series is there twice"
+        assert dict(of_c)["raftfast_peer_connected"] == 1
         members.machines[2].gate.set()
         await joining
         assert ratio() is None
