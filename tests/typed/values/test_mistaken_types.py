@@ -4,11 +4,13 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import field, make_dataclass
 from enum import Enum
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 import raftfast
+from raftfast.testing import Cluster
 from raftfast.typed.values.encoding import Form
 from raftfast.typed.values.unhashable import has_unhashable_keys
 
@@ -20,6 +22,24 @@ def test_error_tells_two_classes_of_one_name_apart(define: Any) -> None:
             with pytest.raises((TypeError, ValueError), match="must be") as caught:
                 Form(hint).write(define(name)(1))
             assert ("another class of that name" in str(caught.value)) == (name == "Order")
+
+
+Order = make_dataclass("Order", [("id", int)])
+
+
+class Shop(raftfast.State):
+    last: Order | None = None
+
+    @raftfast.command
+    def misplace(self) -> str:
+        with pytest.raises(TypeError) as caught:
+            self.last = make_dataclass("Order", [("id", int)])(1)
+        return str(caught.value)
+
+
+async def test_command_sees_the_error_text_of_earlier_releases(tmp_path: Path) -> None:
+    async with Cluster(1, state=Shop, directory=tmp_path) as cluster:
+        assert (await cluster.nodes[0].state.misplace()).endswith("must be Order, not Order")
 
 
 def test_stored_dict_of_the_wrong_form_is_not_called_another_class() -> None:
