@@ -324,7 +324,7 @@ def with_change(rng: Random, release: Release) -> tuple[Release, str]:
             change(rng, new)
         except Impossible:
             continue
-        renamed_tags = tags_in(new.types_in(new.shared.values())) & new.names.keys()  # an older reader would lack them
+        renamed_tags = tags_in(all_types(new)) & new.names.keys()  # an older reader would lack them
         if is_unambiguous(new) and not renamed_tags:
             return new, change.__name__
 

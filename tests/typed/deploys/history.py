@@ -55,6 +55,7 @@ class History:
         self._kill_chance = rng.choice([0.2, 0.6, 1.0])
         self._oldest = 0
         """The number of the oldest release that a member may still run."""
+        self._last_removal = 0
         self._backup: Backup | None = None
 
     @property
@@ -214,6 +215,7 @@ class History:
         await self._check()
         for at in MEMBERS:
             await service.nodes[at].compact()
+        self._last_removal = release.number
         service.model = replace(service.model, calls=())
         self._publish(release, self._rng.randrange(2))
 
@@ -299,7 +301,10 @@ class History:
         await self._restart("replacement", at, self._service.runs[other], wipes=True)
 
     async def _restart_client(self) -> None:
-        await self._restart("restart of the client", CLIENT, self._rng.choice(self._releases[self._oldest :]))
+        """A release that removes something goes to the members first."""
+        is_removing = any(self._service.runs[at].number < self._last_removal for at in MEMBERS)
+        releases = self._releases[self._oldest : self._last_removal if is_removing else None]
+        await self._restart("restart of the client", CLIENT, self._rng.choice(releases))
 
     async def _compact(self) -> None:
         at = self._rng.choice(self._service.members)

@@ -110,6 +110,11 @@ class Model:
         is_unused = self._fits(release) and all(call.is_known_to(release) for call in self.calls)
         return self.must_stop(release) or not is_unused
 
+    def may_reject(self, caller: Release, member: Release) -> bool:
+        """Returns whether three programs run: see "A field with a changed default is deleted" in the reference."""
+        is_caller_ahead = caller.number > self.agreed.number and caller.program != self.agreed.program
+        return is_caller_ahead and self.is_ahead_of(member)
+
     def may_diverge(self, release: Release) -> bool:
         """Returns whether the manual warns against a rollback to this release, although it may start."""
         agreed = self.agreed

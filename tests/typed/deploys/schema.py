@@ -182,11 +182,16 @@ class Release:
 
     def draw_fields(self, rng: Random, fields: Fields, novelty: float) -> dict[str, Value]:
         """Draws values for all required fields, and for some others."""
-        return {
+        drawn = {
             name: self.draw(rng, each.type, novelty)
             for name, each in fields.items()
             if each.default is NoDefault.REQUIRED or rng.random() < (novelty if each.since else 0.6)
         }
+        for name, value in drawn.items():
+            # With another `model_fields_set`, an equal pydantic model would not be the default.
+            if is_same(completed(value, self.records), completed(fields[name].default, self.records)):
+                drawn[name] = fields[name].default
+        return drawn
 
     def holds(self, value: Value, kind: Type, writer: Records) -> bool:
         """Returns whether a type has this value. A field that this release lacks must have its default in `writer`."""

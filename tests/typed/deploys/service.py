@@ -144,7 +144,9 @@ class Service:
         call, result = answer
         is_known = all(call.is_known_to(each) for each in {model.agreed, *(self.runs[at] for at in MEMBERS)})
         if isinstance(result, Rejected):
-            return None if is_known else model
+            is_whole_command = str(result).startswith(f"{call.verb} can't")
+            is_excused = is_whole_command and any(model.may_reject(call.caller, self.runs[at]) for at in MEMBERS)
+            return None if is_known and not is_excused else model
         if not is_known:
             return None
         model = model.after_call(call)
