@@ -8,7 +8,20 @@ from collections.abc import Callable, Iterable, Iterator
 from random import Random
 from typing import TypeVar
 
-from .schema import CONTAINERS, Container, Field, Fields, NoDefault, Release, Type, Use, Value, completed, having_use
+from .schema import (
+    CONTAINERS,
+    Container,
+    Field,
+    Fields,
+    NoDefault,
+    Record,
+    Release,
+    Type,
+    Use,
+    Value,
+    completed,
+    having_use,
+)
 
 _T = TypeVar("_T")
 
@@ -28,6 +41,9 @@ INNER = {
 EMPTY = ("Tag", "Mark")
 CUSTOM = ("Box", "Wrap")
 """Plain classes that `store_as` stores as their only field."""
+
+NUMBERS = ["bool", "int", "float"]
+"""Each of these hints accepts the values of the earlier ones."""
 
 LEAVES = ["int", "str", "float", "bool", "Fraction", "Color", "Size"]
 MUTABLE_LIBRARIES = ["dataclass", "slots", "pydantic", "attrs", "msgspec"]
@@ -126,8 +142,23 @@ def is_unambiguous(release: Release) -> bool:
 
     if any("None" in release.records[name]["content"].type for name in CUSTOM):
         return False
+    for kind in all_types(release):
+        widths = [NUMBERS.index(each) for each in kind if each in NUMBERS]
+        if widths != sorted(widths):
+            return False
     unions = ([each for option in kind for each in classes_of(option)] for kind in all_types(release))
     return all(len(classes) == len(set(classes)) for classes in unions)
+
+
+def shares_default(release: Release) -> bool:
+    """Returns whether a command may store one mutable default twice: a `NamedTuple` has no default factories."""
+    made = release.names_in([release.fields["items"]] if release.creates_items else [])
+    return any(
+        each.since and isinstance(each.default, Record | dict | list | tuple)
+        for name in made
+        if release.libraries.get(name) == "NamedTuple"
+        for each in release.records[name].values()
+    )
 
 
 def first_release(rng: Random) -> Release:
@@ -325,7 +356,7 @@ def with_change(rng: Random, release: Release) -> tuple[Release, str]:
         except Impossible:
             continue
         renamed_tags = tags_in(all_types(new)) & new.names.keys()  # an older reader would lack them
-        if is_unambiguous(new) and not renamed_tags:
+        if is_unambiguous(new) and not (renamed_tags or shares_default(new)):
             return new, change.__name__
 
 

@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from .schema import KEYS, Release, Value, completed
+from .changes import is_tagged
+from .schema import KEYS, Release, Value, completed, is_same
 from .service import Service
 
 
@@ -58,8 +59,17 @@ class SharedValues:
             self.contents.dicts["docs", key] = written
         else:
             await service.retried(lambda: self._open(at, "queue").put(item))
-            await service.retried(lambda: self._open(at, "set").add(item))
+            if not self._may_miss(written):
+                await service.retried(lambda: self._open(at, "set").add(item))
             self.contents.appended += (written,)
+
+    def _may_miss(self, new: Written) -> bool:
+        """Returns whether the limit in the docstring of `SharedSet` applies: a plain type misses a union's values."""
+        docs = new.writer.shared["docs"]
+        has_records = new.writer.names_in([docs]) & new.writer.records.keys()
+        is_plain = not (has_records or any(map(is_tagged, new.writer.types_in([docs]))))
+        later = (each for each in self.contents.appended if each.writer.number > new.writer.number)
+        return is_plain and any(is_same(each.value, new.value) for each in later)
 
     async def move_field(self, at: int, name: str) -> None:
         """Copies a field of the state to the shared dict of that name."""
