@@ -138,6 +138,8 @@ def is_unambiguous(release: Release) -> bool:
             return CONTAINERS[option.name]
         if release.libraries.get(option) == "TypedDict":
             return [dict]
+        if release.libraries.get(option) == "NamedTuple":
+            return [tuple]  # the constructor of a pydantic model may turn it into one
         return [{"Size": "str"}.get(option, option)]
 
     if any("None" in release.records[name]["content"].type for name in CUSTOM):
