@@ -239,7 +239,7 @@ async def test_member_that_has_applied_a_fatal_command_never_logs_it(
 async def test_command_that_each_member_has_logged_is_skipped_for_good(
     tmp_path: Path, stop: Stop, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    assert "stop each gracefully or call its `node.compact()`" in RUNBOOK
+    assert "Once all are ready, run `raftfast compact --all`" in RUNBOOK
 
     def program() -> dict[str, Words]:
         state = Words()
@@ -282,7 +282,7 @@ async def test_command_that_each_member_has_logged_is_skipped_for_good(
 async def test_digests_single_out_the_wrong_member(
     tmp_path: Path, stop: Stop, command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert "keeps its state only after a graceful stop or `node.compact()`" in RUNBOOK
+    assert "keeps its state only after a graceful stop or `raftfast compact`" in RUNBOOK
     async with members(tmp_path, each=lambda: {"state": Words()}) as s, asyncio.timeout(PATIENCE):
         wrong, right, third = await leader_first(s)
         # The corrected program gives a third result, so a replay of the log would lose the right one.
