@@ -257,7 +257,12 @@ def new_written_field(rng: Random, release: Release) -> None:
 
 
 def new_alternative(rng: Random, release: Release) -> None:
-    change_type(rng, release, lambda kind, inner: (*kind, draw_type(rng, inner)[0]))
+    def change(kind: Type, inner: list[str]) -> Type:
+        if kind[0] == "Wrap" and not is_tagged(kind) and is_tagged(release.records["Wrap"]["content"].type):
+            raise Impossible  # docs/reference/state.md forbids it for shared values
+        return (*kind, draw_type(rng, inner)[0])
+
+    change_type(rng, release, change)
 
 
 def optional(rng: Random, release: Release) -> None:

@@ -78,6 +78,8 @@ class History:
             await self._end()
             texts = [each.getMessage() for each in log.buffer if logging.WARNING <= each.levelno < logging.CRITICAL]
             alarms = list(filter(_ALARMS.search, texts))
+            if ("agreement skips the client's release",) in self.events:  # docs/reference/state.md has this false alarm
+                alarms = [each for each in alarms if "another default" not in each]
             assert not alarms, alarms[0]
         except BaseException:
             for release, source in self._service.sources.items():

@@ -200,6 +200,8 @@ class Service:
             return []
         releases = list(dict.fromkeys(self.runs[at] for at in MEMBERS))
         self._note("agreement" if releases[0].number > self.model.agreed.number else "agreement on an older release")
+        if self.model.agreed.number < self.runs[CLIENT].number < releases[0].number:
+            self._note("agreement skips the client's release")
         async with asyncio.timeout(PATIENCE):
             while not self._has_agreed(self.members[0], releases[0]):
                 await self._site.rest()
