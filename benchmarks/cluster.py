@@ -55,21 +55,20 @@ WHAT = ("commands", "batches", "reads")
 
 
 class Machine(StateMachine):
-    """The smallest possible state machine. Its state is a counter, and `state_mib` MiB that never change."""
+    """The smallest possible state machine. Its state is a counter."""
 
-    def __init__(self, state_mib: int = 0) -> None:
+    def __init__(self) -> None:
         self.commands = 0
-        self.rest = [bytes(1 << 20)] * state_mib
 
     def apply(self, index: int, command: bytes) -> bytes | None:
         self.commands += 1
         return None
 
     def snapshot(self) -> Iterable[bytes]:
-        return [b"%020d" % self.commands, *self.rest]
+        return [b"%020d" % self.commands]
 
     def restore(self, pieces: Iterable[bytes]) -> None:
-        self.commands = int(b"".join(pieces)[:20] or b"0")
+        self.commands = int(b"".join(pieces) or b"0")
 
 
 async def load(
@@ -188,7 +187,7 @@ async def moments(node: Node, count: int) -> list[float]:
     return [statistics.median(column) for column in zip(*times, strict=True)]
 
 
-async def serve(folder: str, state_mib: int, secret: str | None, is_random: bool) -> None:
+async def serve(folder: str, secret: str | None, is_random: bool) -> None:
     """Runs a node that carries out the requests on its standard input one by one. Ends when the input ends."""
     verbs: dict[str, Callable[..., Awaitable[Any]]] = {
         "load": partial(load, is_random=is_random),
@@ -200,7 +199,7 @@ async def serve(folder: str, state_mib: int, secret: str | None, is_random: bool
         "meet": lambda node, port: node.meet(HOST, 7000, port),
     }
     config = Config(node_timeout=5.0)
-    node = Node(folder, bus_port=0, state_machine=Machine(state_mib), config=config, secret=secret)
+    node = Node(folder, bus_port=0, state_machine=Machine(), config=config, secret=secret)
     await node.start()
     try:
         print(json.dumps([node.bus_port, raftfast.COMPILED]), flush=True)
@@ -248,7 +247,6 @@ class Cluster:
         twin: str = "compiled",
         size: int = 3,
         loop: str = LOOP,
-        state_mib: int = 0,
         program: Sequence[str] = MEMBER,
     ) -> None:
         """Starts `program` for each member, and lets the members form one cluster.
@@ -261,7 +259,7 @@ class Cluster:
             undo.callback(self.close)
             folder = self._ending.enter_context(tempfile.TemporaryDirectory(prefix="raftfast-"))
             environ = {**os.environ, "RAFTFAST_NO_EXTENSIONS": "1" if twin == "pure" else ""}
-            options = ["--loop", loop, "--state-mib", str(state_mib), "--twin", twin]
+            options = ["--loop", loop, "--twin", twin]
             self._members = [self._start(f"{folder}/{n}", options, environ) for n in range(size)]
             ports = [self._answer(member) for member in self._members]
             if any(compiled != (twin != "pure") for _, compiled in ports):
@@ -453,7 +451,6 @@ def parsed(arguments: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=2.0, help="duration of each measurement (2)")
     parser.add_argument("--member", help=argparse.SUPPRESS)
     parser.add_argument("--random", action="store_true", help=argparse.SUPPRESS)
-    parser.add_argument("--state-mib", type=int, default=0, help=argparse.SUPPRESS)
     return parser.parse_args(arguments)
 
 
@@ -461,7 +458,7 @@ def main() -> None:
     given = parsed()
     if given.member:
         with asyncio.Runner(loop_factory=loop_factory(given.loop)) as runner:
-            runner.run(serve(given.member, given.state_mib, SECRET if given.twin == ["secret"] else None, given.random))
+            runner.run(serve(given.member, SECRET if given.twin == ["secret"] else None, given.random))
         return
     print(f"raftfast {raftfast.__version__}")
     for size in given.nodes:

@@ -1,14 +1,11 @@
-"""One process of the service of `services.py` and `responses.py`. It runs the requests that come through a pipe."""
+"""One process of the service of `services.py` and other programs. It runs the requests that come through a pipe."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import itertools
 import json
 import logging
 import socket
-import statistics
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -20,9 +17,6 @@ from cluster import HOST, LOOP, SECRET, Machine, loop_factory
 
 Call = Callable[[str, "User"], Awaitable[object]]
 ListCall = Callable[[list[tuple[str, "User"]]], Awaitable[object]]
-
-QUIET_SECONDS = 0.06
-"""A pause after which the nodes have sent all that the last call has caused."""
 
 
 @dataclass
@@ -64,8 +58,6 @@ class Process:
     folder: str
     address: str
     peers: list[str]
-    announced_port: int = 0
-    """The port at which others reach a member, if it is not the one of `address`."""
     calls: dict[str, Call] = field(default_factory=dict)
     list_calls: dict[str, ListCall] = field(default_factory=dict)
     node: Any = None
@@ -79,7 +71,7 @@ class Process:
 
     def _new_node(self, **machine: Any) -> Any:
         """Returns a member, or a client if the process has no address."""
-        member = {"directory": self.folder, "listen": self.address, "announce_bus_port": self.announced_port}
+        member = {"directory": self.folder, "listen": self.address}
         place = member if self.address else {"mode": "client"}
         return raftfast.Node(peers=self.peers, secret=SECRET, **place, **machine)
 
@@ -207,84 +199,7 @@ class Process:
         self.calls[name] = lambda key, record: self.list_calls[name](records)
         return length * await self.rate(name, 1, seconds)
 
-    # ------------------------------------------------------------------ single calls
-
-    async def duration(self, name: str, seconds: float) -> float:
-        """Makes one call after the other. Returns the median of their seconds."""
-        call = self.calls[name]
-        key, record = user(0)
-        times = [time.perf_counter()]
-        while times[-1] <= times[0] + seconds:
-            await call(key, record)
-            times.append(time.perf_counter())
-        return statistics.median(end - start for start, end in itertools.pairwise(times))
-
-    async def write_surely(self) -> None:
-        """Repeats a write until it succeeds."""
-        while True:
-            with contextlib.suppress(raftfast.RaftError):
-                await self.calls["set"](*user(0))
-                return
-
-    async def announce(self, way: str) -> float:
-        """Changes a key, puts a job, or frees a lock, once another process waits. Returns when it began to do so."""
-        async with self.node.lock("news") if way == "lock" else contextlib.nullcontext():
-            await asyncio.sleep(QUIET_SECONDS)
-            began = time.monotonic()
-            if way == "change":
-                await self.node.dict("news", float).set("news", began)
-            elif way == "job":
-                await self.node.queue("news", float).put(began)
-        return began
-
-    async def notice(self, way: str) -> float:
-        """Waits for what `announce` does, and returns when it has seen that."""
-        began = time.monotonic()
-        await asyncio.sleep(QUIET_SECONDS / 3)  # so that the other process has the lock
-        if way == "change":
-            await anext(change async for change in self.node.dict("news", float).watch() if change.value > began)
-            return time.monotonic()
-        async with self.node.lock("news") if way == "lock" else self.node.queue("news", float).take():
-            return time.monotonic()
-
-    async def entries_per_job(self, workers: int, count: int) -> float:
-        """Returns the log entries for a job while many clients wait for one. Each worker has a client of its own."""
-        done = asyncio.Semaphore(0)
-
-        async def work(client: Any) -> None:
-            while True:
-                async with client.queue("rare", int).take():
-                    pass
-                done.release()
-
-        async def put_jobs(count: int) -> int:
-            for number in range(count):
-                await self.node.queue("rare", int).put(number)
-                await done.acquire()
-                await asyncio.sleep(QUIET_SECONDS)
-            await self.node.barrier()
-            return self.node.status().commit_index
-
-        async with contextlib.AsyncExitStack() as stack:
-            for _ in range(workers):
-                client = await stack.enter_async_context(self._new_node(state=Service()))
-                stack.callback(asyncio.create_task(work(client)).cancel)
-            before = await put_jobs(2)
-            return (await put_jobs(count) - before) / count
-
-    async def serve_web(self) -> int:
-        """Starts a FastAPI application whose paths are the names of calls. Returns its port."""
-        import fastapi
-
-        app = fastapi.FastAPI()
-        key, record = user(0)
-
-        @app.get("/{name}")
-        async def endpoint(name: str) -> None:
-            await self.calls[name](key, record)
-
-        await self.calls["set"](key, record)
-        return self._serve(app)
+    # ------------------------------------------------------------------ web services
 
     def _serve(self, app: Any) -> int:
         """Runs an application under uvicorn, and returns its port."""

@@ -32,7 +32,6 @@ from unittest import mock
 import picture
 import service_process
 from cluster import HOST, LOOP, loop_factory
-from delay import Delay
 from raftfast import Node, blocking
 from raftfast.cli.node_process import poll, unused_ports
 from raftfast.cli.resp_client import RespClient
@@ -107,7 +106,6 @@ class Group(contextlib.ExitStack):
     """The processes of one system. They import raftfast from the folder `build`, if there is one.
 
     Each process is an object of the class `kind`. Its first request is `start_<system>`, with the `arguments`.
-    With `apart`, each message takes that many seconds, and `delay` is what holds it back.
     A cluster begins with so many `members`.
     """
 
@@ -117,7 +115,6 @@ class Group(contextlib.ExitStack):
         build: Path | None = None,
         kind: type[Process] = Process,
         *arguments: object,
-        apart: float = 0.0,
         members: int = 3,
     ) -> None:
         super().__init__()
@@ -125,7 +122,6 @@ class Group(contextlib.ExitStack):
         self._system = system
         self._kind = kind
         self._arguments = arguments
-        self._apart = apart
         self.founders = range(members)
         self._ports = unused_ports(members + 1)
         self._running: dict[int, tuple[Any, Any]] = {}
@@ -135,13 +131,9 @@ class Group(contextlib.ExitStack):
             self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftfast-")))
             if self._system == "redis":
                 self._ports[0] = stack.enter_context(valkey(self._folder / "server"))
-            self._public_ports = self._ports
-            if self._apart:
-                self.delay = stack.enter_context(Delay(self._apart, self._ports))
-                self._public_ports = [self.delay.ports[port] for port in self._ports]
             stack.callback(lambda: [self.kill(number) for number in list(self._running)])
             if self._system == "redis":
-                self._arguments = (self._public_ports[0],)
+                self._arguments = (self._ports[0],)
                 self.start([0])
             else:
                 self.start(list(self.founders))
@@ -151,20 +143,20 @@ class Group(contextlib.ExitStack):
     def start(self, numbers: list[int]) -> None:
         """Starts processes, and waits until they are ready."""
         for number in numbers:
-            peers = [f"{HOST}:{port}" for port in self._public_ports[: max(number + 1, len(self.founders))]]
-            self._spawn(number, f"{HOST}:{self._ports[number]}", peers, self._public_ports[number])
+            peers = [f"{HOST}:{port}" for port in self._ports[: max(number + 1, len(self.founders))]]
+            self._spawn(number, f"{HOST}:{self._ports[number]}", peers)
         self.ask_all(numbers, f"start_{self._system}", *self._arguments)
 
     def start_clients(self, members: dict[int, int]) -> None:
         """Starts clients, and waits until they are ready. `members` has the member of each."""
         for number, member in members.items():
-            self._spawn(number, "", [f"{HOST}:{self._public_ports[member]}"])
+            self._spawn(number, "", [f"{HOST}:{self._ports[member]}"])
         self.ask_all(members, f"start_{self._system}", *self._arguments)
 
-    def _spawn(self, number: int, address: str, peers: list[str], announced_port: int = 0) -> None:
+    def _spawn(self, number: int, address: str, peers: list[str]) -> None:
         context = multiprocessing.get_context("spawn")
         ours, theirs = context.Pipe()
-        arguments = (theirs, self._kind, str(self.folder(number)), address, peers, announced_port)
+        arguments = (theirs, self._kind, str(self.folder(number)), address, peers)
         process = context.Process(target=service_process.main, args=arguments)
         with mock.patch.object(sys, "path", self._path):  # the child takes it over
             process.start()
