@@ -282,7 +282,7 @@ async def test_command_that_each_member_has_logged_is_skipped_for_good(
 async def test_digests_single_out_the_wrong_member(
     tmp_path: Path, stop: Stop, command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert "keeps its state only after a graceful stop or `raftfast compact`" in RUNBOOK
+    assert "Stop each gracefully, or run `raftfast compact` on it first" in RUNBOOK
     async with members(tmp_path, each=lambda: {"state": Words()}) as s, asyncio.timeout(PATIENCE):
         wrong, right, third = await leader_first(s)
         # The corrected program gives a third result, so a replay of the log would lose the right one.

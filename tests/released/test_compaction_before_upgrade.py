@@ -1,4 +1,4 @@
-"""The step in docs/upgrading.md keeps the effects of pydantic patches that an earlier release has applied."""
+"""The step in CHANGELOG.md keeps the effects of pydantic patches that an earlier release has applied."""
 
 import asyncio
 import json

@@ -139,7 +139,7 @@ def test_agreement_takes_the_names_out_that_an_older_raftfast_has_stored(contain
 
 
 def test_only_a_replay_loses_the_names_that_an_agreement_of_an_older_raftfast_has_kept(container: Any) -> None:
-    """docs/upgrading.md states this limit. The log does not say which release has applied an agreement."""
+    """CHANGELOG.md states this limit. The log does not say which release has applied an agreement."""
     members = update_with_older_call(container)
     members.agree()
     members.call(members[0], "put", "later", New(owner=""))
