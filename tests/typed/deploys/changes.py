@@ -256,6 +256,12 @@ def new_written_field(rng: Random, release: Release) -> None:
     release.records["Item"][new_name(release)] = Field(("int",), -1, Use.WRITTEN, release.number)
 
 
+def new_field_with_local_default(rng: Random, release: Release) -> None:
+    if release.has_zone or release.creates_items:  # a command that made an `Item` would store its member's default
+        raise Impossible
+    release.has_zone = True
+
+
 def new_alternative(rng: Random, release: Release) -> None:
     def change(kind: Type, inner: list[str]) -> Type:
         if kind[0] == "Wrap" and not is_tagged(kind) and is_tagged(release.records["Wrap"]["content"].type):
@@ -339,6 +345,7 @@ WEIGHTS: dict[Change, int] = {
     new_record_field: 8,
     new_counted_field: 2,
     new_written_field: 1,
+    new_field_with_local_default: 10,
     new_alternative: 8,
     optional: 8,
     list_to_sequence: 16,  # most attempts find no list

@@ -108,7 +108,11 @@ class Model:
     def may_stop(self, release: Release) -> bool:
         """Returns whether something that this release lacks has been used."""
         is_unused = self._fits(release) and all(call.is_known_to(release) for call in self.calls)
-        return self.must_stop(release) or not is_unused
+        return self.must_stop(release) or not is_unused or self._lacks_zone(release)
+
+    def _lacks_zone(self, release: Release) -> bool:
+        """Returns whether this release can't read the zones, which callers send once the cluster has agreed on them."""
+        return self.agreed.has_zone and not release.has_zone
 
     def may_reject(self, caller: Release, member: Release) -> bool:
         """Returns whether three programs run: see "A field with a changed default is deleted" in the reference."""
@@ -124,7 +128,7 @@ class Model:
             for name in agreed.names_in(agreed.fields.values())
             if agreed.libraries.get(name) == "pydantic"
         )
-        return self.is_ahead_of(release) and (has_written_field or has_changed_model)
+        return self.is_ahead_of(release) and (has_written_field or has_changed_model or self._lacks_zone(release))
 
 
 def _counted(values: dict[str, Value], fields: Fields) -> int:

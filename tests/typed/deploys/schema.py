@@ -104,6 +104,8 @@ class Release:
     """The values of each shared dict. The set and the queue have those of `docs`."""
     arguments: Fields = field(default_factory=dict)
     """The added arguments of `book`."""
+    has_zone: bool = False
+    """Whether `Item` has a field `zone`, whose default differs between nodes. Only the digests compare it."""
     marker: str = ""
     """What stands between the first argument of `book` and the added ones."""
     prices: dict[int, int] = field(default_factory=lambda: {1: 1})
@@ -147,7 +149,7 @@ class Release:
         models = {name for name in records if self.libraries[name] == "pydantic"}  # they store `model_fields_set`
         choices = {name: set(values) for name, values in self.choices.items() if name in used}
         commands = {verb: types_of(arguments) for verb, arguments in self.commands.items()}
-        return self.version, set(self.prices), types_of(self.fields), commands, records, models, choices
+        return self.version, set(self.prices), types_of(self.fields), commands, records, models, choices, self.has_zone
 
     def types_in(self, fields: Iterable[Field]) -> Iterator[Type]:
         """Yields the types of these fields, and all types inside them."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from random import Random
@@ -42,6 +43,11 @@ class Service:
         self._note = note
         self.model = Model.of(first)
         self.sources = {first: Source(first)}
+        self._local_sources: dict[tuple[Release, int], Source] = {}
+        """The modules of the releases that have a zone, by that zone."""
+        self._zones = dict.fromkeys((*MEMBERS, CLIENT), 0)
+        self._starts = itertools.count() if rng.random() < 0.3 else None
+        """Gives each start another zone, as a clock would. Without it, a node's zone is its number."""
         self.nodes: dict[int, Node] = {}
         self.runs = dict.fromkeys((*MEMBERS, CLIENT), first)
         """The release with which each node has last started."""
@@ -55,6 +61,15 @@ class Service:
         """The members that are up."""
         return [at for at in MEMBERS if at in self.nodes]
 
+    def source_of(self, at: int, release: Release) -> Source:
+        """Returns the module of a release, with the defaults that it has on this node."""
+        if not release.has_zone:
+            return self.sources[release]
+        key = (release, self._zones[at])
+        if key not in self._local_sources:
+            self._local_sources[key] = Source(*key)
+        return self._local_sources[key]
+
     async def retried(self, call: Callable[[], Awaitable[_T]]) -> _T:
         """Repeats a call that an election has left without effect."""
         async with asyncio.timeout(PATIENCE):
@@ -67,8 +82,9 @@ class Service:
 
     async def start(self, at: int, release: Release) -> None:
         """Starts a node. If the manual lets it refuse this release, and it does, starts a later one."""
+        self._zones[at] = next(self._starts) if self._starts else at
         try:
-            node = await self._site.start(at, self.sources[release].module.Shop())
+            node = await self._site.start(at, self.source_of(at, release).module.Shop())
         except RaftError as error:
             self._check_stop(at, release, error)
             await self.start(at, self._fallback(release))
@@ -98,7 +114,7 @@ class Service:
 
     async def close(self) -> None:
         await asyncio.gather(*(self.stop(at, is_kill=True) for at in list(self.nodes)))
-        for source in self.sources.values():
+        for source in (*self.sources.values(), *self._local_sources.values()):
             source.close()
 
     async def is_current(self, at: int) -> bool:
@@ -129,7 +145,7 @@ class Service:
     async def _send(self, at: int, call: Call) -> Answer:
         self._note("call", at, *call)
         release = call.caller
-        objects = {name: self.sources[release].object_of(each) for name, each in call.given.items()}
+        objects = {name: self.source_of(at, release).object_of(each) for name, each in call.given.items()}
         args = [each for name, each in objects.items() if name not in release.arguments]
         kwargs = {release.name_of(name): each for name, each in objects.items() if name in release.arguments}
         command = getattr(self.nodes[at].state, call.verb)
@@ -224,7 +240,7 @@ class Service:
         release = self.runs[at]
         for name, wanted in model.state.items():
             if name in release.fields:
-                yield from self.sources[release].differences(getattr(self.nodes[at].state, name), wanted, name)
+                yield from self.source_of(at, release).differences(getattr(self.nodes[at].state, name), wanted, name)
 
     async def restart_failed(self) -> None:
         """Starts a later release on each node that has rightly stopped."""
@@ -242,6 +258,7 @@ class Service:
             who = f"node {at} with {self.runs[at]}, in a cluster that has agreed on {self.model.agreed}"
             assert self._has_agreed(at, self.model.agreed), f"{who}, has another agreed program"
             assert not self.model.must_stop(self.runs[at]), f"{who}, has not stopped"
+            assert at == CLIENT or not self.nodes[at]._machine.machine.needs_log, f"{who}, would not compact at a stop"
             differences = list(self._differences(at, self.model))
             assert not differences, f"{who}: {differences[0]}"
 

@@ -42,7 +42,7 @@ class SharedValues:
 
     def _open(self, at: int, container: str, name: str = "docs") -> Any:
         service = self._service
-        return getattr(service.nodes[at], container)(name, service.sources[service.runs[at]].module.SHARED[name])
+        return getattr(service.nodes[at], container)(name, service.source_of(at, service.runs[at]).module.SHARED[name])
 
     async def write(self, at: int) -> None:
         service = self._service
@@ -51,7 +51,7 @@ class SharedValues:
         release = service.runs[at]
         value = release.draw(self._rng, release.shared["docs"].type, self._rng.choice([0, 0.7]))
         written = Written(completed(value, release.records), release)
-        item = service.sources[release].object_of(value)
+        item = service.source_of(at, release).object_of(value)
         key = self._rng.choice([*KEYS[:2], None])
         self._note("shared write", at, release, key, value)
         if key:
@@ -85,7 +85,7 @@ class SharedValues:
                 continue
             shared = self._open(at, "dict", name)
             if written.is_known_to(release, name):
-                self._compare(release, shared[key], written.value, f"{name}[{key!r}]")
+                self._compare(at, shared[key], written.value, f"{name}[{key!r}]")
             else:
                 with pytest.raises(TypeError):
                     self._note("wrong read", at, release, key, shared[key])
@@ -94,12 +94,14 @@ class SharedValues:
         """The node must run the last release."""
         release = self._service.runs[at]
         values = [completed(each.value, release.records) for each in self.contents.appended]
-        self._compare(release, list(self._open(at, "queue")), values, "queue")
+        self._compare(at, list(self._open(at, "queue")), values, "queue")
         members = self._open(at, "set")
-        self._compare(release, list(members), list({repr(each): each for each in values}.values()), "set")
+        self._compare(at, list(members), list({repr(each): each for each in values}.values()), "set")
         for value in values:
-            assert self._service.sources[release].object_of(value) in members, f"the set lacks {value}"
+            assert self._service.source_of(at, release).object_of(value) in members, f"the set lacks {value}"
 
-    def _compare(self, release: Release, found: object, value: Value, path: str) -> None:
-        differences = list(self._service.sources[release].differences(found, completed(value, release.records), path))
+    def _compare(self, at: int, found: object, value: Value, path: str) -> None:
+        release = self._service.runs[at]
+        source = self._service.source_of(at, release)
+        differences = list(source.differences(found, completed(value, release.records), path))
         assert not differences, f"{release} misreads a shared value: {differences[0]}"

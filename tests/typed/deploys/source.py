@@ -50,8 +50,9 @@ _numbers = itertools.count()
 class Source:
     """The imported module of a release. Close it after use."""
 
-    def __init__(self, release: Release) -> None:
+    def __init__(self, release: Release, zone: int = 0) -> None:
         self._release = release
+        self._zone = zone
         self.text = "\n".join(self._lines())
         self.module = ModuleType(f"drawn_release_{next(_numbers)}")
         sys.modules[self.module.__name__] = self.module
@@ -127,6 +128,8 @@ class Source:
         for name, fields in release.records.items():
             if name in used:
                 yield from self._record(release.name_of(name), release.libraries[name], fields)
+            if name == "Item" and release.has_zone:
+                yield f"    zone: int = {self._zone}"
         yield "SHARED = {}"
         yield from (f"SHARED[{name!r}] = {self._hint(each.type)}" for name, each in release.shared.items())
         yield f"class Shop(raftfast.State, version={release.version}):"
