@@ -20,6 +20,7 @@ from raftfast.errors import SnapshotError, StorageError
 from raftfast.hot import nodesconf
 
 from .disk import Disk, error_at, read_exactly, read_pieces, write_all
+from .packed_files import START_BYTES, refusal_of_packed
 from .snapshot_files import SnapshotHead
 
 __all__ = ["BackupFile", "BackupHead", "BackupWriter", "is_backup"]
@@ -222,8 +223,10 @@ class BackupFile:
 
     def _read_through(self) -> None:
         size = self._disk.size(self._fd)
-        start = self._disk.pread(self._fd, _MAX_HEAD_BYTES, 0)
+        start = self._disk.pread(self._fd, START_BYTES, 0)
         first = start[: start.find(b"\n") + 1]
+        if not _HEAD.fullmatch(first) and (refusal := refusal_of_packed(start)):
+            raise SnapshotError(refusal)
         self.head = BackupHead.decode(first)
         end = len(first) + self.head.total
         if size != end + _TAIL_BYTES:

@@ -17,6 +17,7 @@ from raftfast.records import AppFile, HardState, NodeRecord, NodesConf, StoredSt
 from raftfast.version import LEVELS, since
 
 from .disk import PIECE_BYTES, error_at
+from .packed_files import START_BYTES, refusal_of_packed
 
 __all__ = ["app_of", "head_of", "inspect", "log_texts", "parse", "refusal_of", "salt_of", "stored_in"]
 
@@ -40,12 +41,14 @@ _MAX_STORED_INDEX = (1 << 63) - 1
 
 
 def parse(file: FileParts) -> NodesConf:
-    """Parses a `nodes.conf`. Raises ParseError, which says so if the text was converted."""
+    """Parses a `nodes.conf`. Raises ParseError, which says so if the file was converted or packed."""
     try:
         return nodesconf.parse_parts(file)
     except ParseError as error:
-        first_lines = file.lines_at(0)
-        sign = next((sign for start, sign in _CONVERSIONS.items() if re.match(start, first_lines)), None)
+        start = file.read(0, min(file.size, START_BYTES))
+        if refusal := refusal_of_packed(start):
+            raise ParseError(refusal) from error
+        sign = next((sign for pattern, sign in _CONVERSIONS.items() if re.match(pattern, start)), None)
         if sign is None:
             raise
         cause = f"the file {sign}, so an editor, Git or a transfer in text mode has changed it"
