@@ -24,6 +24,7 @@ from node_cluster import CONFIG, ELECTIONS, HOST, PATIENCE, Cluster
 from raftfast import Node, StateMachine
 from raftfast.cli import run
 from raftfast.cli.node_process import unused_ports
+from raftfast.cli.view import compaction_progress
 from raftfast.metrics import NodeCollector
 from raftfast.node.internals import engine_of
 
@@ -121,6 +122,21 @@ async def test_only_the_given_member_is_compacted(tmp_path: Path, cli) -> None:
         assert own["last_compaction"]["reason"] == "request"
         assert own["running_compaction"] is own["restore_percent"] is None
         assert (await cli("status", members.names[0])).out.endswith("0 bytes  request\n")
+
+
+async def test_table_does_not_call_new_members_outdated(tmp_path: Path, cli) -> None:
+    members = Members(tmp_path, 2)
+    try:
+        nodes = await members.start(0, 1)
+        await members.until(lambda: all("compactions" in node.status().counters for node in nodes), "both compact")
+        reports = json.loads((await cli("status", members.names[0], "--json")).out)["members"]
+        assert [report["last_compaction"]["reason"] for report in reports] == ["outdated"] * 2
+        out = (await cli("status", members.names[0])).out
+        assert (out.count("  renewal\n"), out.count("outdated")) == (2, 0)
+    finally:
+        await members.close()
+    running = {"reason": "outdated", "written_bytes": 0, "expected_bytes": 0, "seconds": 0.0}
+    assert compaction_progress(running).startswith("is compacting (renewal)")
 
 
 async def test_members_take_turns_and_the_current_leader_is_last(tmp_path: Path, cli) -> None:
