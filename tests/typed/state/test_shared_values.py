@@ -124,6 +124,7 @@ def test_warning_names_both_places_once(caplog, hint: Any, value: Any, inside: s
     found = warned(caplog, a=(dict[str, hint], {"secret": value}), b=(list[hint], [value]), c=(Frozen[int], Frozen(1)))
     assert found == [f"S.a[...]{inside} and S.b[...]{inside} hold the same {name}"]
     assert "store its key in the other" in caplog.text
+    assert "frozen=True" in caplog.text
     assert "secret" not in caplog.text
     assert warned(caplog, a=(list[hint], [value] * 2)) == [f"S.a[...]{inside} holds the same {name} twice"]
 
