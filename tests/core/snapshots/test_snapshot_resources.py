@@ -91,6 +91,54 @@ def test_piece_that_is_larger_than_both_windows_is_accepted_if_nothing_waits() -
     world.until(lambda: c.member.counters["snapshots_installed"] > before)
 
 
+# ---------------------------------------------------------------------- members with unequal settings
+
+
+def behind_with(sender: tuple[int, int], receiver: tuple[int, int], state_bytes: int) -> tuple[Wiring, Host]:
+    """Returns a cluster and its member that needs a snapshot. The pairs are the size and the number of pieces."""
+    world = Wiring("abc", **LIMITS | {"snapshot_piece_bytes": sender[0], "snapshot_inflight": sender[1]})
+    c = left_behind(world)
+    world["a"].machine.applied.append(bytes(state_bytes))
+    c.crash()
+    c.config = replace(c.config, snapshot_piece_bytes=receiver[0], snapshot_inflight=receiver[1])
+    c.start()
+    return world, c
+
+
+def pieces_to(world: Wiring, host: Host) -> list[SnapshotPiece]:
+    return [piece for _, to, piece in world.passed if to == host.name and isinstance(piece, SnapshotPiece)]
+
+
+@pytest.mark.parametrize(
+    ("sender", "receiver"),
+    [((4000, 4), (100, 4)), ((4000, 16), (4000, 1)), ((4000, 16), (100, 1)), ((1000, 1), (8 << 20, 1024))],
+    ids=["smaller pieces", "fewer pieces", "both", "larger window"],
+)
+def test_receiver_with_other_settings_gets_each_byte_once(sender: tuple[int, int], receiver: tuple[int, int]) -> None:
+    world, c = behind_with(sender, receiver, 200_000)
+    world.passed.clear()
+    world.heal()
+    world.until(lambda: c.member.counters.get("snapshots_installed", 0) == 1)
+    question, *pieces = pieces_to(world, c)
+    assert all(piece.data for piece in pieces)
+    assert sum(len(piece.data) for piece in pieces) == question.total
+
+
+@pytest.mark.parametrize("receiver", [(1 << 20, 4), (32 << 10, 1024)], ids=["default", "many small pieces"])
+def test_receiver_that_cannot_write_bounds_its_memory_whatever_the_sender_uses(receiver: tuple[int, int]) -> None:
+    world, c = behind_with((50, 2), receiver, 0)
+    world.held = lambda sender, to, message: isinstance(message, SnapshotPiece)
+    world.heal()
+    world.until(lambda: world.is_kept(SnapshotPiece, "c"))
+    question = world.kept[0][1]
+    assert isinstance(question, SnapshotPiece)
+    data = bytes(15 << 20)
+    pieces = [replace(question, offset=at * len(data), total=1 << 40, data=data) for at in range(100)]
+    c.member.on_messages(c.member.links.inbound[question.leader_id].link, pieces, world.now)
+    held_bytes = sum(len(order.data) for order in c.member.orders.piece_writes)
+    assert 0 < held_bytes <= max(32 << 20, 2 * receiver[0] * receiver[1])
+
+
 # ---------------------------------------------------------------------- snapshots that follow each other
 
 
@@ -206,6 +254,18 @@ def test_log_limit_doubles_until_a_transfer_is_enough(*, cuts: bool) -> None:
         if cuts:
             world.isolate("c")
             world.run(0.2)
+
+
+def test_leader_warns_of_each_snapshot_that_the_writes_have_outrun() -> None:
+    world = short_log()
+    c = left_behind(world, 200)
+    world.heal()
+    assert [is_transfer_enough(world, 6000) for _ in range(3)] == [False, False, True]
+    world.until(lambda: c.machine.applied == world["a"].machine.applied)
+    assert [line.split(":")[0] for line in world["a"].warnings if "outrun" in line] == [
+        f"the writes have outrun the snapshot for {c.id}, so the log in memory may grow to {limit} bytes"
+        for limit in (4000, 8000)
+    ]
 
 
 def test_longer_log_stays_while_the_receiver_lacks_it_and_the_limit_then_returns() -> None:

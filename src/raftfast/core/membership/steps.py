@@ -21,8 +21,8 @@ class Trigger(Enum):
     - `NAMED`: the applied state names this node.
     - `FORGET`: this node has applied its own NODE_FORGET.
     - `REMOVED`: a member says that this node was forgotten.
-    - `SILENCE`: no leader was heard for 4T. A node stays if its log names it, and a member leaves only if it finds that
-      it was forgotten.
+    - `SILENCE`: no leader was heard for 4T, or longer if a joiner has a snapshot. A node stays if its log names it, and
+      a member leaves only if it finds that it was forgotten.
     """
 
     MEET = auto()
