@@ -1,4 +1,4 @@
-"""A node beside anyio, gevent and Sentry."""
+"""A node beside anyio, gevent, Django and Sentry."""
 
 from __future__ import annotations
 
@@ -156,6 +156,42 @@ async def main():
 @pytest.mark.parametrize("use", ["with blocking.Node('data'): pass", "asyncio.run(main())"], ids=["threads", "asyncio"])
 def test_idle_node_stops_under_gevent(tmp_path: Path, use: str) -> None:
     subprocess.run([sys.executable, "-c", UNDER_GEVENT + use], cwd=tmp_path, check=True, timeout=60)
+
+
+DJANGO = """
+import os, sys
+if "gevent" in sys.argv:
+    from gevent import monkey
+    monkey.patch_all()
+os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"] = "1" if "allowed" in sys.argv else ""
+import django
+from raftfast import blocking
+
+if "database" in sys.argv:
+    from django.conf import settings
+    from django.core.exceptions import SynchronousOnlyOperation
+    from django.db import connection
+    settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+
+with blocking.Node("data", host="127.0.0.1", bus_port=0) as node:
+    node.counter("visits").add()
+    if "database" in sys.argv:
+        try:
+            connection.cursor().execute("select 1")
+        except SynchronousOnlyOperation:
+            print("refused")
+"""
+
+
+@pytest.mark.parametrize(
+    ("words", "is_refused"),
+    [("gevent database", True), ("gevent database allowed", False), ("gevent", False), ("database", False)],
+)
+def test_node_warns_once_if_django_refuses_queries(tmp_path: Path, words: str, is_refused: bool) -> None:
+    command = [sys.executable, "-c", DJANGO, *words.split()]
+    done = subprocess.run(command, cwd=tmp_path, check=True, timeout=60, capture_output=True, text=True)
+    assert ("refused" in done.stdout) == is_refused
+    assert done.stderr.count("under gevent, Django") == is_refused
 
 
 LATE_PATCH = """
