@@ -50,6 +50,11 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--majority", action="store_true", help="heal only a majority of at least 3 nodes, and check that it serves"
     )
+    parser.add_argument(
+        "--transfers",
+        action="store_true",
+        help="send one of at least 3 nodes a snapshot, with slow links, outages, failing writes and unequal settings",
+    )
     parser.add_argument("--trace", type=int, default=60, help="trace lines to print for each failure")
     return parser.parse_args(arguments)
 
@@ -71,6 +76,8 @@ def main(arguments: list[str] | None = None) -> int:
         os.environ["RAFTFAST_SIM_OVERLOAD"] = "1"
     if options.majority:
         os.environ["RAFTFAST_SIM_MAJORITY"] = "1"
+    if options.transfers:
+        os.environ["RAFTFAST_SIM_TRANSFERS"] = "1"
     sizes = [int(size) for size in options.nodes.split(",")]
     if options.seed is not None:
         outcomes = [run_seed((options.seed, size, 1_000_000)) for size in sizes]

@@ -7,6 +7,7 @@
 | `--clients` | `client_runs` | `client_readiness`, `restores` |
 | `--overload` | `overload` | `service` |
 | `--majority` | `sound_majority` | `lasting_faults`, `service` |
+| `--transfers` | `transfer` | |
 | any other, for every 20th seed | `partial_faults` | |
 | any other, for another 20th seed | `busy_service` | |
 | any other, for every 5th seed | `short_faults` | `service` |
