@@ -29,7 +29,7 @@ def targets() -> Any:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("module", MODULES)
+@pytest.mark.parametrize("module", [*MODULES, "canonical", "rows"])
 def test_twins_agree_on_all_fuzz_seeds(targets: Any, module: str) -> None:
     seeds = list(targets.seeds(module))
     assert len(seeds) >= 12
