@@ -65,7 +65,7 @@ def test_every_message_class_is_there() -> None:
     assert classes <= set(wire_py.__all__)
 
 
-@pytest.mark.parametrize("name", ["decode", "encode", "FrameDecoder", "FrameDecoder.feed"])
+@pytest.mark.parametrize("name", ["decode", "encode", "encode_piece_head", "FrameDecoder", "FrameDecoder.feed"])
 def test_twins_have_the_same_signature_and_docstring(name: str) -> None:
     compiled, pure = (_walk(twin, name) for twin in TWINS)
     shapes = [
@@ -105,6 +105,17 @@ def test_decoder_created_without_init_reads_no_foreign_memory() -> None:
     assert decoder.buffered == 0
     frame = wire_py.encode(messages.Welcome())
     assert [decoder.feed(frame[:9]), decoder.feed(frame[9:])] == [[], [messages.Welcome()]]
+
+
+@pytest.mark.parametrize("offset", [0, 2**64 - 301, 2**64 - 2, -1])
+@pytest.mark.parametrize("data", [b"", b"a\n", bytes(300), "text"], ids=["empty", "newline", "long", "text"])
+def test_head_of_a_piece_is_its_frame_without_the_data(offset: int, data: Any) -> None:
+    piece = messages.SnapshotPiece("a" * 40, 3, 2**64 - 1, 2, offset, 2**64 - 1, data)
+    assert _same(lambda twin: twin.encode_piece_head(piece) + data) == _outcome(wire_py.encode, piece)
+
+
+def test_only_a_piece_has_a_head() -> None:
+    assert _same(lambda twin: twin.encode_piece_head(messages.Welcome()))[0] is TypeError
 
 
 # Wrong arguments.

@@ -217,6 +217,16 @@ def encode(message):
     return encode_form(<_Form>form, message)
 
 
+def encode_piece_head(piece):
+    """Returns what `encode` puts in front of the data of a `SnapshotPiece`, so that a link need not copy that data.
+
+    Raises as `encode` does, and TypeError for any other message.
+    """
+    if type(piece) is not SnapshotPiece:
+        raise TypeError(f"encode_piece_head needs a SnapshotPiece, not {type(piece).__name__}")
+    return piece_head(<_Form>_BY_CLASS[SnapshotPiece], piece)
+
+
 @cython.final
 cdef class FrameDecoder:
     """FrameDecoder(max_frame=16777216)

@@ -790,6 +790,17 @@ def encode(message: Message) -> bytes:
     return form.encode(form, message)
 
 
+def encode_piece_head(piece: SnapshotPiece) -> bytes:
+    """Returns what `encode` puts in front of the data of a `SnapshotPiece`, so that a link need not copy that data.
+
+    Raises as `encode` does, and TypeError for any other message.
+    """
+    if type(piece) is not SnapshotPiece:
+        raise TypeError(f"encode_piece_head needs a SnapshotPiece, not {type(piece).__name__}")
+    frame = encode(piece)
+    return frame[: len(frame) - len(piece.data)]
+
+
 @final
 class FrameDecoder:
     """A decoder that turns the bytes of one connection into messages, however they are split.
