@@ -34,6 +34,14 @@ def keys_of(keys: Any) -> Any:
     return dict.fromkeys(keys).keys()
 
 
+def ordered_keys_of(keys: Any) -> Any:
+    return OrderedDict.fromkeys(keys).keys()
+
+
+def items_of(keys: Any) -> Any:
+    return dict.fromkeys(keys).items()
+
+
 def rows_of(keys: Any, impl: str = "c") -> Any:
     rows = load_twin(impl, "rows").Rows(LargeForm(LargeDict[float, int])._row_format)
     rows.is_detached = True
@@ -65,15 +73,16 @@ def test_view_extends_dict_keys_only_on_a_tested_python(monkeypatch: pytest.Monk
 def test_view_overrides_or_is_tested_for_each_method_of_dict_keys() -> None:
     compared = {"__eq__", "__ne__", "__lt__", "__le__", "__gt__", "__ge__", "__rsub__", "__ror__", "__rxor__"}
     others = {"__repr__", "__hash__", "__doc__", "__getattribute__", "mapping"}
-    assert set(vars(DictKeys)) <= compared | others | set(vars(load_twin("c", "rows")._Keys))
+    inherited = {*vars(DictKeys), *vars(type(ordered_keys_of([])))}
+    assert inherited <= compared | others | set(vars(load_twin("c", "rows")._Keys))
 
 
 @pytest.mark.medium
 def test_operators_give_what_they_give_for_a_dict(view_of: Callable[[Any], Any]) -> None:
     """Members of other releases get that order of a set, and that one of two equal keys."""
-    kinds: list[Callable[[Any], Any]] = [set, frozenset, list, iter, dict.fromkeys, keys_of, view_of, len]
-    unordered = [lambda keys: OrderedDict.fromkeys(keys).keys(), lambda keys: dict.fromkeys(keys).items()]
-    for size, other_size, kind, step in product(SIZES, SIZES, kinds + unordered, (1, -1)):
+    kinds = [set, frozenset, list, iter, dict.fromkeys, keys_of, ordered_keys_of, items_of, view_of, len]
+    asked_first = [items_of] if isinstance(view_of([]), DictKeys) else [items_of, keys_of, ordered_keys_of]
+    for size, other_size, kind, step in product(SIZES, SIZES, kinds, (1, -1)):
         keys = [40 * n for n in range(size)]
         other = [float((40 if size == 9 else 64) * n) for n in range(other_size)]
         view = view_of(keys)
@@ -81,8 +90,7 @@ def test_operators_give_what_they_give_for_a_dict(view_of: Callable[[Any], Any])
             found = outcome(function, *(view, kind(other))[::step])
             wanted = outcome(function, *(keys_of(keys), (keys_of if kind is view_of else kind)(other))[::step])
             assert found == wanted
-            is_asked_first = kind in kinds and (kind is not keys_of or isinstance(view, DictKeys))
-            if step == 1 or is_asked_first or function not in (operator.and_, operator.iand):
+            if step == 1 or kind not in asked_first or function not in (operator.and_, operator.iand):
                 assert repr(found) == repr(wanted)
 
 
@@ -110,7 +118,7 @@ def test_intersection_with_a_small_dict_visits_only_its_keys() -> None:
     hashed: list[int] = []
     view = rows_of(map(Key, range(100))).index.keys()
     hashed.clear()
-    assert keys_of([5, -1]) & view == view & keys_of([5, -1]) == {5}
+    assert keys_of([5, -1]) & view == ordered_keys_of([5, -1]) & view == view & keys_of([5, -1]) == {5}
     assert set(hashed) == {5} or not isinstance(view, DictKeys)
 
 
