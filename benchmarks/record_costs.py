@@ -49,6 +49,8 @@ Job = Callable[[], object]
 class Kind(NamedTuple):
     hint: Any
     make: Callable[[int], object]
+    earlier: "Kind | None" = None
+    """The kind as an earlier release had it. That release has written what this one reads."""
 
 
 def as_dataclass(name: str, fields: dict[str, Any], **methods: object) -> type:
@@ -82,6 +84,11 @@ def union(define: Define) -> Kind:
     return Kind(hint, lambda n: classes[n % 3](type=TAGS[n % 3], **vars(user(n)[1])))
 
 
+def reordered_union() -> Kind:
+    reordered = union(lambda name, fields: as_dataclass(name, dict(reversed(fields.items()))))
+    return reordered._replace(earlier=union(as_dataclass))
+
+
 def with_field(hint: Any, make: Callable[[int], object]) -> Kind:
     record = as_dataclass("Record", FIELDS | {"more": hint})
     return Kind(record, lambda n: record(**vars(user(n)[1]), more=make(n)))
@@ -105,6 +112,7 @@ KINDS = {
     "union of dataclasses": union(as_dataclass),
     "union of `TypedDict`s": union(TypedDict),
     "union of pydantic models": union(as_model),
+    "union of dataclasses, stored with another order of fields": reordered_union(),
     "+ union of `int` and `str`": with_field(int | str, lambda n: n if n % 2 else f"id{n}"),
     "+ `list[str]`": with_field(list[str], lambda n: ["new", "paid"]),
     "+ `Sequence[str]`": with_field(Sequence[str], lambda n: ["new", "paid"]),
@@ -126,26 +134,32 @@ KINDS = {
 }
 
 
-def jobs_for(kind: Kind, count: int) -> dict[str, Job]:
-    """Returns a job for each column, which handles `count` records. Raises RuntimeError if a restore changes them."""
-
+def store_for(kind: Kind) -> type[raftfast.State]:
     class Store(raftfast.State):
         @raftfast.command
         def put(self, records: list[kind.hint]) -> None:
             pass
 
+    return Store
+
+
+def jobs_for(kind: Kind, count: int) -> dict[str, Job]:
+    """Returns a job for each column, which handles `count` records. Raises RuntimeError if a restore changes them."""
+    writer = kind.earlier or kind
+    written = {user(n)[0]: writer.make(n) for n in range(count)}
+    commands = list(map(store_for(writer).put.encode, batches(list(written.values()), 100)))
+    pieces = list(form_of(dict[str, writer.hint]).pieces(written, size=PIECE_BYTES))
+
     records = {user(n)[0]: kind.make(n) for n in range(count)}
     lists = list(batches(list(records.values()), 100))
-    commands = list(map(Store.put.encode, lists))
-    store = Store()
+    store = store_for(kind)()
     field = form_of(dict[str, kind.hint])
     large_field = LargeForm(raftfast.LargeDict[str, kind.hint])
-    pieces = list(field.pieces(records, size=PIECE_BYTES))
     large_dict = large_field.decode_pieces(pieces, PIECE_BYTES)
     if not records == field.decode_pieces(pieces, PIECE_BYTES) == dict(large_dict):
         raise RuntimeError(f"a restore has changed the records of {kind.hint}")
     return {
-        "encode": lambda: list(map(Store.put.encode, lists)),
+        "encode": lambda: list(map(type(store).put.encode, lists)),
         "decode": lambda: [store.apply(1, command) for command in commands],
         "`dict`: pause": lambda: list(field.parts(records, size=PIECE_BYTES)),
         "`dict`: restore": lambda: field.decode_pieces(pieces, PIECE_BYTES),
