@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
+from queue import SimpleQueue
 from random import Random
 from typing import Any, ClassVar
 from uuid import UUID
@@ -325,6 +326,19 @@ def test_full_address_space_leaves_the_dict_whole() -> None:
 # ---------------------------------------------------------------------- memory
 
 
+def loaded_rows(keys: int, size: int) -> tuple[Any, SimpleQueue[int]]:
+    """Returns rows, and a queue that gets the thread which frees the first key."""
+
+    class First(int):
+        def __del__(self) -> None:
+            freed_by.put(threading.get_ident())
+
+    freed_by: SimpleQueue[int] = SimpleQueue()
+    rows = new_rows()
+    rows.load({First(-1): b'-1,""'} | dict.fromkeys(range(keys), b'0,"%b"' % (b"v" * size)))
+    return rows, freed_by
+
+
 def _clear(held: list[Any]) -> None:
     held[0].clear()
     held[0].close()
@@ -340,18 +354,21 @@ def _drop_in_a_cycle(held: list[Any]) -> None:
 @pytest.mark.parametrize("drop", [list.clear, _clear, _drop_in_a_cycle])
 @pytest.mark.parametrize(("keys", "size", "is_large"), [(70_000, 1, True), (100, 200_000, True), (1000, 100, False)])
 def test_only_a_large_dict_is_freed_in_a_thread(drop: Any, keys: int, size: int, is_large: bool) -> None:
-    class First(int):
-        def __del__(self) -> None:
-            threads.append(threading.get_ident())
-            is_freed.set()
-
-    threads: list[int] = []
-    is_freed = threading.Event()
-    held = [new_rows()]
-    held[0].load({First(-1): b'-1,""'} | dict.fromkeys(range(keys), b'0,"%b"' % (b"v" * size)))
+    *held, freed_by = loaded_rows(keys, size)
     drop(held)
-    assert is_freed.wait(60)
-    assert (threads != [threading.get_ident()]) == is_large
+    assert (freed_by.get(timeout=60) != threading.get_ident()) == is_large
+
+
+@pytest.mark.parametrize(("keys", "size", "is_large"), [(5000, 1, True), (100, 200_000, True), (1000, 100, False)])
+def test_only_many_rows_of_a_moment_are_freed_in_a_thread(keys: int, size: int, is_large: bool) -> None:
+    rows, freed_by = loaded_rows(keys, size)
+    moment = rows.moment
+    for _ in range(keys + 1):
+        rows.delete(next(iter(rows.index)))
+    rows.close()
+    assert freed_by.empty()
+    del moment
+    assert (freed_by.get(timeout=60) != threading.get_ident()) == is_large
 
 
 @pytest.mark.medium

@@ -16,14 +16,28 @@ cdef class Moment:
     """`pages` has only the added pages, as None. `rows` has pairs of a key and a row, by number and place."""
     cdef Index cleared
     """What the first `clear` since then has removed, or None."""
+    cdef int64_t weight
+    """That of `rows`."""
     cdef object __weakref__
 
     def __cinit__(self):
         self.pages = {}
         self.rows = {}
 
+    def __dealloc__(self):
+        if self.weight > FREED_AT_ONCE:  # a long loop has kept the rows of many commands
+            free_later(_free_kept, self.rows)
+
     cdef inline bint is_past(self) except -1:
         return len(self.rows) or len(self.pages) or self.cleared is not None
+
+
+def _free_kept(dict rows):
+    cdef int64_t freed = 0
+    while rows:
+        _, pairs = rows.popitem()
+        while pairs:
+            count_freed(&freed, KEPT_WEIGHT + len(pairs.popitem()[1][1]))
 
 
 cdef struct Seen:  # a row of a page as a moment has it
