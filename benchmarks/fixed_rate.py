@@ -20,7 +20,7 @@ To measure another release, run this file with the Python of its environment.
 With `--then`, three members with a `LargeDict` in `compaction` take more steps at that rate, and compare their digests:
 
     read        the leader reads all values with `async for`, while each member compacts
-    delete      each write deletes a key and adds it again, until CPython has rebuilt the index of each member
+    delete      each write deletes a key and adds it again, for 30 s with ten million records
     join        a new member catches up by InstallSnapshot. The leader is killed first, and that election is not counted
 
 A state is *aged* if its records have been overwritten at random. They then lie all over the memory, as after months of
@@ -86,6 +86,7 @@ OVERLOAD_RATES = (1000, 1500, 4000, 20_000, 1000)
 """The last rate shows whether the cluster has recovered."""
 COMPACTION_TIMES = (0.2, 0.5, 0.8)
 """When the members compact by turns, as shares of the run."""
+DELETE_SECONDS_PER_RECORD = 3e-6
 PARTS = ("ordinary", "overload", "compaction", "update", "busy")
 
 
@@ -211,12 +212,8 @@ def read_values(group: Group) -> None:
 
 
 def delete_and_add(group: Group) -> None:
-    """Lasts until CPython has rebuilt the index of each member. The first such rebuild always enlarges it."""
-    sizes = group.ask_all(MEMBERS, "index_bytes")
     group.ask_all(MEMBERS, "set_deleting", True)
-    for number in MEMBERS:
-        while group.ask(number, "index_bytes") == sizes[number]:
-            time.sleep(0.2)
+    time.sleep(DELETE_SECONDS_PER_RECORD * group.ask(group.leader(), "count"))
     group.ask_all(MEMBERS, "set_deleting", False)
 
 

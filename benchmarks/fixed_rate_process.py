@@ -6,7 +6,6 @@ import asyncio
 import itertools
 import math
 import random
-import sys
 import time
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
@@ -229,9 +228,6 @@ class LoadedLargeDictMember(LoadedMember, LargeDictMember):
 
     async def set_deleting(self, is_deleting: bool) -> None:
         self._is_deleting = is_deleting
-
-    async def index_bytes(self) -> int:
-        return sys.getsizeof(self.node.state.users._pages.index)
 
     async def begin_reading(self) -> None:
         async def read() -> None:
