@@ -334,7 +334,7 @@ class StateMember(Member):
 class LargeDictMember(StateMember):
     @property
     def container(self) -> Any:
-        return raftfast.LargeDict  # looked up late, because `responses.py --against` may run an earlier release
+        return raftfast.LargeDict  # looked up late, because `ways.py --against` may run an earlier release
 
 
 class Pages(raftfast.StateMachine):
