@@ -7,6 +7,7 @@ import json
 import subprocess
 import sys
 import threading
+import tracemalloc
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
@@ -380,6 +381,26 @@ def test_memory_follows_the_rows() -> None:
         if key % 50:
             rows.delete(key)
     assert sys.getsizeof(rows.index) < 300 * 400
+
+
+@pytest.mark.parametrize("empty", [lambda rows: rows.delete(0), lambda rows: rows.clear()])
+def test_reader_keeps_nothing_of_keys_that_came_and_went(empty: Callable[[Any], None]) -> None:
+    """Each key that is added to an empty dict gets a new page, as in a queue that is mostly idle."""
+    rows = new_rows()
+    moment = rows.moment
+    tracemalloc.start()
+    try:
+        before = tracemalloc.get_traced_memory()[0]
+        for _ in range(2000):
+            rows.put(0, "")
+            rows.close()
+            empty(rows)
+            rows.close()
+        growth = tracemalloc.get_traced_memory()[0] - before
+    finally:
+        tracemalloc.stop()
+    assert growth < 40_000
+    assert items_at(rows, moment) == []
 
 
 def test_one_key_after_a_full_page_takes_little_memory() -> None:

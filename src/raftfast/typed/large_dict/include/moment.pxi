@@ -12,8 +12,10 @@ cdef enum:
 
 @cython.final
 cdef class Moment:
-    cdef readonly dict pages, rows
-    """`pages` has only the added pages, as None. `rows` has pairs of a key and a row, by number and place."""
+    cdef readonly dict rows
+    """Pairs of a key and a row, by number and place."""
+    cdef int64_t first_added
+    """The number of the first page that was added since then, or `INT64_MAX`."""
     cdef Index cleared
     """What the first `clear` since then has removed, or None."""
     cdef int64_t weight
@@ -21,15 +23,15 @@ cdef class Moment:
     cdef object __weakref__
 
     def __cinit__(self):
-        self.pages = {}
         self.rows = {}
+        self.first_added = INT64_MAX
 
     def __dealloc__(self):
         if self.weight > FREED_AT_ONCE:  # a long loop has kept the rows of many commands
             free_later(_free_kept, self.rows)
 
     cdef inline bint is_past(self) except -1:
-        return len(self.rows) or len(self.pages) or self.cleared is not None
+        return len(self.rows) or self.first_added != INT64_MAX or self.cleared is not None
 
 
 def _free_kept(dict rows):
