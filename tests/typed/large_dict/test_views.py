@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import copy
 import gc
+import json
 import operator
 import pickle
 import sys
@@ -131,6 +132,16 @@ def test_view_follows_its_dict_and_keeps_it() -> None:
     del rows
     gc.collect(0)
     assert list(view) == [3]
+
+
+@pytest.mark.parametrize("begin", [iter, reversed, lambda keys: keys.keys()])
+@pytest.mark.parametrize("misuse", [lambda keys: keys[:1], json.dumps])
+def test_errors_name_the_types_of_a_dict(begin: Any, misuse: Any) -> None:
+    with pytest.raises(TypeError) as wanted:
+        misuse(begin({1: 0}))
+    with pytest.raises(TypeError) as found:
+        misuse(begin(rows_of([1]).index))
+    assert str(found.value) == str(wanted.value)
 
 
 def _pop_and_add(rows: Any, count: int) -> None:

@@ -6,7 +6,6 @@
 # Overflow. Any code may run between two steps. So each step checks the cell against the page's `length` and against the
 # expected place, and seeks again if it has moved.
 
-@cython.final
 @cython.internal
 cdef class KeyIterator:
     cdef Index index
@@ -48,7 +47,7 @@ cdef class KeyIterator:
             return False
         return self.page.cells[self.at].place == self.place and self.page.cells[self.at].size != GONE
 
-    cdef bint seek(self) except -1:
+    cdef inline bint seek(self) except -1:
         """Goes to the next key. Returns False if there is none."""
         cdef Py_ssize_t position
         cdef int at = self.at
@@ -96,12 +95,22 @@ cdef class KeyIterator:
         return iter, (list(rest),)
 
 
+@cython.internal
+cdef class ReverseKeyIterator(KeyIterator):
+    pass
+
+
+# The text of an error may name the type. It is the result of a command, which must be the same on all members.
+(<PyTypeObject*>KeyIterator).tp_name = "dict_keyiterator"
+(<PyTypeObject*>ReverseKeyIterator).tp_name = "dict_reversekeyiterator"
+
 cdef Page NO_PAGE = Page.__new__(Page)
 NO_PAGE.number = -1  # in front of all others
 
 
 cdef KeyIterator keys_in(Index index, int step):
-    cdef KeyIterator keys = KeyIterator.__new__(KeyIterator)
+    cdef KeyIterator keys
+    keys = KeyIterator.__new__(KeyIterator) if step > 0 else ReverseKeyIterator.__new__(ReverseKeyIterator)
     keys.page, keys.cuts = NO_PAGE, index.cuts
     if index.pages:
         keys.page = index.pages[0 if step > 0 else -1]
