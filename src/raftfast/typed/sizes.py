@@ -10,6 +10,8 @@ from dataclasses import is_dataclass
 from datetime import time, timedelta
 from typing import Any, NamedTuple
 
+from raftfast.extensions import COMPILED
+
 from .state.plan import Plan
 from .values.builtin_types import Flags
 from .values.counting import count_values
@@ -33,9 +35,12 @@ MAX_STATE_BYTES = 120_000_000
 MAX_TABLES_BYTES = 800_000_000
 """The size in a snapshot of a million small records in a `State`, and of five million in shared dicts."""
 
-MAX_LARGE_KEYS = 2_500_000
-MAX_LARGE_STATE_BYTES = 430_000_000
-"""The keys in all `LargeDict`s of a `State`, and the size of such a `State` in a snapshot."""
+MAX_LARGE_KEYS = 10_000_000 if COMPILED else 2_500_000
+MAX_LARGE_STATE_BYTES = 1_700_000_000 if COMPILED else 430_000_000
+"""The keys in all `LargeDict`s of a `State`, and the size of such a `State` in a snapshot.
+
+The pure package keeps the keys in a dict, which Python resizes in one step.
+"""
 
 MAX_NAMES = 100_000
 """The tables. A snapshot visits each of them on the event loop."""
