@@ -134,18 +134,18 @@ KINDS = {
     "dict": Kind("a shared dict", LoadedDictMember, User, 5_000_000),
     "counters": Kind("a shared counter each", LoadedCounterMember, int, 100_000),
     "queues": Kind("a shared queue each", LoadedQueueMember, int, 100_000),
-    "large": Kind("a `LargeDict`, plain dataclasses", LoadedLargeDictMember, User, 2_500_000),
-    "large-order": Kind("a `LargeDict`, orders", LoadedLargeDictMember, Order, 2_500_000, order, UpdatedOrder),
+    "large": Kind("a `LargeDict`, plain dataclasses", LoadedLargeDictMember, User, 10_000_000),
+    "large-order": Kind("a `LargeDict`, orders", LoadedLargeDictMember, Order, 10_000_000, order, UpdatedOrder),
     "large-union": Kind(
         "a `LargeDict`, a union of pydantic models",
         LoadedLargeDictMember,
         First.Order,
-        2_000_000,  # their size reaches its limit before their number does
+        2_000_000,  # docs/limits.md names this number, because their migration is several times as slow
         union_order,
         Updated.Order,
     ),
-    "large-pydantic": Kind("a `LargeDict`, pydantic models", LoadedLargeDictMember, ModelUser, 2_500_000),
-    "large-uuid": Kind("a `LargeDict`, `UUID` keys", LoadedLargeDictMember, User, 2_500_000, user_by_uuid),
+    "large-pydantic": Kind("a `LargeDict`, pydantic models", LoadedLargeDictMember, ModelUser, 10_000_000),
+    "large-uuid": Kind("a `LargeDict`, `UUID` keys", LoadedLargeDictMember, User, 10_000_000, user_by_uuid),
     "slots": Kind("a dict field, dataclasses with slots", LoadedStateMember, SlotsUser, 1_000_000),
     "order": Kind("a dict field, orders", LoadedStateMember, Order, 250_000, order),
     "plain": Kind("a dict field, plain dataclasses", LoadedStateMember, User, 250_000),

@@ -42,6 +42,7 @@ PAGE = "benchmarks/README.md"
 GUIDE = "docs/throughput.md"
 FIXED_RATE = "python benchmarks/fixed_rate.py --only"
 COMPACTION = f"{FIXED_RATE} compaction --members 3 --kinds"
+BESIDE_VALKEY = "python benchmarks/large_state.py --only large,valkey --rounds 3"
 
 SECTIONS = {
     "compiled-modules": Section(PAGE, ["pytest --benchmark-only"]),
@@ -57,12 +58,11 @@ SECTIONS = {
     "large-states": Section(
         PAGE, ["python benchmarks/large_state.py --only large,large-order,large-union,dict,valkey --rounds 3"]
     ),
+    "a-largedict-beside-valkey": Section(PAGE, [BESIDE_VALKEY, f"{BESIDE_VALKEY} --records 10000000"]),
     "peak-memory": Section(PAGE, ["MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py --scales 10"]),
     "on-disk-state-with-sqlite": Section(PAGE, ["python benchmarks/sqlite_state.py"]),
     "compaction-under-load": Section(PAGE, [f"{COMPACTION} raw,dict,counters,queues,slots,order,plain,list,pydantic"]),
-    "a-largedict-at-its-limit": Section(
-        PAGE, [f"{COMPACTION} large-order,large-pydantic,large-uuid --then read,delete,join"]
-    ),
+    "a-largedict-at-its-limit": Section(PAGE, [f"{COMPACTION} large-pydantic --then read,delete,join"]),
     "schema-migration-under-load": Section(PAGE, [f"{FIXED_RATE} update"]),
     "a-busy-service": Section(PAGE, [f"{FIXED_RATE} busy"]),
     "load-shedding-in-a-web-service": Section(PAGE, ["python benchmarks/web_peak.py --seconds 6"]),
