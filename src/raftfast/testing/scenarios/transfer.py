@@ -51,7 +51,7 @@ class Settings(NamedTuple):
 
 
 class Situation(NamedTuple):
-    """What the member that needs a snapshot meets.
+    """The faults and settings of one run, for the member that needs a snapshot.
 
     - `is_new`: it has lost its folder. Otherwise it has only been down.
     - `rate`: the bytes that its link carries in a second.

@@ -17,9 +17,9 @@ cdef class Moment:
     cdef int64_t first_added
     """The number of the first page that was added since then, or `INT64_MAX`."""
     cdef Index cleared
-    """What the first `clear` since then has removed, or None."""
+    """The old index if `clear` was called after this moment, or else None. Later calls do not replace it."""
     cdef int64_t weight
-    """That of `rows`."""
+    """The cost of freeing `rows`, in the unit of freeing.pxi."""
     cdef object __weakref__
 
     def __cinit__(self):
