@@ -43,6 +43,7 @@ def whole_keys(rows: Any) -> list[Any]:
     items = items_at(rows, rows.moment)
     keys = [key for key, _ in items]
     assert keys == list(rows.index) == list(reversed(rows.index))[::-1]
+    assert items == list(rows.read_rows(rows.moment)) == list(rows.read_rows(rows.moment, reverse=True))[::-1]
     assert len(set(keys)) == len(keys) == len(rows.index)
     assert all(rows.row(key) == row for key, row in items)
     assert rows.size == sum(len(row) for _, row in items)
@@ -187,6 +188,67 @@ def test_keys_of_different_hashes_are_never_compared() -> None:
     assert not any(Key(chance.getrandbits(60)) in rows.index for _ in range(200_000))
 
 
+# ---------------------------------------------------------------------- readers
+
+
+def test_snapshot_joins_the_rows_of_almost_empty_pages() -> None:
+    """Each text costs a pass through Python, so one for each page would make such a dict many times as slow."""
+    form, rows = LargeForm(LargeDict[int, str]), new_rows()
+    for key in range(20_000):
+        rows.put(key, "")
+        if key % 500:
+            rows.delete(key)
+    rows.close()
+    assert len(rows.numbers(rows.moment)) > 10
+    text = b",".join(b'%d,""' % key for key in range(0, 20_000, 500))
+    assert list(form._draft(rows, rows.moment, {}, {}, 10_000)) == [b"[", b"", text, b"]"]
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("page_rows", [1, 1024])
+def test_first_item_of_a_loop_copies_little(monkeypatch: pytest.MonkeyPatch, page_rows: int, reverse: bool) -> None:
+    monkeypatch.setattr(load_twin("c", "rows"), "PAGE_ROWS", page_rows)
+    rows = new_rows()
+    for key in range(4096):
+        rows.put(key, "v" * 100)
+    rows.close()
+    tracemalloc.start()
+    try:
+        assert next(rows.read_rows(rows.moment, reverse=reverse))[0] == (4095 if reverse else 0)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 10_000
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("page_rows", [1, 3, 50, 1024])
+def test_loop_keeps_its_moment_between_batches(monkeypatch: pytest.MonkeyPatch, page_rows: int, reverse: bool) -> None:
+    monkeypatch.setattr(load_twin("c", "rows"), "PAGE_ROWS", page_rows)
+    chance, rows, new_keys = Random(page_rows), new_rows(), count()
+    for _ in range(8):
+        for _ in range(chance.choice([30, 300, 2500])):
+            rows.put(next(new_keys), "v" * chance.choice(SIZES))
+        rows.close()
+        expected, found = items_at(rows, rows.moment), []
+        for item in rows.read_rows(rows.moment, reverse=reverse):
+            found.append(item)
+            if chance.random() < 20 / len(expected):
+                keys = list(rows.index)
+                start = chance.randint(0, len(keys))
+                for key in keys[start : start + chance.choice([1, 20, 1100])]:
+                    if key % 7 == len(found) % 14:
+                        rows.put(key, "changed")
+                    else:
+                        rows.delete(key)
+                if chance.random() < 0.02:
+                    rows.clear()
+                rows.put(next(new_keys), "added")
+                rows.close()
+        assert found == (expected[::-1] if reverse else expected)
+
+
 # ---------------------------------------------------------------------- threads
 
 
@@ -217,7 +279,7 @@ def test_threads_read_their_moments_beside_commands() -> None:
     def read() -> None:
         while not is_over.is_set():
             moment = rows.moment
-            texts = [text for number in rows.numbers(moment) for text in rows.read_texts(moment, number, 2000)]
+            texts = rows.read_texts(moment, rows.numbers(moment), 2000)
             values = json.loads(b"[%b]" % b",".join(texts))[1::2]
             seen.append((len(values), sum(map(len, values))))
             with suppress(KeyError):
