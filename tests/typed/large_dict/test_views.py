@@ -75,7 +75,15 @@ def test_view_overrides_or_is_tested_for_each_method_of_dict_keys() -> None:
     compared = {"__eq__", "__ne__", "__lt__", "__le__", "__gt__", "__ge__", "__rsub__", "__ror__", "__rxor__"}
     others = {"__repr__", "__hash__", "__doc__", "__getattribute__", "mapping"}
     inherited = {*vars(DictKeys), *vars(type(ordered_keys_of([])))}
-    assert inherited <= compared | others | set(vars(load_twin("c", "rows")._Keys))
+    own = [kind for kind in type(rows_of([]).index.keys()).__mro__ if kind not in type(ordered_keys_of([])).__mro__]
+    assert inherited <= compared.union(others, *map(vars, own))
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 16), reason="a Python that has not passed these tests gets a plain view")
+@pytest.mark.parametrize("name", ["__len__", "__contains__", "__iter__"])
+def test_view_answers_for_single_keys_without_a_method_call(name: str) -> None:
+    """`small <= view` asks for each key. Through a method, it took five times as long as with a dict."""
+    assert type(getattr(type(rows_of([]).index.keys()), name)) is type(getattr(DictKeys, name))
 
 
 @pytest.mark.medium
