@@ -142,8 +142,12 @@ def test_view_follows_its_dict_and_keeps_it() -> None:
     assert list(view) == [3]
 
 
+def _refuse(value: object) -> None:
+    raise TypeError(f"unknown type: {type(value)}")
+
+
 @pytest.mark.parametrize("begin", [iter, reversed, lambda keys: keys.keys()])
-@pytest.mark.parametrize("misuse", [lambda keys: keys[:1], json.dumps])
+@pytest.mark.parametrize("misuse", [lambda keys: keys[:1], json.dumps, _refuse])
 def test_errors_name_the_types_of_a_dict(begin: Any, misuse: Any) -> None:
     with pytest.raises(TypeError) as wanted:
         misuse(begin({1: 0}))
