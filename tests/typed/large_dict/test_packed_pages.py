@@ -386,6 +386,26 @@ def test_full_address_space_leaves_the_dict_whole() -> None:
     run_in_a_process(_FAILING_MAPPINGS)
 
 
+_SMALL_STACK = """
+from concurrent.futures import ThreadPoolExecutor
+
+form, plain = LargeForm(LargeDict[int, str]), dict.fromkeys(range(3000), "a")
+large = form.of(plain)
+text = form.encode(large)
+for kib in (256, 128, 64, 32):  # the minimum depends on the platform
+    with suppress(ValueError):
+        threading.stack_size(kib * 1024)
+with ThreadPoolExecutor(1) as pool:
+    assert pool.submit(dict, large.items()).result() == plain
+    assert pool.submit(form.encode, large).result() == text
+"""
+
+
+@pytest.mark.slow
+def test_thread_with_a_small_stack_reads_all_rows() -> None:
+    run_in_a_process(_SMALL_STACK)
+
+
 # ---------------------------------------------------------------------- memory
 
 

@@ -80,6 +80,14 @@ cdef struct Seen:  # a row as a moment has it
     int place
 
 
+# These would overflow a small stack of a thread. All readers can share them, because none runs foreign code, and so
+# none loses the GIL, while it uses them.
+cdef Seen seen_in_page[MAX_PLACES]
+cdef Seen seen_in_batch[MAX_PLACES]
+cdef const char* batch_texts[MAX_PLACES]
+cdef Py_ssize_t batch_sizes[MAX_PLACES]
+
+
 cdef int rows_seen(Page page, dict olds, Seen* seen) except -1:
     """Puts the rows of a page that a moment has into `seen`, and returns their number. Either argument may be None."""
     cdef PyObject* by_place[MAX_PLACES]
@@ -123,26 +131,25 @@ cdef class Reader:
     cdef inline bint has_more(self) except -1:
         return self.pages_done < len(self.numbers)
 
-    cdef int see(self, Seen* seen, int most) except -1:
-        """Puts up to `most` further rows into `seen`, and returns their number.
+    cdef int see(self, int most) except -1:
+        """Puts up to `most` further rows into `seen_in_batch`, and returns their number.
 
         They are borrowed. So until it has read them, the caller must not run foreign code or create a container.
         """
-        cdef Seen whole[MAX_PLACES]
         cdef Seen* row
         cdef Page page
         cdef int each, size, place, count = 0
         while count < most and self.has_more():
             number = self.numbers[self.pages_done]
             page = self.moment.page_in(self.index, number)
-            size = rows_seen(page, self.moment.rows.get(number), whole)
+            size = rows_seen(page, self.moment.rows.get(number), seen_in_page)
             for each in range(size):
-                row = &whole[each if self.step > 0 else size - 1 - each]
+                row = &seen_in_page[each if self.step > 0 else size - 1 - each]
                 place = row.place if self.step > 0 else MAX_PLACES - 1 - row.place
                 if count == most:
                     self.places_done = place
                     return count
-                seen[count] = row[0]
+                seen_in_batch[count] = row[0]
                 count += place >= self.places_done
             self.pages_done += 1
             self.places_done = 0
@@ -151,25 +158,23 @@ cdef class Reader:
     cdef tuple items(self, int most):
         """Returns the keys and the rows of the next batch. `most` must not exceed `MAX_PLACES`."""
         cdef list keys = [], rows = []
-        cdef Seen seen[MAX_PLACES]
-        cdef int each, count = self.see(seen, most)
+        cdef int each, count = self.see(most)
         for each in range(count):
             if each + PREFETCHED_ROWS < count:
-                prefetch(key_seen(seen[each + PREFETCHED_ROWS]))
-            keys.append(<object>key_seen(seen[each]))
-            rows.append(row_seen(seen[each]))
+                prefetch(key_seen(seen_in_batch[each + PREFETCHED_ROWS]))
+            keys.append(<object>key_seen(seen_in_batch[each]))
+            rows.append(row_seen(seen_in_batch[each]))
         return keys, rows
 
     cdef texts(self, Py_ssize_t limit):
         """Returns the `page_texts` of the next batch."""
         cdef list texts = [], rows = []
-        cdef Seen seen[MAX_PLACES]
-        cdef int each, at = 0, taken = 0, count = self.see(seen, MAX_PLACES)
-        while at < count and (text := joined(seen + at, count - at, limit, &taken)) is not None:
+        cdef int each, at = 0, taken = 0, count = self.see(MAX_PLACES)
+        while at < count and (text := joined(seen_in_batch + at, count - at, limit, &taken)) is not None:
             texts.append(text)
             at += taken
         for each in range(at, count):  # long rows are joined only when they are needed
-            rows.append(row_seen(seen[each]))
+            rows.append(row_seen(seen_in_batch[each]))
         return chain(texts, page_texts(rows, limit))
 
 
@@ -185,8 +190,8 @@ cdef bytes joined(Seen* seen, int count, Py_ssize_t limit, int* taken):
     Returns None if it meets a row that is not short.
     """
     cdef Py_ssize_t size = 0
-    cdef const char* texts[MAX_PLACES]
-    cdef Py_ssize_t sizes[MAX_PLACES]
+    cdef const char** texts = batch_texts
+    cdef Py_ssize_t* sizes = batch_sizes
     cdef int each
     for each in range(count):
         if seen[each].old == NULL and (<Page>seen[each].page).cells[seen[each].at].size != OUTSIDE:
