@@ -118,6 +118,11 @@ def test_functions_give_what_they_give_for_a_dict(view_of: Callable[[Any], Any],
     assert outcome(function, view_of([3, 1, 2])) == outcome(function, keys_of([3, 1, 2]))
 
 
+def test_oldest_protocol_of_pickle_gives_the_error_of_a_dict(view_of: Callable[[Any], Any]) -> None:
+    with pytest.raises(TypeError, match="cannot pickle 'dict_keys' object"):
+        pickle.dumps(view_of([1]), protocol=0)
+
+
 def test_intersection_with_a_small_dict_visits_only_its_keys() -> None:
     class Key(int):
         def __hash__(self) -> int:
