@@ -42,7 +42,7 @@ PAGE = "benchmarks/README.md"
 GUIDE = "docs/throughput.md"
 FIXED_RATE = "python benchmarks/fixed_rate.py --only"
 COMPACTION = f"{FIXED_RATE} compaction --members 3 --kinds"
-BESIDE_VALKEY = "python benchmarks/large_state.py --only large,valkey --rounds 3"
+LARGE_STATE = "python benchmarks/large_state.py --rounds 3 --only large,valkey"
 
 SECTIONS = {
     "compiled-modules": Section(PAGE, ["pytest --benchmark-only"]),
@@ -55,10 +55,7 @@ SECTIONS = {
     "maximum-throughput": Section(GUIDE, ["python examples/throughput.py"], runs=3),
     "latency-and-cpu-usage-at-moderate-load": Section(GUIDE, [f"{FIXED_RATE} ordinary"]),
     "cpu-time-by-type": Section("docs/reference/sizes.md", ["python benchmarks/record_costs.py"]),
-    "large-states": Section(
-        PAGE, ["python benchmarks/large_state.py --only large,large-order,large-union,dict,valkey --rounds 3"]
-    ),
-    "a-largedict-beside-valkey": Section(PAGE, [BESIDE_VALKEY, f"{BESIDE_VALKEY} --records 10000000"]),
+    "large-states": Section(PAGE, [f"{LARGE_STATE},large-order,large-union,dict", f"{LARGE_STATE} --records 10000000"]),
     "peak-memory": Section(PAGE, ["MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py --scales 10"]),
     "on-disk-state-with-sqlite": Section(PAGE, ["python benchmarks/sqlite_state.py"]),
     "compaction-under-load": Section(PAGE, [f"{COMPACTION} raw,dict,counters,queues,slots,order,plain,list,pydantic"]),
