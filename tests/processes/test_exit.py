@@ -44,6 +44,10 @@ def consume(mail):
     with contextlib.suppress(raftfast.NodeClosed):
         mail.get()
 
+def wait_for_open_calls(container, count):
+    while len(container._thread._inbox._open) < count:
+        time.sleep(0.01)
+
 def start(mode="member", kind=blocking.Node, **options):
     node = kind("data", mode=mode, listen=sys.argv[1], **options)
     node.start()
@@ -105,6 +109,7 @@ last = Last()
 mail, nothing = start_queues(directory="data", listen=sys.argv[1])
 mail.put("main")
 arrange_last_calls()
+wait_for_open_calls(nothing, 2)  # a `get` that begins after the main thread's end would warn
 """
     log = log_of(DROPPED + LAST_CALLS + program, tmp_path, address)
     assert log.count(STORED) == 1
@@ -232,8 +237,7 @@ def start_waits():
     streams = [node.dict("names", str).watch(), node.subscribe("news"), node.events()]
     for wait, argument in [(consume, mail), (take, mail), *((list, each) for each in streams)]:
         threading.Thread(target=wait, args=[argument]).start()
-    while len(node._thread._inbox._open) < 5:
-        time.sleep(0.01)
+    wait_for_open_calls(mail, 5)
     return node.counter("last")
 
 atexit.register(start_waits().add)  # it would be refused if a wait had used up the time
@@ -241,6 +245,11 @@ atexit.register(start_waits().add)  # it would be refused if a wait had used up 
     log = log_of(DROPPED + program, tmp_path)
     assert "Traceback" not in log
     assert REFUSED not in log
+
+
+def test_get_that_begins_after_the_end_of_the_main_thread_warns(tmp_path: Path) -> None:
+    """Its caller may have wanted to drain the queue."""
+    assert log_of(DROPPED + "atexit.register(consume, start())", tmp_path).count(REFUSED) == 1
 
 
 def test_thread_that_polls_is_ended_although_shutdown_timeout_is_long(tmp_path: Path) -> None:
