@@ -11,7 +11,7 @@ import pytest
 
 from client_cluster import site, until
 from node_cluster import HOST, PATIENCE
-from raftfast import Config, Rejected, StateMachine
+from raftfast import Config, Node, Rejected, StateMachine
 from raftfast.cli import run
 from raftfast.cli.node_process import unused_ports
 from raftfast.config import _BOUNDS
@@ -85,10 +85,17 @@ async def test_large_state_reaches_a_backup_and_a_client_through_the_smallest_li
         await until(lambda: client.state.entries == s.members[0].state.entries)
 
 
+def is_log_stored_everywhere(members: list[Node]) -> bool:
+    statuses = [node.status() for node in members]
+    return min(each.durable_index for each in statuses) == max(each.last_index for each in statuses)
+
+
 async def test_leader_with_the_smallest_log_takes_a_command_of_each_member_at_once(tmp_path: Path) -> None:
     settings = {"node_timeout": 5.0, "max_log_bytes": 1, "max_pending_bytes": 1}
     async with site(tmp_path, 3, settings=settings, each=lambda: {"state_machine": Total()}) as s:
         for _ in range(20):
+            # The followers can commit without the leader's disk. After a few such rounds, the leader is busy.
+            await until(lambda: is_log_stored_everywhere(s.members))
             await asyncio.gather(*(node.propose(b"x") for node in s.members))
         assert not any(node.status().counters.get("proposals_over_limit") for node in s.members)
 
