@@ -16,6 +16,7 @@ import raftfast
 from client_cluster import Site, site, until
 from node_cluster import ELECTIONS, PATIENCE, running
 from raftfast import Node, NodeClosed, StorageError, cli
+from recovery import is_recoverable
 
 pytestmark = pytest.mark.slow
 
@@ -63,8 +64,9 @@ def members(folder: Path, size: int = 3, **options: Any) -> AbstractAsyncContext
 
 
 async def leader_first(s: Site) -> list[int]:
-    """Waits until all members are voters, and returns their numbers."""
+    """Waits until all members are voters and have stored that they are members, and returns their numbers."""
     await until(lambda: all(node.cluster.size == len(s.peers) for node in s.members))
+    await until(lambda: all(is_recoverable(node.directory) for node in s.members))
     await until(lambda: any(node.is_leader for node in s.members))
     return sorted(range(len(s.members)), key=lambda number: not s.members[number].is_leader)
 

@@ -11,6 +11,7 @@ from real_cluster import NODE_TIMEOUT_MS, PATIENCE, applied, lacks
 
 from raftfast.cli import run
 from raftfast.cli.resp_client import ReplyError
+from recovery import is_recoverable
 from served_node import ServedNode
 from write_load import Load
 
@@ -125,6 +126,7 @@ def test_recover_makes_a_new_cluster_of_one_survivor(cluster, tmp_path, capsys):
     survivor = cluster.nodes[2]
     old_cluster = survivor.info()["raft_cluster_id"]
     folder = str(survivor.directory)
+    cluster.until(lambda: is_recoverable(folder, applied(survivor)), "the survivor has stored all writes")
     assert run(["recover", "--dir", folder, FLAG]) == 1
     assert "in use" in capsys.readouterr().err, "a running node is left alone"
     for node in cluster.nodes:
