@@ -94,7 +94,7 @@ async def test_leader_with_the_smallest_log_takes_a_command_of_each_member_at_on
     settings = {"node_timeout": 5.0, "max_log_bytes": 1, "max_pending_bytes": 1}
     async with site(tmp_path, 3, settings=settings, each=lambda: {"state_machine": Total()}) as s:
         for _ in range(20):
-            # The followers can commit without the leader's disk. After a few such rounds, the leader is busy.
+            # The followers can commit without the leader's disk. If it falls far behind, `propose` raises Busy.
             await until(lambda: is_log_stored_everywhere(s.members))
             await asyncio.gather(*(node.propose(b"x") for node in s.members))
         assert not any(node.status().counters.get("proposals_over_limit") for node in s.members)
