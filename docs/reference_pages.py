@@ -21,7 +21,7 @@ HIDDEN = {
     "ClusterView": "assigned_bits bits_of",
     "CommandFailed": "of",
     "Config": "known_level change_node_timeout change_session_limits",
-    "Node": "in_child on_inherited_read add_slots del_slots move_slots open_slot replicate failover announce",
+    "Node": "in_child on_inherited_read",
     "RaftError": "once_sent",
     "State": "apply belong called_by",
     "nodesconf.Address": "invited is_invited",

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import raftfast
-from raftfast import CommandFailed, Conflict, LeaseLost, NodeClosed, Rejected, TimedOut, blocking
+from raftfast import CommandFailed, Conflict, LeaseLost, NodeClosed, TimedOut, blocking
 from raftfast.testing import BlockingCluster
 from real_nodes import no_thread_left
 
@@ -74,18 +74,6 @@ def test_threads_can_change_and_read_the_ready_made_types(node: blocking.Node[Co
         assert taken.result() == "a"
     jobs.put("b")
     assert (list(jobs), len(jobs), jobs.get()) == (["b"], 1, "b")
-
-
-def test_calls_for_valkey_clusters_can_still_be_used_by_their_earlier_names(node: blocking.Node[Counter]) -> None:
-    node.valkey.add_slots([1, 2])
-    node.del_slots([1])
-    assert dict(node.cluster.slots) == {2: node.node_id}
-    node.announce(hostname="a.example")
-    node.valkey.announce(availability_zone="east")
-    mine = node.cluster.nodes[node.node_id].address
-    assert (mine.hostname, mine.aux["availability-zone"]) == ("a.example", "east")
-    with pytest.raises(Rejected, match="no primary to fail over"):
-        node.valkey.failover()
 
 
 def test_watch_gives_each_change_until_the_node_closes(tmp_path: Path) -> None:

@@ -91,7 +91,7 @@ def main(target: Path) -> None:
             if inspect.isclass(value):
                 lines += (f"{path}.{name}.{member}" for member in _members_of(value))
     lines = sorted(line.strip() for line in lines if not any(part in line for part in INTERNAL))
-    (target / "names.txt").write_text("\n".join(lines) + "\n")
+    (target.parent / "names.txt").write_text("\n".join(lines) + "\n")
     asyncio.run(record_folder(target / "folder"))
 
 

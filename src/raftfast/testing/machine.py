@@ -7,9 +7,7 @@ from collections.abc import Iterable
 from raftfast.errors import SnapshotError
 from raftfast.statemachine import StateMachine
 
-from .user_state.watched_machine import Watch, WatchedMachine, split_command
-
-__all__ = ["Registers", "Watch", "WatchedMachine", "split_command"]  # programs may import all four from here
+__all__ = ["Registers"]
 
 
 class Registers(StateMachine):

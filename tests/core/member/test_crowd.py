@@ -38,7 +38,7 @@ def test_work_of_a_leader_grows_linearly_with_the_number_of_members() -> None:
     for size in (25, 100):
         crowd = Crowd(size)
         for host in crowd.hosts.values():
-            host.is_over = lambda began: False  # type: ignore[method-assign]  # the number of turns does not matter
+            host.is_time_up = lambda began: False  # type: ignore[method-assign]  # the number of turns does not matter
         crowd.form()
         state, real = crowd.real.member.state, crowd.real
         assert (len(state.nodes), state.size) == (size, crowd.config.max_voters)

@@ -93,7 +93,7 @@ class ListenAddress:
     announce_port: int
     announce_bus_port: int
     labels: Mapping[str, str]
-    """Labels that describe the node to clients and people, by their names in `Node.announce`."""
+    """Labels that describe the node to clients and people, by their names in `ValkeyCluster.announce`."""
 
     def address(self, names: PeerNames) -> Address:
         """Returns the address that the node announces.

@@ -3,5 +3,3 @@
 Calls without `await` read this member's copy, which may lag slightly behind. Awaited calls are linearizable. `texts`
 writes the values as text, and `tables` replicates the texts.
 """
-
-from .dicts import Change as Change  # the pickles of earlier releases name it here

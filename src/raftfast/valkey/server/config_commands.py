@@ -27,7 +27,7 @@ _ANNOUNCED = {
     "cluster-announce-client-ipv4": "client_ipv4",
     "cluster-announce-client-ipv6": "client_ipv6",
 }
-"""Parameters that are announced to the cluster, each with the name of its argument in `Node.announce`."""
+"""Parameters that are announced to the cluster, each with the name of its argument in `node.valkey.announce`."""
 _NO_FAILOVER = "cluster-replica-no-failover"
 _ENDPOINT_TYPE = "cluster-preferred-endpoint-type"
 _NODE_TIMEOUT = "cluster-node-timeout"
