@@ -122,7 +122,7 @@ class Hello(Message):
     """First message on every outbound connection.
 
     `cluster` is a cluster id, `joining`, `-`, or None if it is absent. `level` is the highest level that the sender
-    agrees to (PROTOCOL 13). It is only sent if `cluster` is present, and 0 if it is absent, as with raftfast 0.1.
+    agrees to (PROTOCOL 13). It is only sent if `cluster` is present, and 0 if it is absent.
     """
 
     node_id: str

@@ -13,8 +13,7 @@ import raftfast
 from raftfast import InvariantViolation, SnapshotError, State
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import AGREED, OWN, PROGRAM, TABLES, Router
-from raftfast.typed.state.compat import program_of, shape_of
-from raftfast.typed.state.program import Program, common, is_same, with_recorded_defaults
+from raftfast.typed.state.program import Program, is_same, with_recorded_defaults
 from releases import release
 
 
@@ -297,23 +296,6 @@ def test_type_of_a_field_may_allow_none_later() -> None:
 
 
 # ---------------------------------------------------------------------- raftfast 0.1
-
-SHAPES = {
-    0: ["put:7900fdb0", "set_stage:74a58cf6"],
-    1: ["put:712d0894", "set_stage:74a58cf6"],
-    2: ["put:3f11253d", "set_stage:74a58cf6"],
-    3: ["put:de05e164", "set_stage:4598342c"],
-}
-"""What members with raftfast 0.1 publish for each release."""
-
-
-@pytest.mark.parametrize("number", SHAPES)
-def test_program_of_a_member_with_raftfast_0_1_is_found_by_its_checksums(number: int) -> None:
-    old, new = program_of_class(release(number).Flags), program_of_class(release(4).Flags)
-    old_specs, specs = (release(each).Flags()._inner.plan.commands for each in (number, 4))
-    assert [shape_of(spec, spec.tree()) for spec in old_specs.values()] == SHAPES[number]
-    assert program_of(new, specs, SHAPES[number]).commands == common(new, old).commands
-    assert program_of(new, specs, ["put:123", "gone:456"]).commands == {}
 
 
 def test_types_of_data_from_raftfast_0_1_are_checked_when_it_is_read() -> None:

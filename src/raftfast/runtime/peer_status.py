@@ -1,4 +1,4 @@
-"""Asks other members for their status, as a tool does (PROTOCOL 15). So members of earlier releases answer too."""
+"""Asks other members for their status, as a tool does (PROTOCOL 15)."""
 
 from __future__ import annotations
 

@@ -36,8 +36,6 @@ RULES = {
 }
 """The conditions of the argument. Without any one of them, the search finds a lost write."""
 
-RELEASE_0_4_LACKS = ("index-of-request", "term-of-request", "pause-at-start")
-
 TERM, MARKER, FAILOVER = "first entry of a term", "marker", "FAILOVER"
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from failover_model import RELEASE_0_4_LACKS, RULES, Bounds, Model
+from failover_model import RULES, Bounds, Model
 
 pytestmark = pytest.mark.medium
 
@@ -22,7 +22,3 @@ def test_failover_without_force_loses_no_write(bounds: Bounds) -> None:
 def test_model_finds_a_lost_write_without_a_rule(rule: str) -> None:
     bounds = _TWO_CALLS if rule in ("read-first", "own-answer") else _ONE_CALL
     assert Model(bounds, without=[rule]).search() is not None
-
-
-def test_rules_of_release_0_4_lose_a_write_without_a_restart_or_an_election() -> None:
-    assert Model(_TWO_CALLS, without=RELEASE_0_4_LACKS).search() is not None

@@ -33,7 +33,7 @@ class ClientLag:
             self.clear()
         while self._samples and self._samples[0][0] < now:
             self._samples.popleft()
-        self.committed = max(offer.committed, offer.applied)  # release 0.3 tells only the latter
+        self.committed = max(offer.committed, offer.applied)
         timeout = max(self._config.node_timeout, offer.node_timeout)  # the member learns no faster than its T allows
         self._samples.append((polled_at - offer.age + timeout, self.committed))
 

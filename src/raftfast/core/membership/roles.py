@@ -232,9 +232,7 @@ class Roles:
             timeout = context.config.node_timeout
             self.pause = WritePause(context.now + 2 * timeout, context.now + 1.25 * timeout)
             self.data_plane.pause_writes(2 * timeout)
-            offset = self.data_plane.offset()
-            self._links.send(info, FailoverPaused(offset), context.now)
-            self._links.send(info, ReplOffsets(((context.node_id, offset),)), context.now)  # for raftfast 0.1
+            self._links.send(info, FailoverPaused(self.data_plane.offset()), context.now)
 
     def _check_pause(self, pause: WritePause) -> None:
         """Begins the read of a pause. Ends the pause if this node has applied the read, and has no replica.
@@ -296,7 +294,7 @@ class Roles:
         if not pause.is_promised:
             self._pause_if_primary(_SHORTEST_PAUSE)
 
-    def on_paused(self, info: LinkInfo, offset: int | None) -> None:
+    def on_paused(self, info: LinkInfo, offset: int) -> None:
         """Takes the primary's answer to `ask_for_pause`."""
         if info.node_id == self._context.state.primary_of(self._context.node_id):
             self.paused_at = offset

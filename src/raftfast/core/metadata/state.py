@@ -161,20 +161,6 @@ class ClusterState(Metadata):
                 return _conflict(self, shard_id, epoch)
         return _rejected(f"node {entry.replica_id} is a primary already") if self.check(entry) is HOLDS else VALID
 
-    def legacy_refusal(self, entry: Entry) -> str:
-        """Returns why members with raftfast 0.1 refuse an entry that `check` allows; empty if they accept it."""
-        if (
-            not isinstance(entry, SetReplicaOf)
-            or entry.primary_id is None
-            or self.check(entry).kind is not VerdictKind.VALID
-        ):
-            return ""
-        if self.primary_of(entry.replica_id) == entry.primary_id:
-            return f"node {entry.replica_id} is a replica of {entry.primary_id} already"
-        if self.replicas_of(entry.replica_id):
-            return f"node {entry.replica_id} has replicas"
-        return f"node {entry.primary_id} is a replica" if self.primary_of(entry.primary_id) else ""
-
     def apply(self, index: int, entry: Entry) -> Verdict:
         """Applies the entry committed at `index`. It changes nothing unless the result is VALID."""
         outcome = self._rule(index, entry)

@@ -7,8 +7,6 @@ Another process may have written the record, with a wrong clock or with another 
 - A process that finds a run overdue first asks the others for their time. If one of them is still in the record's
   period, there was no outage: the asking clock is ahead, and leaves the next run to the others.
 - A schedule that has not written the record waits for its next beginning, and never turns the record back.
-
-Releases up to 0.4 skip the fields that they don't know, and drop them at their next run.
 """
 
 from __future__ import annotations
