@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 
 from raftfast.runtime.facts import NodeFacts
-from raftfast.version import since
 
 from .containers.tables.tables import Tables
 
@@ -37,7 +36,7 @@ class AgreementDelay:
     @property
     def is_listed(self) -> bool:
         """Whether the table has what this member can list."""
-        if len(self._facts.members) == 1 or self._tables.level() < since.AGREEMENT_DELAY:
+        if len(self._facts.members) == 1:
             return True
         item = self._tables.table(_TABLE).get(self._facts.node_id)
         return self._facts.config.agreement_delay == (0.0 if item is None else float(item.text))

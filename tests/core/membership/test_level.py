@@ -10,13 +10,13 @@ import pytest
 
 from raftfast.config import Config
 from raftfast.core.consensus import Standing
-from raftfast.core.metadata.entries import DelVoter, Entry, Level, NodeForget, NodeJoin, SetReplicaOf, SlotChange
+from raftfast.core.metadata.entries import DelVoter, Entry, Level, NodeForget, NodeJoin, SlotChange
 from raftfast.errors import MeetError, Rejected
 from raftfast.messages import AppendEntries, InstallSnapshot, Propose, SnapshotPiece
 from raftfast.runtime.ready import holding_back
 from raftfast.statemachine import LeveledMachine
-from raftfast.version import LEVEL, LEVELS
-from wiring import Host, Token, Wiring
+from raftfast.version import LEVEL, LEVELS, since
+from wiring import Host, Wiring
 
 pytestmark = pytest.mark.medium
 
@@ -36,6 +36,12 @@ class NextConfig(Config):
 
 
 FORMER, NOW, NEXT = (kind(node_timeout=T) for kind in (FormerConfig, Config, NextConfig))
+
+
+@pytest.fixture(autouse=True)
+def any_level(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets a cluster begin at level 1, so that there is a level to agree on."""
+    monkeypatch.setattr(since, "CALLS", 1)
 
 
 def update(host: Host, config: Config) -> None:
@@ -76,6 +82,29 @@ def test_a_cluster_waits_until_all_members_know_a_level_and_then_for_ten_timeout
         assert conf is not None
         assert conf.vars["level"] == LEVEL
         assert [node.id for node in conf.nodes if f"needs-raftfast-{LEVELS[LEVEL]}" in node.flags] == [host.id]
+
+
+def test_old_members_with_different_logs_raise_the_level_before_any_new_command(monkeypatch) -> None:
+    world = Wiring("abc", max_level=1)
+    world.form("abc")
+    old = world.leader
+    world.done(old.propose(b"committed"))
+    world.isolate(old.name)
+    old.propose(b"only on the old leader")
+    world.run(0.1)
+    for host in world.hosts.values():
+        host.crash()
+    world.heal()
+    monkeypatch.setattr(since, "CALLS", LEVEL)
+    others = [host for host in world.hosts.values() if host is not old]
+    for host in others:
+        update(host, NOW)
+    world.done(others[0].propose(b"new"))
+    assert levels(world) == [LEVEL] * 2  # although a member is away
+    update(old, NOW)
+    world.until(lambda: old.machine.applied == [b"committed", b"new"])
+    lines = old.member.raft.log.lines(1, old.member.raft.log.last_index + 1)
+    assert [b" LEVEL " in line for line in lines if b" LEVEL " in line or b"new" in line] == [True, False]
 
 
 def test_wait_for_a_level_starts_again_if_a_member_goes_back_to_an_older_release() -> None:
@@ -145,8 +174,8 @@ def due_with(world: Wiring, entry: Entry) -> Host:
     leader = world.leader
     leadership = leader.member.raft.leadership
     assert leadership is not None
-    since = leader.member.leader_work._common_level[1]
-    while leadership.heartbeat_at < since + 10 * T:
+    began = leader.member.leader_work._common_level[1]
+    while leadership.heartbeat_at < began + 10 * T:
         world.run(0.02)
     assert leader.member.state.level == 1
     link = next(iter(leader.member.links.inbound.values())).link
@@ -306,34 +335,6 @@ def test_members_cannot_propose_a_level() -> None:
         world.until(lambda: asked.answered)  # noqa: B023
         assert isinstance(asked.error, Rejected)
     assert levels(world) == [1, 1, 1]
-
-
-@pytest.mark.parametrize("level", [1, 2])
-def test_primary_with_replicas_cannot_become_a_replica_at_level_1(level: int) -> None:
-    """A node of the first release refuses that. If it joins later, it gets the whole log."""
-    world = Wiring("abc", machine=lambda: None, max_level=level)
-    world.form("abc")
-    world.run(12.0)
-    a, b, c = world["a"], world["b"], world["c"]
-    state = a.member.state
-
-    def move(replica: Host, primary: Host | None) -> Token:
-        source = state.shard_of(replica.id) or ""
-        target = replica.shard if primary is None else state.shard_of(primary.id) or ""
-        epochs = state.shard_epoch(source), state.shard_epoch(target)
-        return a.entry(SetReplicaOf(replica.id, source, epochs[0], primary and primary.id, target, epochs[1]))
-
-    world.done(a.entry(SlotChange(None, 0, b.id, 0, ((1, 1),))))
-    world.done(move(c, b))
-    world.done(a.entry(SlotChange(b.id, state.shard_epoch(b.shard), a.id, 0, ((1, 1),))))
-    world.until(lambda: state.replicas_of(a.id) == [b.id, c.id])  # `c` has moved first
-
-    world.done(move(b, None))
-    world.done(move(c, b))
-    moved = move(b, a)
-    world.until(lambda: moved.answered)
-    assert moved.ok == (level > 1)
-    assert state.replicas_of(a.id) == ([] if level == 1 else [b.id, c.id])
 
 
 def test_a_new_type_of_entry_is_refused_until_all_members_can_read_it(monkeypatch: pytest.MonkeyPatch) -> None:

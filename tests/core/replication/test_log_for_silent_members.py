@@ -75,10 +75,6 @@ def test_log_for_a_silent_member_stays_within_its_limit() -> None:
     assert returns_by_snapshot(filled(Sized, max_log_bytes=5_000), "c", STATE_BYTES // 2)
 
 
-def test_cluster_below_level_3_trims_behind_a_silent_member() -> None:
-    assert returns_by_snapshot(filled(Sized, max_level=2), "c", STATE_BYTES // 2)
-
-
 @pytest.mark.parametrize("name", ["c", "a"], ids=["follower", "former leader"])
 def test_member_catches_up_although_no_snapshot_can_be_written(name: str) -> None:
     world = filled(Refusing)

@@ -69,11 +69,6 @@ def test_snapshot_begins_at_once_if_only_the_rename_fails(is_for_member: bool) -
     assert host.machine.calls == 2
 
 
-def test_snapshot_does_not_wait_for_a_state_that_cannot_be_sent() -> None:
-    host = before_the_rename(max_level=2)
-    assert host.member.outgoing_snapshots.newest is not None
-
-
 def test_backup_before_the_rename_does_not_hold_up_the_stored_state() -> None:
     host = before_the_rename()
     host.install_held = True

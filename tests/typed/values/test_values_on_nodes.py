@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import field, make_dataclass, replace
-from datetime import datetime
+from dataclasses import field, make_dataclass
 from pathlib import Path
 from typing import Any
 from uuid import UUID, uuid4
-from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -46,19 +44,6 @@ async def test_two_releases_of_a_class_share_dicts_sets_and_queues(tmp_path: Pat
         assert await old_set.discard(Old("b"))
         await new.barrier()
         assert list(new_set) == [New("a", [2])]
-
-
-async def test_values_have_their_former_texts_below_level_3_and_sets_keep_their_keys(tmp_path: Path) -> None:
-    noon = datetime(2026, 3, 28, 12, tzinfo=ZoneInfo("Europe/Berlin"))
-    async with raftfast.Node(tmp_path, config=replace(CONFIG, max_level=2)) as node:
-        await node.dict("tags", tuple[New, datetime]).set("a", (New("a"), noon))
-        await node.set("times", datetime).add(noon)
-        text = node._machine.access().tables.table("dict:tags")["a"].text
-        assert text == '[{"name":"a","weights":[1]},"2026-03-28T12:00:00+01:00"]'
-    async with raftfast.Node(tmp_path / "new", config=CONFIG) as node:
-        await node.set("times", datetime).add(noon)  # the first command of a cluster has its level already
-        assert [each.tzinfo for each in node.set("times", datetime)] == [noon.tzinfo]
-        assert list(node._machine.access().tables.table("set:times")) == ['"2026-03-28T12:00:00+01:00"']
 
 
 async def test_node_refuses_to_start_with_a_new_field_whose_default_varies(tmp_path: Path) -> None:

@@ -128,7 +128,7 @@ class Faults:
         advice = " ".join(concerns(world.log[-1], governor.reports, world.log[-1].members))
         if choice := re.search("a choice between (.*): any", advice):
             is_exposed = world.appendfsync == "everysec" or len(world.log[-1].synced) == 1
-            assert self.killed > 1 or (self.killed and is_exposed) or world.level < 3, advice
+            assert self.killed > 1 or (self.killed and is_exposed), advice
             rivals = [server for address, server in world.servers.items() if address in choice[1]]
             assert any(each.writes != rivals[0].writes for each in rivals), "the servers have equal data"
             self.outcomes["an operator chose the data"] += 1
@@ -161,7 +161,7 @@ def strikes(seed: int) -> list[Strike]:
     return found
 
 
-def run_strike(strike: Strike, seed: int, level: int = 3) -> Counter[str]:
+def run_strike(strike: Strike, seed: int) -> Counter[str]:
     """Runs one strike. Raises AssertionError if the group breaks a promise. Returns what was remarkable."""
     outcomes: Counter[str] = Counter()
 
@@ -187,12 +187,12 @@ def run_strike(strike: Strike, seed: int, level: int = 3) -> Counter[str]:
         world.on_step = lambda: None
         await faults.recover()
 
-    world = simulate(story, seed, strike.servers, strike.files, level, has_replica_user=seed % 2 == 1)
+    world = simulate(story, seed, strike.servers, strike.files, has_replica_user=seed % 2 == 1)
     assert "promoted by hand" in outcomes or len(world.both_wrote) < 25, "two servers took writes for over a second"
     return outcomes
 
 
-def run_storm(servers: int, files: str, seed: int, level: int = 3, rounds: int = 4) -> Counter[str]:
+def run_storm(servers: int, files: str, seed: int, rounds: int = 4) -> Counter[str]:
     """Runs rounds of up to five overlapping faults. Raises and returns what `run_strike` does."""
     outcomes: Counter[str] = Counter()
 
@@ -210,12 +210,12 @@ def run_storm(servers: int, files: str, seed: int, level: int = 3, rounds: int =
             await faults.recover()
         assert await world.until(lambda: world.confirmed)
 
-    world = simulate(story, seed, servers, files, level, has_replica_user=seed % 2 == 1)
+    world = simulate(story, seed, servers, files, has_replica_user=seed % 2 == 1)
     assert "promoted by hand" in outcomes or len(world.both_wrote) < 25, "two servers took writes for over a second"
     return outcomes
 
 
-def run_return(servers: int, files: str, seed: int, level: int = 3) -> Counter[str]:
+def run_return(servers: int, files: str, seed: int) -> Counter[str]:
     """Runs one return. Raises and returns what `run_strike` does."""
     outcomes: Counter[str] = Counter()
 
@@ -240,7 +240,7 @@ def run_return(servers: int, files: str, seed: int, level: int = 3) -> Counter[s
             faults.cause(chance.choice(ABSENCES), server, chance.choice((2, 8)))
         await faults.recover()
 
-    simulate(story, seed, servers, files, level, has_replica_user=seed % 2 == 1)
+    simulate(story, seed, servers, files, has_replica_user=seed % 2 == 1)
     return outcomes
 
 
@@ -248,7 +248,6 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--minutes", type=float, default=2, help="end after this time, even if strikes are left")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--level", type=int, default=3, help="2 stands for a group in which a process is not updated")
     arguments = parser.parse_args()
     logging.disable()
     outcomes: Counter[str] = Counter()
@@ -257,11 +256,9 @@ def main() -> int:
         if time.monotonic() > end:
             break
         seed = arguments.seed * 100_000 + number
-        runs = [partial(run_strike, strike, seed, arguments.level)]
+        runs = [partial(run_strike, strike, seed)]
         if number % 3 == 0:
-            runs += [
-                partial(run, strike.servers, strike.files, seed, arguments.level) for run in (run_storm, run_return)
-            ]
+            runs += [partial(run, strike.servers, strike.files, seed) for run in (run_storm, run_return)]
         for run in runs:
             try:
                 outcomes += run()

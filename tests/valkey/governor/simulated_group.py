@@ -80,7 +80,7 @@ class SimulatedProcess:
         return SimpleNamespace(nodes={each.node_id: SimpleNamespace(id=each.node_id) for each in self.world.processes})
 
     def status(self) -> Any:
-        return SimpleNamespace(level=self.world.level)
+        return SimpleNamespace()
 
     def __getattr__(self, name: str) -> Any:
         """Returns a field of the group as far as this process knows it, or a command."""
@@ -190,14 +190,11 @@ class World:
     """Some servers with a process beside each, and a third process if there are two.
 
     `files` says what a server has after a restart: `nothing`, a `snapshot`, or an append-only file that is synced
-    `everysec` or `always`. `level` is that of the cluster. With `has_replica_user`, the replicas log in as a user that
+    `everysec` or `always`. With `has_replica_user`, the replicas log in as a user that
     is disabled when a server starts.
     """
 
-    def __init__(
-        self, loop: VirtualLoop, seed: int, servers: int, files: str, level: int, has_replica_user: bool
-    ) -> None:
-        self.level = level
+    def __init__(self, loop: VirtualLoop, seed: int, servers: int, files: str, has_replica_user: bool) -> None:
         self.has_replica_user = has_replica_user
         self.has_clients = True
         self.has_snapshots = files == "snapshot"
@@ -309,14 +306,13 @@ def simulate(
     seed: int = 0,
     servers: int = 3,
     files: str = "snapshot",
-    level: int = 3,
     has_replica_user: bool = False,
 ) -> World:
     """Runs `story` in a new world. Checks that no server had to give up a confirmed write, and returns the world."""
     loop = VirtualLoop()
 
     async def run() -> World:
-        world = World(loop, seed, servers, files, level, has_replica_user)
+        world = World(loop, seed, servers, files, has_replica_user)
         await story(world)
         return world
 

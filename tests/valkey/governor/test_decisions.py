@@ -306,18 +306,6 @@ def test_server_that_is_kept_apart_stays_so_after_another_election():
     assert made.is_held_back(C, ahead)
 
 
-def test_without_a_lineage_a_history_beats_the_snapshot_that_it_continues():
-    made = deposed(A)
-    made.lineage = Lineage()
-    continued = [server(each, NOWHERE, 120, history="second", parent="first", fork=100) for each in (B, C)]
-    restarted = replace(server(A, NOWHERE, 50), run_id="another")
-    decision = next_decision(
-        made, {**reports(made, *continued), A: Report(made.epoch, restarted)}, MEMBERS, keeps_lineage=False
-    )
-    assert decision is not None
-    assert (decision.command, decision.arguments) == ("appoint", (B, f"run {B}"))
-
-
 # -- servers that started from append-only files -----------------------------------------------------------------------
 
 

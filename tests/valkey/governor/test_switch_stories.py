@@ -8,8 +8,6 @@ import pytest
 from simulated_group import World, simulate
 from simulated_server import SimulatedServer, Snapshot
 
-from raftfast.errors import Rejected
-from raftfast.valkey.governor import Group
 from raftfast.valkey.governor.reports import NOWHERE
 
 pytestmark = pytest.mark.medium
@@ -47,8 +45,7 @@ def test_new_primary_that_crashes_after_its_first_confirmed_write_is_replaced(se
     simulate(story, servers=servers)
 
 
-@pytest.mark.parametrize("level", [2, 3])
-def test_replicas_that_always_lag_count_and_take_over(level: int) -> None:
+def test_replicas_that_always_lag_count_and_take_over() -> None:
     async def story(world: World) -> None:
         for server in world.servers.values():
             server.lag = 0.4
@@ -57,11 +54,10 @@ def test_replicas_that_always_lag_count_and_take_over(level: int) -> None:
         old.kill()
         assert await is_replaced(world, old)
 
-    simulate(story, level=level)
+    simulate(story)
 
 
-@pytest.mark.parametrize("level", [2, 3])
-def test_group_waits_for_servers_that_load_a_newer_snapshot(level: int, caplog: pytest.LogCaptureFixture) -> None:
+def test_group_waits_for_servers_that_load_a_newer_snapshot(caplog: pytest.LogCaptureFixture) -> None:
     async def story(world: World) -> None:
         await fill(world)
         old = world.primary
@@ -72,7 +68,7 @@ def test_group_waits_for_servers_that_load_a_newer_snapshot(level: int, caplog: 
             server.start()
         assert await is_replaced(world, old, 15)
 
-    simulate(story, level=level)
+    simulate(story)
     assert "waiting for the data that 10.0.0.1:6379 is loading and the data that 10.0.0.2:6379" in caplog.text
 
 
@@ -156,8 +152,8 @@ def test_two_of_three_servers_restart(files: str, needs_operator: bool, caplog: 
     simulate(story, files=files)
 
 
-@pytest.mark.parametrize(("servers", "level"), [(2, 3), (3, 2), (3, 3), (5, 3)])
-def test_newer_file_of_a_replica_is_kept_if_all_servers_crash(servers: int, level: int) -> None:
+@pytest.mark.parametrize("servers", [2, 3, 5])
+def test_newer_file_of_a_replica_is_kept_if_all_servers_crash(servers: int) -> None:
     async def story(world: World) -> None:
         await fill(world)
         old = world.primary
@@ -171,11 +167,11 @@ def test_newer_file_of_a_replica_is_kept_if_all_servers_crash(servers: int, leve
         await world.settle()
         assert everything <= old.writes
 
-    simulate(story, servers=servers, files="everysec", level=level)
+    simulate(story, servers=servers, files="everysec")
 
 
-@pytest.mark.parametrize(("servers", "level"), [(2, 3), (3, 2), (3, 3), (5, 3)])
-def test_servers_with_equal_files_need_no_operator(servers: int, level: int) -> None:
+@pytest.mark.parametrize("servers", [2, 3, 5])
+def test_servers_with_equal_files_need_no_operator(servers: int) -> None:
     async def story(world: World) -> None:
         await fill(world)
         old = world.primary
@@ -187,7 +183,7 @@ def test_servers_with_equal_files_need_no_operator(servers: int, level: int) -> 
         await world.settle()
         assert world.primary is old
 
-    simulate(story, servers=servers, files="everysec", level=level)
+    simulate(story, servers=servers, files="everysec")
 
 
 @pytest.mark.parametrize("servers", [3, 5])
@@ -405,22 +401,3 @@ def test_log_names_a_lone_primary_and_a_replica_that_cannot_link(caplog: pytest.
     simulate(story, servers=2)
     assert caplog.text.count("the replica 10.0.0.1:6379 can't link to 10.0.0.0:6379") == 3, "once for each process"
     assert caplog.text.count("only the primary 10.0.0.0:6379 has all data") == 3
-
-
-@pytest.mark.parametrize("level", [2, 3])
-def test_failover_needs_no_command_that_another_member_lacks(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """At level 3, the commands are rejected until all members have published them."""
-
-    def reject(*_arguments: object) -> None:
-        assert level == 3
-        raise Rejected("a member lacks the command")
-
-    async def story(world: World) -> None:
-        await fill(world)
-        old = world.primary
-        old.kill()
-        assert await is_replaced(world, old)
-
-    monkeypatch.setattr(Group.elect, "function", reject)
-    monkeypatch.setattr(Group.record, "function", reject)
-    simulate(story, level=level)

@@ -107,7 +107,7 @@ class StateSize:
         """Tells Raft up to which size the log is cheaper than a new snapshot. A compaction is storing `next_index`."""
         member = self._member
         leadership = member.raft.leadership
-        if leadership is not None and member.keeps_log_for_silent_members and not member.installing:
+        if leadership is not None and member.state_machine is not None and not member.installing:
             leadership.snapshot_bytes = self.of_snapshot()
             # If no snapshot can be written, only the log can bring a silent member up to date. The search for a wrong
             # value takes the loop's time, so it runs only just before that member's entries would be dropped. Until

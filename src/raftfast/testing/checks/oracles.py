@@ -10,7 +10,6 @@ from collections import OrderedDict
 
 from raftfast.core.metadata.entries import Entry, Failover, NodeJoin, SetReplicaOf, SlotChange
 from raftfast.core.metadata.state import ClusterState
-from raftfast.version import since
 
 __all__ = ["BrokenInvariant", "SessionOracle", "ShardOracle"]
 
@@ -24,36 +23,26 @@ class BrokenInvariant(BaseException):
 
 
 class SessionOracle:
-    """Tracks which sessions are open, with unlimited memory (PROTOCOL 6.3).
-
-    Below level 3, the real session table remembers a limited number of closed sessions. A late copy of an opening can
-    therefore reopen a session that was closed long ago, and late copies of its commands are applied again. Only that is
-    allowed to happen, and only for the clients in `opened_again`. From level 3 no session opens twice.
-    """
+    """Tracks which sessions are open, with unlimited memory (PROTOCOL 6.3). No session opens twice."""
 
     def __init__(self, max_sessions: int) -> None:
         self.max_sessions = max_sessions
         self.open: OrderedDict[bytes, None] = OrderedDict()
-        self.opened_again: set[bytes] = set()
-        self._closed_at: dict[bytes, int] = {}
-        self._closings = 0
+        self._closed: set[bytes] = set()
         self._stamps: dict[bytes, int] = {}
         self._floor = 0
 
-    def learn(self, line: bytes, index: int, level: int) -> None:
+    def learn(self, line: bytes, index: int) -> None:
         """Records a committed entry of commands: `<term> <TYPE> <identity> ...`."""
         client, _, sequence = line.split(b" ", 3)[2].partition(b":")
-        if client in self.open and level >= since.CLOSED_SESSIONS and int(sequence) == (1 << 64) - 1:
+        if client in self.open and int(sequence) == (1 << 64) - 1:
             self._close_for_good(client)
         elif client in self.open:
             self.open.move_to_end(client)
             self._note_stamp(client, index)
         elif sequence == b"0":
             self._note_stamp(client, index)
-            if level >= since.CLOSED_SESSIONS:
-                self._open_once(client, index)
-            else:
-                self._open(client)
+            self._open_once(client, index)
 
     def _note_stamp(self, client: bytes, index: int) -> None:
         """A stamp counts from the first entry of its client that is above it, as it would for a late opening."""
@@ -61,12 +50,9 @@ class SessionOracle:
         self._stamps[client] = stamp if stamp < index else 0
 
     def _open_once(self, client: bytes, index: int) -> None:
-        if self._closings:  # the first opening at level 3 refuses all older ones
-            self._closings = 0
-            self._floor = index
         if self._stamps[client] < self._floor:
             return
-        if client in self._closed_at:
+        if client in self._closed:
             raise BrokenInvariant(f"entry {index} opens the session {client!r} a second time")
         self.open[client] = None
         if len(self.open) > self.max_sessions:
@@ -74,23 +60,8 @@ class SessionOracle:
 
     def _close_for_good(self, client: bytes) -> None:
         del self.open[client]
-        self._closed_at[client] = 0
+        self._closed.add(client)
         self._floor = max(self._floor, self._stamps[client] + 1)
-
-    def _open(self, client: bytes) -> None:
-        closed_at = self._closed_at.get(client)
-        if closed_at is not None:
-            if self._closings - closed_at < self.max_sessions:
-                return  # the table still remembers it, so it stays closed
-            self.opened_again.add(client)
-        self.open[client] = None
-        if len(self.open) > self.max_sessions:
-            self._closings += 1
-            self._closed_at[self.open.popitem(last=False)[0]] = self._closings
-
-    def may_repeat(self, line: bytes) -> bool:
-        """Returns whether the command in this line may have been applied before."""
-        return line.split(b" ", 3)[2].partition(b":")[0] in self.opened_again
 
 
 class ShardOracle:

@@ -19,7 +19,6 @@ from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.locks import Lease, Lock
 from raftfast.typed.containers.queues.queues import Job, SharedQueue
 from raftfast.typed.containers.tables.tables import Tables
-from raftfast.version import since
 
 from .service import Service
 
@@ -66,17 +65,16 @@ class LeasedWrites:
     async def _use(self, service: Service, takes_job: bool) -> None:
         rng = self._rng
         while not self.is_over:
-            if service.access.tables.level() >= since.JOB_HANDLES:
-                ttl = rng.choice(_TIMEOUTS_TO_LIVE) * service.config.node_timeout
-                with suppress(RaftError):
-                    held = await self.take(service, ttl, takes_job=takes_job)
-                    write = self.write(service, held, is_delayed=rng.random() < _DELAY_CHANCE)
-                    if rng.random() < 0.5:
-                        await write  # nothing cancels it, as in a thread
-                    else:
-                        service.loop.spawn(write)  # it races with the end of the block
-                    async with held:
-                        await asyncio.sleep(rng.expovariate(4.0) * ttl)
+            ttl = rng.choice(_TIMEOUTS_TO_LIVE) * service.config.node_timeout
+            with suppress(RaftError):
+                held = await self.take(service, ttl, takes_job=takes_job)
+                write = self.write(service, held, is_delayed=rng.random() < _DELAY_CHANCE)
+                if rng.random() < 0.5:
+                    await write  # nothing cancels it, as in a thread
+                else:
+                    service.loop.spawn(write)  # it races with the end of the block
+                async with held:
+                    await asyncio.sleep(rng.expovariate(4.0) * ttl)
             await asyncio.sleep(rng.expovariate(0.7))
         while takes_job:  # the run demands empty queues at its end
             with suppress(RaftError):

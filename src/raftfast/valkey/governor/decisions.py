@@ -84,14 +84,12 @@ def next_decision(
     members: Collection[str],
     *,
     down_after: float = DOWN_AFTER,
-    keeps_lineage: bool = True,
     equal: Collection[DataId] = (),
 ) -> Decision | None:
     """Returns the next decision, or None if nothing has to change.
 
     `reports` has the recent reports by the server's address, `members` the ids of the nodes that belong to the cluster.
-    `keeps_lineage` is False while a member does not know the commands of level 3. `equal` names servers whose
-    contents were found to be equal.
+    `equal` names servers whose contents were found to be equal.
     """
     for member in group.members:
         if member not in members:
@@ -99,9 +97,9 @@ def next_decision(
     servers = answering(group, reports)
     if not group.primary:
         first = choose_first(group, reports, members, equal).address
-        return promotion(group, reports, first, keeps_lineage) if first else None
+        return promotion(group, reports, first) if first else None
     if group.is_vacant:
-        return _switch(group, reports, keeps_lineage) if group.heir else _elect(group, reports, keeps_lineage, equal)
+        return _switch(group, reports) if group.heir else _elect(group, reports, equal)
     if has_ended(group, reports):
         return Decision("depose", ("",), _GONE_SECONDS)
     primary = servers.get(group.primary)
@@ -115,26 +113,26 @@ def next_decision(
         return Decision("depose", ("",), _SWITCH_SECONDS)
     is_interim = group.is_interim(primary)
     serving = group.announced if is_interim else group.primary
-    if keeps_lineage:
-        lineage = group.lineage.with_current(group.primary, primary)
-        recorded = group.lineage.current, group.lineage.is_logged, group.serving
-        if recorded != (lineage.current, lineage.is_logged, serving):
-            return Decision("record", (lineage, serving))
-        if enrollment := _enroll(group, servers):
-            return enrollment
+    lineage = group.lineage.with_current(group.primary, primary)
+    recorded = group.lineage.current, group.lineage.is_logged, group.serving
+    if recorded != (lineage.current, lineage.is_logged, serving):
+        return Decision("record", (lineage, serving))
+    if enrollment := _enroll(group, servers):
+        return enrollment
     if (is_interim or primary.cannot_save) and (heir := choose_heir(group, reports)):
         return Decision("depose", (heir,))
     return _count(group, servers, reports[group.primary].epoch) or _release(group, reports)
 
 
-def promotion(group: Group, reports: Mapping[str, Report], address: str, keeps_lineage: bool) -> Decision:
+def promotion(group: Group, reports: Mapping[str, Report], address: str) -> Decision:
     """Returns the decision that makes the chosen server the primary of a group that has none."""
     servers = answering(group, reports)
     voters = {
         each: server for each, server in servers.items() if each == address or not group.is_held_back(each, server)
     }
-    # The first primary may be taking writes already, so its replicas count only once they have caught up.
-    return _appoint(group, address, voters, keeps_lineage and bool(group.primary))
+    if not group.primary:  # it may be taking writes already, so its replicas count only once they have caught up
+        return Decision("appoint", (address, voters[address].run_id))
+    return _appoint(group, address, voters)
 
 
 def unattended(group: Group, reports: Mapping[str, Report]) -> set[str]:
@@ -148,7 +146,7 @@ def unattended(group: Group, reports: Mapping[str, Report]) -> set[str]:
     return set(group.servers) - attended - {group.primary}
 
 
-def _switch(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) -> Decision:
+def _switch(group: Group, reports: Mapping[str, Report]) -> Decision:
     """Appoints the heir once the old primary takes no more writes, and the heir has all of them."""
     servers = answering(group, reports)
     old = servers.get(group.primary)
@@ -157,13 +155,11 @@ def _switch(group: Group, reports: Mapping[str, Report], keeps_lineage: bool) ->
         has_stopped = reports[group.primary].epoch >= group.epoch
         if has_stopped and new.is_linked and new.history == old.history and new.offset >= old.offset:
             voters = {address: server for address, server in servers.items() if server.history == old.history}
-            return _appoint(group, group.heir, voters, keeps_lineage)
+            return _appoint(group, group.heir, voters)
     return Decision("depose", ("",), _GONE_SECONDS if has_ended(group, reports) else _SWITCH_SECONDS)
 
 
-def _elect(
-    group: Group, reports: Mapping[str, Report], keeps_lineage: bool, equal: Collection[DataId]
-) -> Decision | None:
+def _elect(group: Group, reports: Mapping[str, Report], equal: Collection[DataId]) -> Decision | None:
     """Appoints the successor of a deposed primary, once that can't take writes any more."""
     best = choose(group, reports, equal).address
     if not best:
@@ -175,13 +171,11 @@ def _elect(
         delay = _SILENT_SECONDS  # the replica may be about to answer, and have the most data
     else:
         delay = 0.0
-    return replace(promotion(group, reports, best, keeps_lineage), delay=delay)
+    return replace(promotion(group, reports, best), delay=delay)
 
 
-def _appoint(group: Group, address: str, voters: Mapping[str, ServerInfo], keeps_lineage: bool) -> Decision:
+def _appoint(group: Group, address: str, voters: Mapping[str, ServerInfo]) -> Decision:
     """Returns the decision that makes one of the `voters` the primary. It has the confirmed writes of all of them."""
-    if not keeps_lineage:
-        return Decision("appoint", (address, voters[address].run_id))
     synced = {each: server.run_id for each, server in voters.items()}
     return Decision("elect", (address, synced, group.lineage.after_election(address, voters[address], voters.values())))
 

@@ -9,9 +9,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
-from raftfast.errors import RaftError, Rejected
+from raftfast.errors import RaftError
 from raftfast.node import Node
-from raftfast.version import since
 
 from .advice import concerns
 from .comparison import Comparison
@@ -35,9 +34,6 @@ _TICK_SECONDS = _ASK_SECONDS / 4
 _LASTING_SECONDS = 3.0
 """Seconds after which a concern is logged."""
 
-_REJECTED_SECONDS = 2.0
-"""Seconds for which the leader does without the lineage after the cluster has rejected a command."""
-
 
 class Governor:
     """A member of the group of `node`. It governs the server behind `connection`, which others reach at `address`.
@@ -55,7 +51,6 @@ class Governor:
         self._keeper = Keeper(node, address, connection)
         self._heard: dict[str, tuple[float, Report]] = {}
         self.down_after = down_after
-        self._rejected_until = 0.0
         self._undecided = Trouble()
         self._ended_run_id: str | None = None
         self._comparison = Comparison(node, connection)
@@ -93,7 +88,7 @@ class Governor:
         if reason := objection(self.group, reports, self.node.cluster.nodes, address):
             raise ValueError(reason)
         _log.warning("an operator has chosen the data of %s", address)
-        if not await self._decide(promotion(self.group, reports, address, self._keeps_lineage())):
+        if not await self._decide(promotion(self.group, reports, address)):
             raise ValueError("the group has made another decision meanwhile")
 
     async def run(self) -> None:
@@ -198,24 +193,14 @@ class Governor:
             reports,
             self.node.cluster.nodes,
             down_after=self.down_after,
-            keeps_lineage=self._keeps_lineage(),
             equal=self._comparison.equal,
-        )
-
-    def _keeps_lineage(self) -> bool:
-        return bool(self.group.lineage.histories) or (
-            time.monotonic() >= self._rejected_until and self.node.status().level >= since.LINEAGE
         )
 
     async def _decide(self, decision: Decision) -> bool:
         """Proposes a decision. Returns False if another came first, and raises RaftError if the group can't decide."""
         shown = [str(each) for each in decision.arguments if not isinstance(each, Lineage)]
         _log.info("deciding: %s %s", decision.command, " ".join(shown))
-        try:
-            return bool(await getattr(self.group, decision.command)(self.group.epoch, *decision.arguments))
-        except Rejected:  # an updated member has not published its new commands yet
-            self._rejected_until = time.monotonic() + _REJECTED_SECONDS
-            raise
+        return bool(await getattr(self.group, decision.command)(self.group.epoch, *decision.arguments))
 
     async def _advise(self) -> None:
         """Logs what the group waits for, and what puts it at risk."""

@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from node_cluster import CONFIG, error_of
-from raftfast import Config, Job, LeaseLost, Node, NodeClosed, State
+from raftfast import Job, LeaseLost, Node, NodeClosed, State
 from raftfast.testing import Cluster
-from raftfast.typed.containers.queues.compat import ReleasedJobs
 from raftfast.typed.containers.queues.fetches import Fetch
 from raftfast.typed.containers.queues.queues import SharedQueue
-from raftfast.typed.containers.queues.workers import Workers
 
 pytestmark = pytest.mark.medium
 
@@ -25,19 +22,13 @@ class Nothing(State):
     """An empty state: these tests only need queues."""
 
 
-@pytest.fixture(params=[2, 3, 4], ids="level {}".format)
-def config(request: pytest.FixtureRequest) -> Config:
-    """Queues use other commands at each level."""
-    return replace(CONFIG, max_level=request.param)
-
-
 async def taken(jobs: SharedQueue[str], ttl: float = 60.0) -> str:
     async with jobs.take(ttl) as job:
         return job.item
 
 
-async def test_finished_job_is_removed_and_failed_job_returns_to_the_queue(tmp_path: Path, config: Config) -> None:
-    async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
+async def test_finished_job_is_removed_and_failed_job_returns_to_the_queue(tmp_path: Path) -> None:
+    async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=CONFIG) as node:
         jobs = node.queue("jobs", str)
         for item in "abc":
             await jobs.put(item)
@@ -84,29 +75,9 @@ async def test_finished_job_is_removed_and_failed_job_returns_to_the_queue(tmp_p
     assert isinstance(await error_of(waiting), NodeClosed)
 
 
-async def test_job_of_a_dead_worker_is_taken_first_at_level_2(tmp_path: Path) -> None:
-    async with Cluster(3, state=Nothing, directory=tmp_path, config=replace(CONFIG, max_level=2)) as cluster:
-        (worker, other), leader = await cluster.followers(), await cluster.leader()
-        jobs = leader.queue("jobs", str)
-        for item in "abcd":
-            await jobs.put(item)
-        await worker.barrier()
-        dead = await worker.queue("jobs", str).claim(60)
-        await cluster.kill(worker)
-        tables = leader._machine.access().tables
-        clock = tables.clock
-        tables.clock = lambda: clock() + 60
-        while len(jobs) < 4:
-            await leader.barrier()
-        await other.barrier()
-        async with other.queue("jobs", str).take() as job:
-            assert (job.item, job.id) == ("a", dead.id)
-        assert list(jobs) == ["b", "c", "d"]
-
-
-async def test_a_worker_that_is_cut_off_is_cancelled_before_another_one_begins(tmp_path: Path, config: Config) -> None:
+async def test_a_worker_that_is_cut_off_is_cancelled_before_another_one_begins(tmp_path: Path) -> None:
     """All nodes share a loop, so their timers are in order however slow the machine is."""
-    async with Cluster(3, state=Nothing, directory=tmp_path, config=config) as cluster:
+    async with Cluster(3, state=Nothing, directory=tmp_path, config=CONFIG) as cluster:
         (one, two), told = await cluster.followers(), list[str]()
         await one.queue("jobs", str).put("a")
 
@@ -133,8 +104,8 @@ async def test_a_worker_that_is_cut_off_is_cancelled_before_another_one_begins(t
 
 
 @pytest.mark.slow
-async def test_a_job_is_renewed_for_as_long_as_its_worker_works(tmp_path: Path, config: Config) -> None:
-    async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
+async def test_a_job_is_renewed_for_as_long_as_its_worker_works(tmp_path: Path) -> None:
+    async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=CONFIG) as node:
         jobs = node.queue("jobs", str)
         await jobs.put("a")
         async with jobs.take(ttl=2.0) as job:
@@ -148,8 +119,8 @@ async def test_a_job_is_renewed_for_as_long_as_its_worker_works(tmp_path: Path, 
         assert not tables.table("taken:jobs")
 
 
-async def test_get_finds_the_job_of_a_dead_worker(tmp_path: Path, config: Config) -> None:
-    async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
+async def test_get_finds_the_job_of_a_dead_worker(tmp_path: Path) -> None:
+    async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=CONFIG) as node:
         jobs = node.queue("jobs", str)
         await jobs.put("a")
         await jobs.claim(0.2)  # nothing refers to the job, so it is not renewed
@@ -159,10 +130,9 @@ async def test_get_finds_the_job_of_a_dead_worker(tmp_path: Path, config: Config
 
 @pytest.mark.parametrize("ask", [SharedQueue.get, taken])
 async def test_late_answer_to_one_worker_makes_the_next_worker_skip_no_job(
-    tmp_path: Path, config: Config, monkeypatch: pytest.MonkeyPatch, ask: Callable[..., Coroutine[Any, Any, str]]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ask: Callable[..., Coroutine[Any, Any, str]]
 ) -> None:
-    owner, name = (ReleasedJobs, "claim") if config.max_level == 2 else (Fetch, "run")
-    fetch = getattr(owner, name)
+    fetch = Fetch.run
     is_fetched = asyncio.Event()
     may_answer = asyncio.Event()
 
@@ -173,8 +143,8 @@ async def test_late_answer_to_one_worker_makes_the_next_worker_skip_no_job(
             await may_answer.wait()
         return jobs
 
-    monkeypatch.setattr(owner, name, answer_first_fetch_late)
-    async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
+    monkeypatch.setattr(Fetch, "run", answer_first_fetch_late)
+    async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=CONFIG) as node:
         jobs = node.queue("jobs", str)
         for item in "abcd":
             await jobs.put(item)
@@ -186,9 +156,9 @@ async def test_late_answer_to_one_worker_makes_the_next_worker_skip_no_job(
         assert (await first, await second, list(jobs)) == ("a", "b", ["c", "d", "e"])
 
 
-async def test_workers_that_ask_in_separate_commands_get_successive_jobs(tmp_path: Path, config: Config) -> None:
+async def test_workers_that_ask_in_separate_commands_get_successive_jobs(tmp_path: Path) -> None:
     """Workers with different arguments share no command, but none of them waits for the answer to another."""
-    async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
+    async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=CONFIG) as node:
         jobs = node.queue("jobs", str)
         for item in "abcd":
             await jobs.put(item)
@@ -200,42 +170,8 @@ async def test_workers_that_ask_in_separate_commands_get_successive_jobs(tmp_pat
         assert ([job.item for job in claimed], list(jobs)) == (["a", "b", "c"], ["d"])
 
 
-async def test_search_for_a_job_at_level_2_does_not_grow_with_the_workers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    searched = []
-    readable = Workers._readable
-    monkeypatch.setattr(Workers, "_readable", lambda self, count: searched.append(count) or readable(self, count))
-    async with Node(tmp_path / "n", bus_port=0, config=replace(CONFIG, max_level=2)) as node:
-        jobs = node.queue("jobs", int)
-        await asyncio.gather(*map(jobs.put, range(600)))
-        claimed = await asyncio.gather(*(jobs.claim(60 + number % 2) for number in range(600)))
-        assert [job.item for job in claimed] == list(range(600))
-        assert max(searched) == 256
-
-
-async def test_all_jobs_of_cancelled_waits_return_if_the_level_rises_during_their_fetch(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The fetch uses the writes of level 2, and the way back finds level 3."""
-    monkeypatch.setattr(Workers, "released", property(lambda self: ReleasedJobs(self._tables, self.names)))
-    async with Node(tmp_path / "n", bus_port=0, config=replace(CONFIG, max_level=3)) as node:
-        jobs = node.queue("jobs", str)
-        for item in "abcd":
-            await jobs.put(item)
-        claims = [asyncio.create_task(jobs.claim(600)) for _ in range(3)]
-        while not jobs._workers._fetching:
-            await asyncio.sleep(0)
-        (fetch,) = jobs._workers._fetching
-        for claim in claims:
-            claim.cancel()
-        await fetch.task
-        await asyncio.gather(*jobs._tables.errands.tasks)
-        assert list(jobs) == ["a", "b", "c", "d"]
-
-
-async def test_each_of_many_jobs_is_done_once_by_many_workers(tmp_path: Path, config: Config) -> None:
-    async with Cluster(3, state=Nothing, directory=tmp_path, config=config) as cluster:
+async def test_each_of_many_jobs_is_done_once_by_many_workers(tmp_path: Path) -> None:
+    async with Cluster(3, state=Nothing, directory=tmp_path, config=CONFIG) as cluster:
         await cluster.leader()
         done = list[int]()
 
@@ -255,11 +191,9 @@ async def test_each_of_many_jobs_is_done_once_by_many_workers(tmp_path: Path, co
         await cluster.wait_until(cluster.converged)
 
 
-async def test_worker_does_not_begin_a_job_whose_lease_expired_before_it_arrived(
-    tmp_path: Path, config: Config
-) -> None:
+async def test_worker_does_not_begin_a_job_whose_lease_expired_before_it_arrived(tmp_path: Path) -> None:
     """Another worker may have done it by then."""
-    async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=config) as node:
+    async with Node(tmp_path / "n", bus_port=0, state=Nothing(), config=CONFIG) as node:
         jobs = node.queue("jobs", str)
         await jobs.put("a")
         engine = node._engine

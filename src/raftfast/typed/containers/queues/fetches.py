@@ -1,7 +1,7 @@
 """One command that fetches jobs for the workers of this process, and the way back for those that nobody gets.
 
-From level 4 on, a fetch has a *ticket*, under which the cluster remembers what it gave. So the process can undo a fetch
-whose answer it never saw, after any time and as often as necessary. Below that level it can return only what it saw.
+A fetch has a *ticket*, under which the cluster remembers what it gave. So the process can undo a fetch whose answer it
+never saw, after any time and as often as necessary.
 """
 
 from __future__ import annotations
@@ -9,17 +9,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
-from itertools import groupby
-from operator import attrgetter
 from typing import Any
 
 from raftfast.errors import ClusterReset, Forgotten, RaftError
 from raftfast.typed.containers.tables.job_moves import Turn, names_of
 from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.typed.containers.tables.retries import RetryPolicy
-from raftfast.version import since
-
-from .compat import ReleasedJobs
 
 __all__ = ["Fetch", "Offer"]
 
@@ -51,7 +46,7 @@ class Fetch:
         self.policy = policy
         self.sent = sent
         """When the command was sent, by the engine's `lease_clock`."""
-        self.ticket = tables.new_ticket() if tables.level() >= since.TICKETS else ""
+        self.ticket = tables.new_ticket()
         self.task: object = None
         """The task that waits for the answer. The event loop refers to it only weakly."""
         self.leaves_line = turn is not None and turn.get(tables.process) is False
@@ -70,7 +65,7 @@ class Fetch:
         return self._suspects is None or any(self._tables.rev(taken, job.key) == job.token for job in self._suspects)
 
     async def run(self, count: int, received: list[str]) -> list[Offer]:
-        """Fetches up to `count` jobs. Needs level 3. `received` has the tickets whose receipts can go."""
+        """Fetches up to `count` jobs. `received` has the tickets whose receipts can go."""
         offers = []
         try:
             offers = await self._run(count, received)
@@ -88,26 +83,21 @@ class Fetch:
         tables = self._tables
         queue = self._queue
         if self.policy is None:
-            if not self.ticket:
-                return [Offer(self, key, text, 0) for key, text in await tables.pop_jobs(queue, count)]
             jobs = await tables.hand_out_jobs(queue, self.ticket, tables.fence, count, received, self._turn)
             return [Offer(self, key, text, 0) for key, text, _ in jobs]
-        if self.ticket:
-            max_suspects = int(tables.trial is self)
-            token, keys = await tables.lease_jobs(
-                queue, self.ticket, tables.fence, count, *self.policy, max_suspects, self._turn
-            )
-        else:
-            token, keys = await tables.take_jobs(queue, count, *self.policy)
+        max_suspects = int(tables.trial is self)
+        token, keys = await tables.lease_jobs(
+            queue, self.ticket, tables.fence, count, *self.policy, max_suspects, self._turn
+        )
         taken = tables.table(names_of(queue).taken)
         offers = [Offer(self, key, taken[key].text, token) for key in keys if key in taken and taken[key].rev == token]
-        if self.ticket and len(offers) < len(keys):  # their leases have ended before the answer came
+        if len(offers) < len(keys):  # their leases have ended before the answer came
             ended = sorted(set(keys) - {offer.key for offer in offers})
             self._start(partial(self.undo, ended))
         return offers
 
     async def undo(self, keys: list[str] | None = None, pause: float = 0.0) -> None:
-        """Returns jobs of a fetch with a ticket. Without `keys` it returns all, and the fetch has no later effect."""
+        """Returns jobs of this fetch. Without `keys` it returns all, and the fetch has no later effect."""
         try:
             # Behind a long queue, a stop could end before the items of `get` are back.
             await self._tables.submit_first(b"undo_fetch", self._queue, self.ticket, keys, pause)
@@ -123,21 +113,7 @@ class Fetch:
 
     def give_back(self, offers: list[Offer], pause: float = 0.0) -> None:
         """Returns jobs that no worker has begun: to the front of the queue, or else after a pause. Does not wait."""
-        tables = self._tables
-        if self.ticket:
-            self._start(partial(self._undo_offers, offers, pause))
-        elif not offers[0].token:
-            for offer in reversed(offers):
-                self._start(partial(self._put_back_item, offer, pause))
-        elif tables.level() >= since.JOB_ATTEMPTS:
-            # A fetch that began below level 3 has a token for each job.
-            parts = [(token, [offer.key for offer in part]) for token, part in groupby(offers, attrgetter("token"))]
-            for token, keys in parts if pause else reversed(parts):
-                self._start(partial(tables.return_jobs, self._queue, keys, token, pause))
-        else:
-            released = ReleasedJobs(tables, names_of(self._queue))
-            for offer in offers:
-                self._start(partial(released.put_back, offer.key, offer.text, offer.token, to_front=not pause))
+        self._start(partial(self._undo_offers, offers, pause))
 
     def _start(self, call: Callable[[], Awaitable[Any]]) -> None:
         self._tables.errands.start(f"give back a job of the queue {self._queue!r}", call)
@@ -146,20 +122,3 @@ class Fetch:
         await self.undo([offer.key for offer in offers], pause)
         for offer in offers:
             offer.is_open = False
-
-    async def _put_back_item(self, offer: Offer, pause: float) -> None:
-        """Returns an item of `get` below level 4. A second copy of the command could give the item twice."""
-        tables = self._tables
-        names = names_of(self._queue)
-        try:
-            if not pause:
-                await tables.give_back(names.queue, offer.key, offer.text)
-            elif tables.level() >= since.DELAYED_JOBS:
-                await tables.write(names.later, {}, {offer.key: offer.text}, pause)
-            else:
-                await tables.write(names.queue, {}, {offer.key: offer.text}, 0.0)
-        except RaftError as error:
-            if not error.may_take_effect:
-                raise
-            what = f"item {offer.key} of the queue {self._queue!r}"
-            tables.errands.log(logging.WARNING, f"{what} may be lost, because the cluster is below level 4: {error}")

@@ -13,7 +13,6 @@ from itertools import takewhile
 
 from raftfast.typed.containers.tables.job_moves import LINE_TTL, Names, Turn
 from raftfast.typed.containers.tables.job_tables import JobTables
-from raftfast.version import since
 
 __all__ = ["Line"]
 
@@ -83,7 +82,7 @@ class Line:
         line = self._names.line
         if self._idle_since is None:
             self._idle_since = now
-        if tables.process in tables.table(line) or tables.level() < since.JOB_TURNS or tables.is_closing:
+        if tables.process in tables.table(line) or tables.is_closing:
             return 0.0
         left = self._idle_since + _JOIN_AFTER - now
         if left > 0:

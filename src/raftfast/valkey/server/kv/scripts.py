@@ -26,7 +26,6 @@ from raftfast.valkey.resp import OK, KeyCount, ReplyError, Row, Value, find, int
 from raftfast.valkey.server.command import Client, ClientCommand, PortState, commands, refusal_of, refuse_if_not_allowed
 from raftfast.valkey.server.request_parser import Reply
 from raftfast.valkey.store import SCRIPTS, KeyValueStore, View, check_pattern, digest_of
-from raftfast.version import since
 
 from .interpreter import CompileError, Interpreter
 from .key_commands import as_transaction, propose_and_wait
@@ -326,8 +325,4 @@ async def script_load(client: Client, script: bytes) -> Reply:
     if digest in SCRIPTS:
         return digest
     await client.port.scripts.check(script)
-    reply = await propose_and_wait(client, [b"SCRIPTLOAD", script])
-    # The level is asked afterwards, because the first command of a node alone raises it.
-    if client.store.cluster_level() >= since.STORED_SCRIPTS:
-        return reply
-    return cast(bytes, client.port.scripts.remember(script))  # older members can't keep it
+    return await propose_and_wait(client, [b"SCRIPTLOAD", script])
