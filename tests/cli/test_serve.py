@@ -104,32 +104,6 @@ def test_bad_config_file_gives_one_line_and_exit_code_1(text, reason, tmp_path, 
 
 
 @pytest.mark.parametrize(
-    ("content", "reason"),
-    [
-        ("max_voters =\xa03".encode(), "line 1, column 13 has U+00A0 (no-break space)"),
-        ("max_voters\u202f= 3".encode("utf-16"), "line 1, column 11 has U+202F (narrow no-break space)"),
-        ("# \xa0'\r\nrequire_full_coverage = tr\u200bue".encode(), "line 2, column 27 has U+200B (zero width space)"),
-        ("a = '''\xe4\n\xe4'''\n\ufeffb = 1".encode(), "line 3, column 1 has U+FEFF (zero width no-break space)"),
-        ('a = "\\"#\xe4"\u3164'.encode(), "line 1, column 11 has U+3164 (hangul filler)"),
-        ("node_timeout = \u201c2s\u201d".encode(), "line 1, column 16 has U+201C (left double quotation mark)"),
-        (b"max_voters = 3\n\x1a", "line 2, column 1 has U+001A (unprintable)"),
-        ("max_voters =\xa03".encode("cp1252"), "line 1, column 13 has a byte that is not UTF-8"),
-        ('"max_voters\xa0" = 3'.encode(), "unknown setting max_voters\\xa0"),
-        ("max_voters = many # 3\xa0or 5".encode(), "Invalid value (at line 1, column 14)"),
-        ('node_timeout = "2\xa0s'.encode(), "Unterminated string"),
-    ],
-)
-def test_character_that_an_editor_hides_is_named_if_it_is_the_fault(
-    content: bytes, reason: str, tmp_path: Path
-) -> None:
-    file = tmp_path / "raftfast.toml"
-    file.write_bytes(content)
-    with pytest.raises(click.ClickException) as caught:
-        load_config(file, None, kv=True)
-    assert reason in caught.value.message
-
-
-@pytest.mark.parametrize(
     ("flag", "text", "reason"),
     [
         ("--acl-file", "user al on ~x*\n", ":1: '~x*': only the patterns ~* and &* are supported"),

@@ -35,7 +35,6 @@ __all__ = [
     "node_of",
     "parse_address",
     "parse_node_line",
-    "refuse_comment",
     "vars_line",
     "vars_of",
 ]
@@ -343,15 +342,8 @@ def _slots_of(words: list[bytes]) -> tuple[tuple[tuple[int, int], ...], _OpenSlo
     return _merged(ranges), migrating, importing
 
 
-def refuse_comment(line: bytes) -> None:
-    """Raises ParseError if the line begins with `#`."""
-    if line.lstrip().startswith(b"#"):
-        raise ParseError("nodes.conf can't have comments: remove the line")
-
-
 def node_of(line: bytes) -> NodeRecord:
     """Returns the record of a node line, which must not have a line end."""
-    refuse_comment(line)
     words = _words(line, "node")
     if len(words) < 8:
         raise ParseError(f"a node line has at least 8 columns, but this one has {len(words)}")

@@ -201,7 +201,7 @@ def test_switches_of_serve_come_from_variables(text, value, served, monkeypatch)
 @pytest.mark.parametrize("variable", ["RAFTFAST_CONFIG", "RAFTFAST_CONFIG_FILE"])
 def test_config_file_of_serve_comes_from_a_variable(variable, served, monkeypatch, tmp_path) -> None:
     file = tmp_path / "settings.toml"
-    file.write_text("max_voters = 3\r", encoding="utf-16")
+    file.write_text("max_voters = 3\r\n", encoding="utf-8-sig")
     monkeypatch.setenv(variable, str(file))
     assert served()["config"].max_voters == 3
 

@@ -1,26 +1,25 @@
-"""Reads the files that people edit by hand: secrets, passwords, users and settings.
-
-The results are bytes, because a secret or a password need not be valid text.
-"""
+"""Reads the files that people edit by hand: secrets, passwords and users."""
 
 from __future__ import annotations
 
 import codecs
-import contextlib
 import re
+from pathlib import Path
 
-__all__ = ["as_utf8", "is_comment", "secret_lines"]
+from raftfast.errors import ConfigError
+
+__all__ = ["is_comment", "read_utf8", "secret_lines"]
 
 # Text that was pasted or concatenated may have a no-break space, a byte order mark or a colour code in front.
 _COMMENT = re.compile(rb"(?:\s|\xc2\xa0|\xef\xbb\xbf|\x1b\[[0-9;]*m)*(?:#|(?://|;+|--)\s)")
 
 
-def as_utf8(content: bytes) -> bytes:
-    """Returns the content of a file without its byte order mark. Converts UTF-16, which Windows PowerShell writes."""
-    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        with contextlib.suppress(UnicodeDecodeError):
-            return content.decode("utf-16").encode()
-    return content.removeprefix(codecs.BOM_UTF8)
+def read_utf8(file: Path) -> bytes:
+    """Returns the content of a file without a byte order mark. Raises OSError and ConfigError."""
+    try:
+        return file.read_bytes().decode("utf-8-sig").encode()
+    except UnicodeDecodeError:  # its text would show a byte of a secret
+        raise ConfigError(f"{file} is not UTF-8: save it in that encoding") from None
 
 
 def is_comment(line: bytes) -> bool:
@@ -33,7 +32,7 @@ def secret_lines(content: bytes) -> list[bytes]:
 
     A file of a single word has no comment, because a generated password may begin with `#`.
     """
-    text = as_utf8(content)
+    text = content.removeprefix(codecs.BOM_UTF8)
     words = text.split()
     if len(words) == 1:
         return words

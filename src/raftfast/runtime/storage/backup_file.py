@@ -20,7 +20,6 @@ from raftfast.errors import SnapshotError, StorageError
 from raftfast.hot import nodesconf
 
 from .disk import Disk, error_at, read_exactly, read_pieces, write_all
-from .packed_files import START_BYTES, refusal_of_packed
 from .snapshot_files import SnapshotHead
 
 __all__ = ["BackupFile", "BackupHead", "BackupWriter", "is_backup"]
@@ -64,7 +63,7 @@ class BackupHead:
         """Parses a first line, including its line end. Raises SnapshotError if it is invalid."""
         found = _HEAD.fullmatch(line)
         if found is None:
-            raise SnapshotError("this is not a backup of raftfast, or another version made it")
+            raise SnapshotError("this is not a backup of raftfast, or it is compressed, or another version made it")
         numbers = [int(found[group]) for group in (1, 2, 3, 5)]
         if max(numbers) >= 1 << 64:
             raise SnapshotError("a number in the backup's first line is too large")
@@ -223,10 +222,8 @@ class BackupFile:
 
     def _read_through(self) -> None:
         size = self._disk.size(self._fd)
-        start = self._disk.pread(self._fd, START_BYTES, 0)
+        start = self._disk.pread(self._fd, 512, 0)
         first = start[: start.find(b"\n") + 1]
-        if not _HEAD.fullmatch(first) and (refusal := refusal_of_packed(start)):
-            raise SnapshotError(refusal)
         self.head = BackupHead.decode(first)
         end = len(first) + self.head.total
         if size != end + _TAIL_BYTES:

@@ -17,17 +17,10 @@ from raftfast.records import AppFile, HardState, NodeRecord, NodesConf, StoredSt
 from raftfast.version import LEVELS, since
 
 from .disk import PIECE_BYTES, error_at
-from .packed_files import START_BYTES, refusal_of_packed
 
 __all__ = ["app_of", "head_of", "inspect", "log_texts", "parse", "refusal_of", "salt_of", "stored_in"]
 
 _ID = re.compile("[0-9a-z]{40}")
-
-_CONVERSIONS = {
-    rb"\xff\xfe|\xfe\xff|\0?(?:[ -~]\0){8}": "is in UTF-16",
-    rb"\xef\xbb\xbf": "begins with a byte order mark",
-}
-"""How a file begins that a tool for texts has converted."""
 
 _OWN_VARS = frozenset(
     {
@@ -41,18 +34,13 @@ _MAX_STORED_INDEX = (1 << 63) - 1
 
 
 def parse(file: FileParts) -> NodesConf:
-    """Parses a `nodes.conf`. Raises ParseError, which says so if the file was converted or packed."""
+    """Parses a `nodes.conf`. Raises ParseError."""
     try:
         return nodesconf.parse_parts(file)
     except ParseError as error:
-        start = file.read(0, min(file.size, START_BYTES))
-        if refusal := refusal_of_packed(start):
-            raise ParseError(refusal) from error
-        sign = next((sign for pattern, sign in _CONVERSIONS.items() if re.match(pattern, start)), None)
-        if sign is None:
+        if error.lineno != 1:
             raise
-        cause = f"the file {sign}, so an editor, Git or a transfer in text mode has changed it"
-        raise ParseError(f"{error.reason}; {cause}", error.lineno) from error
+        raise ParseError(f"{error.reason}; if the file was compressed or converted, undo that", 1) from error
 
 
 def inspect(path: str | os.PathLike[str]) -> NodesConf:

@@ -11,7 +11,6 @@ import os
 import secrets
 from pathlib import Path
 
-from raftfast.node.settings.text_files import as_utf8
 from raftfast.runtime.storage.disk import Disk
 from raftfast.valkey.resp import OK, Members, ReplyError, Value, integer, text
 
@@ -96,7 +95,7 @@ def read_users(users: Users, path: str) -> dict[str, User]:
     Blocking. Raises AclError if the file can't be read or has an error.
     """
     try:
-        found = users.parsed(as_utf8(Path(path).read_bytes()).decode("utf-8", "surrogateescape"))
+        found = users.parsed(Path(path).read_bytes().decode("utf-8-sig", "surrogateescape"))
     except OSError as error:
         raise AclError(f" {error.strerror or error}") from None
     if found["default"].is_open:

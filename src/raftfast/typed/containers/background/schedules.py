@@ -6,7 +6,7 @@ import math
 import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta, tzinfo
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from raftfast.durations import Duration, checked_seconds
 from raftfast.runtime.caller_warnings import warn_caller
@@ -76,7 +76,7 @@ def _time_of(at: str | time) -> time:
     wanted = f'at must be a time of day such as "03:00", not {at!r}'
     if not isinstance(at, str):
         raise TypeError(wanted)
-    text = re.sub(r"[.,]0+(?!\d)", "", f"0{at}" if at[1:2] == ":" else at)  # "15.00" is 15:00 however it is read
+    text = f"0{at}" if at[1:2] == ":" else at
     if re.search(r"[.,]", _SECONDS_WITH_FRACTION.sub("", text)):  # Python 3.11 reads "15.30" as 15:00:00.3
         raise ValueError(wanted)
     try:
@@ -107,6 +107,4 @@ def _zone_of(tz: str | tzinfo | None) -> tzinfo:
     try:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
-        meant = next((known for known in available_timezones() if known.lower() == name.lower()), None)
-        advice = "check its name, or install tzdata" if meant is None else f"did you mean {meant!r}?"
-        raise ValueError(f"the time zone {name!r} is not known: {advice}") from None
+        raise ValueError(f"the time zone {name!r} is not known: check its name, or install tzdata") from None
