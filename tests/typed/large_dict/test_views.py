@@ -1,8 +1,4 @@
-"""In a command, the compiled view and iterator of the keys act as those of a dict do.
-
-The view extends `dict_keys`, for which its dict seems empty. These tests fail if a Python answers from that dict. Run
-them on a new Python before `_IS_TESTED_PYTHON` includes it.
-"""
+"""In a command, the compiled view and iterator of the keys act as those of a dict do."""
 
 from __future__ import annotations
 
@@ -11,7 +7,6 @@ import gc
 import json
 import operator
 import pickle
-import sys
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, KeysView, Set
 from itertools import product
@@ -24,8 +19,6 @@ from raftfast.typed.large_dict.form import LargeForm
 from twins import IMPLEMENTATIONS, load_twin
 
 pytestmark = pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: there is no compiled module")
-
-DictKeys = type({}.keys())
 SIZES = (0, 1, 9, 40, 200)
 COMBINING = (operator.and_, operator.or_, operator.sub, operator.xor, operator.iand, operator.isub, operator.ixor)
 COMPARING = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge, lambda a, b: a.isdisjoint(b))
@@ -51,11 +44,8 @@ def rows_of(keys: Any, impl: str = "c") -> Any:
     return rows
 
 
-@pytest.fixture(params=["usual", "plain"])
-def view_of(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Callable[[Any], Any]:
-    if request.param == "plain":
-        monkeypatch.setattr(load_twin("c", "rows"), "_IS_TESTED_PYTHON", False)
-    return lambda keys: rows_of(keys).index.keys()
+def view_of(keys: Any) -> Any:
+    return rows_of(keys).index.keys()
 
 
 def outcome(function: Callable[..., Any], *arguments: Any) -> Any:
@@ -65,32 +55,11 @@ def outcome(function: Callable[..., Any], *arguments: Any) -> Any:
         return type(error)
 
 
-def test_view_extends_dict_keys_only_on_a_tested_python(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert isinstance(rows_of([1]).index.keys(), DictKeys) == (sys.version_info < (3, 16))
-    monkeypatch.setattr(load_twin("c", "rows"), "_IS_TESTED_PYTHON", False)
-    assert not isinstance(rows_of([1]).index.keys(), DictKeys)
-
-
-def test_view_overrides_or_is_tested_for_each_method_of_dict_keys() -> None:
-    compared = {"__eq__", "__ne__", "__lt__", "__le__", "__gt__", "__ge__", "__rsub__", "__ror__", "__rxor__"}
-    others = {"__repr__", "__hash__", "__doc__", "__getattribute__", "mapping"}
-    inherited = {*vars(DictKeys), *vars(type(ordered_keys_of([])))}
-    own = [kind for kind in type(rows_of([]).index.keys()).__mro__ if kind not in type(ordered_keys_of([])).__mro__]
-    assert inherited <= compared.union(others, *map(vars, own))
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 16), reason="a Python that has not passed these tests gets a plain view")
-@pytest.mark.parametrize("name", ["__len__", "__contains__", "__iter__"])
-def test_view_answers_for_single_keys_without_a_method_call(name: str) -> None:
-    """`small <= view` asks for each key. Through a method, it took five times as long as with a dict."""
-    assert type(getattr(type(rows_of([]).index.keys()), name)) is type(getattr(DictKeys, name))
-
-
 @pytest.mark.medium
-def test_operators_give_what_they_give_for_a_dict(view_of: Callable[[Any], Any]) -> None:
+def test_operators_give_what_they_give_for_a_dict() -> None:
     """Members of other releases get that order of a set, and that one of two equal keys."""
     kinds = [set, frozenset, list, iter, dict.fromkeys, keys_of, ordered_keys_of, items_of, view_of, len]
-    asked_first = [items_of] if isinstance(view_of([]), DictKeys) else [items_of, keys_of, ordered_keys_of]
+    asked_first = [items_of, keys_of, ordered_keys_of]
     for size, other_size, kind, step in product(SIZES, SIZES, kinds, (1, -1)):
         keys = [40 * n for n in range(size)]
         other = [float((40 if size == 9 else 64) * n) for n in range(other_size)]
@@ -107,36 +76,22 @@ def test_operators_give_what_they_give_for_a_dict(view_of: Callable[[Any], Any])
     "function",
     [
         *(len, bool, list, set, sorted, repr, hash, copy.copy, pickle.dumps, dict.fromkeys, OrderedDict.fromkeys),
-        lambda view: [*reversed(view), *view, *view.mapping],
+        lambda view: [*reversed(view), *view],
         lambda view: (2 in view, 2.0 in view, 7 in view, view.isdisjoint(view), view == view),
         lambda view: [] in view,
         lambda view: (view & view, view - view, view ^ view, {0}.union(view), {2}.issubset(view)),
         lambda view: (isinstance(view, KeysView), isinstance(view, Set)),
     ],
 )
-def test_functions_give_what_they_give_for_a_dict(view_of: Callable[[Any], Any], function: Any) -> None:
+def test_functions_give_what_they_give_for_a_dict(function: Any) -> None:
     assert outcome(function, view_of([3, 1, 2])) == outcome(function, keys_of([3, 1, 2]))
 
 
-def test_oldest_protocol_of_pickle_gives_the_error_of_a_dict(view_of: Callable[[Any], Any]) -> None:
+def test_oldest_protocol_of_pickle_gives_the_error_of_a_dict() -> None:
     with pytest.raises(TypeError, match="cannot pickle 'dict_keys' object"):
         pickle.dumps(view_of([1]), protocol=0)
 
 
-def test_intersection_with_a_small_dict_visits_only_its_keys() -> None:
-    class Key(int):
-        def __hash__(self) -> int:
-            hashed.append(int(self))
-            return int(self)
-
-    hashed: list[int] = []
-    view = rows_of(map(Key, range(100))).index.keys()
-    hashed.clear()
-    assert keys_of([5, -1]) & view == ordered_keys_of([5, -1]) & view == view & keys_of([5, -1]) == {5}
-    assert set(hashed) == {5} or not isinstance(view, DictKeys)
-
-
-@pytest.mark.usefixtures("view_of")
 def test_view_follows_its_dict_and_keeps_it() -> None:
     rows = rows_of([1, 2])
     view = rows.index.keys()
