@@ -1,4 +1,4 @@
-"""The simulator uses the steady path like a real node, unless RAFTFAST_SIM_WHOLE_TURNS turns it off."""
+"""The simulator uses the steady path like a real node, unless `whole_turns` turns it off."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from steady_events import count_steady_events
 def test_simulation_uses_the_steady_path_unless_it_is_turned_off(
     whole_turns: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("RAFTFAST_SIM_WHOLE_TURNS", "1" if whole_turns else "")
+    monkeypatch.setattr(Simulation, "whole_turns", whole_turns)
     steps = count_steady_events(monkeypatch)
     turns = [0]
     take = _Driver._carry_out

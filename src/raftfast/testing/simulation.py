@@ -7,7 +7,6 @@ run until a condition holds.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterable
 from random import Random
 from types import TracebackType
@@ -40,7 +39,7 @@ from .world.process import SimulatedNode
 from .world.settings import Faults, draw_config, draw_faults
 from .world.timeline import Timeline, Trace
 
-__all__ = ["Simulation", "SimulationFailure", "drawn_machine"]
+__all__ = ["Simulation", "SimulationFailure"]
 
 
 __tracebackhide__ = True
@@ -102,6 +101,9 @@ class Simulation:
     `nodes` is the list of all `SimulatedNode` objects. Times are virtual seconds.
     """
 
+    whole_turns = False
+    """Whether to disable the steady path on all nodes, for comparison."""
+
     def __init__(
         self,
         seed: int,
@@ -127,8 +129,6 @@ class Simulation:
         elif state is not None:
             state_machine = state
             command = command or commands_of(state)
-        drawn = drawn_machine(seed, nodes)
-        plain = state_machine is drawn and command is None and config is None and faults is None
         if state_machine is None:
             if command is not None:
                 raise ValueError("`command` needs a state machine, but there is no state machine")
@@ -145,9 +145,7 @@ class Simulation:
         self.faults = faults if faults is not None else draw_faults(self.rng)
         self.new_machine = state_machine
         self.state_of = digest
-        self.whole_turns = bool(os.environ.get("RAFTFAST_SIM_WHOLE_TURNS"))
-        """Whether to disable the steady path on all nodes, for comparison."""
-        self.again: str = again if again is not None else _how_to_repeat(seed, nodes, plain)
+        self.again: str = again or f"Simulation({seed}, {nodes}, ...) with the same arguments and calls runs it again"
         listed = tuple(f"n{number}:17000" for number in range(1, nodes + 1)) if by_name and nodes > 1 else ()
         self.names = PeerNames(listed)
         self.told_names = by_name and self.rng.random() < 0.5
@@ -578,11 +576,6 @@ class Simulation:
         return self.workload.barrier(node)
 
 
-def drawn_machine(seed: int, nodes: int) -> Callable[[], StateMachine] | None:
-    """Returns the state machine for a run of the command line: Registers, or none for every eighth seed."""
-    return None if seed % 8 == 7 and nodes > 1 else Registers
-
-
 class _FailureReport:
     """Turns errors of nodes, checks and the machine under test into a SimulationFailure with the trace."""
 
@@ -599,12 +592,3 @@ class _FailureReport:
             self._simulation.fail(f"{type(error).__name__}: {text}", error.__cause__)
         if isinstance(error, (Exception, BrokenInvariant)) and not isinstance(error, SimulationFailure):
             self._simulation.fail(f"{type(error).__name__}: {error}", error)
-
-
-def _how_to_repeat(seed: int, nodes: int, plain: bool) -> str:
-    """Returns how to repeat the run. `plain`: the seed and the number of nodes determine everything."""
-    if plain:
-        way = " --whole-turns" if os.environ.get("RAFTFAST_SIM_WHOLE_TURNS") else ""
-        way += " --by-name" if os.environ.get("RAFTFAST_SIM_BY_NAME") else ""
-        return f"python -m raftfast.testing --seed {seed} --nodes {nodes}{way} runs it again"
-    return f"Simulation({seed}, {nodes}, ...) with the same arguments and calls runs it again"

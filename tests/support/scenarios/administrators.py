@@ -212,7 +212,7 @@ class Administrators:
             config=draw_config(rng),
             faults=faults,
             keep=keep,
-            again=f"python -m raftfast.testing --changes --seed {seed} --nodes {nodes} runs it again",
+            again=f"Administrators({seed}, {nodes}).run() runs it again",
         )
         self.calls: list[ChangeCall] = []
         self.failovers = Counter[str]()

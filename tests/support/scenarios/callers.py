@@ -63,7 +63,7 @@ class Callers:
             config=config,
             faults=replace(faults, clock_drift=min(faults.clock_drift, _DRIFT)),
             keep=keep,
-            again=f"python -m raftfast.testing --locks --seed {seed} --nodes {nodes} runs it again",
+            again=f"Callers({seed}, {nodes}).run() runs it again",
         )
         self.entered = 0
         """How many times a service has entered a lock."""

@@ -128,9 +128,7 @@ class ClientSimulation(Simulation):
         super().__init__(seed, nodes, **options)
         self._client_count = clients
         self._has_restores = False
-        if not options.keys() - {"keep", "by_name"}:
-            by_name = " --by-name" if options.get("by_name") else ""
-            self.again = f"python -m raftfast.testing --clients --seed {seed} --nodes {nodes}{by_name} runs it again"
+        self.again = options.get("again") or f"Client{self.again}"
 
     def _new_node(self) -> SimulatedNode:
         self.nodes.append(_Process(self, self.nodes[-1].number + 1 if self.nodes else 1))

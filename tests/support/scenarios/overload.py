@@ -94,7 +94,7 @@ class Overload:
             ),
             faults=Faults(delay=rng.choice((0.0005, 0.002, 0.01)), disk_delay=rng.choice((0.0002, 0.001, 0.005))),
             keep=keep,
-            again=f"python -m raftfast.testing --overload --seed {seed} --nodes {nodes} runs it again",
+            again=f"Overload({seed}, {nodes}).run() runs it again",
         )
         self.simulation.is_healed = True  # so that the clients get no faults
         self._rng = self.simulation.rng

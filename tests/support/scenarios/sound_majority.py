@@ -102,7 +102,7 @@ class SoundMajority:
             ),
             faults=replace(faults, clock_drift=min(faults.clock_drift, 0.05), **_SAME_VOTERS),
             keep=keep,
-            again=f"python -m raftfast.testing --majority --seed {seed} --nodes {nodes} runs it again",
+            again=f"SoundMajority({seed}, {nodes}).run() runs it again",
         )
         self.sound: list[SimulatedNode] = []
         self.clients = self.simulation.clients
