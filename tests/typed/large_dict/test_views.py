@@ -1,4 +1,4 @@
-"""In a command, the compiled view and iterator of the keys act as those of a dict do."""
+"""In a command, the view and the compiled iterator of the keys act as those of a dict do."""
 
 from __future__ import annotations
 
@@ -14,11 +14,13 @@ from typing import Any
 
 import pytest
 
-from raftfast import LargeDict
+from raftfast import LargeDict, State, command
 from raftfast.typed.large_dict.form import LargeForm
+from raftfast.typed.large_dict.key_view import dict_keys
 from twins import IMPLEMENTATIONS, load_twin
 
 pytestmark = pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: there is no compiled module")
+
 SIZES = (0, 1, 9, 40, 200)
 COMBINING = (operator.and_, operator.or_, operator.sub, operator.xor, operator.iand, operator.isub, operator.ixor)
 COMPARING = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge, lambda a, b: a.isdisjoint(b))
@@ -44,8 +46,8 @@ def rows_of(keys: Any, impl: str = "c") -> Any:
     return rows
 
 
-def view_of(keys: Any) -> Any:
-    return rows_of(keys).index.keys()
+def view_of(keys: Any, impl: str = "c") -> Any:
+    return dict_keys(rows_of(keys, impl).index)
 
 
 def outcome(function: Callable[..., Any], *arguments: Any) -> Any:
@@ -57,17 +59,18 @@ def outcome(function: Callable[..., Any], *arguments: Any) -> Any:
 
 @pytest.mark.medium
 def test_operators_give_what_they_give_for_a_dict() -> None:
-    """Members of other releases get that order of a set, and that one of two equal keys."""
+    """Also that order of a set, and that one of two equal keys, unless a dict's view is asked first."""
     kinds = [set, frozenset, list, iter, dict.fromkeys, keys_of, ordered_keys_of, items_of, view_of, len]
     asked_first = [items_of, keys_of, ordered_keys_of]
     for size, other_size, kind, step in product(SIZES, SIZES, kinds, (1, -1)):
         keys = [40 * n for n in range(size)]
         other = [float((40 if size == 9 else 64) * n) for n in range(other_size)]
-        view = view_of(keys)
+        view, pure = view_of(keys), view_of(keys, "py")
         for function in COMBINING + COMPARING:
             found = outcome(function, *(view, kind(other))[::step])
             wanted = outcome(function, *(keys_of(keys), (keys_of if kind is view_of else kind)(other))[::step])
             assert found == wanted
+            assert repr(found) == repr(outcome(function, *(pure, kind(other))[::step]))
             if step == 1 or kind not in asked_first or function not in (operator.and_, operator.iand):
                 assert repr(found) == repr(wanted)
 
@@ -87,6 +90,22 @@ def test_functions_give_what_they_give_for_a_dict(function: Any) -> None:
     assert outcome(function, view_of([3, 1, 2])) == outcome(function, keys_of([3, 1, 2]))
 
 
+def test_view_in_a_command_has_no_mapping() -> None:
+    """That of the index would give numbers of pages for the values."""
+
+    class Prices(State):
+        cents: LargeDict[str, int]
+
+        @command
+        def look(self) -> None:
+            self.cents["tea"] = 250
+            seen.append((list(self.cents.keys()), hasattr(self.cents.keys(), "mapping")))
+
+    seen: list[object] = []
+    Prices().apply(1, Prices.look.encode())
+    assert seen == [(["tea"], False)]
+
+
 def test_oldest_protocol_of_pickle_gives_the_error_of_a_dict() -> None:
     with pytest.raises(TypeError, match="cannot pickle 'dict_keys' object"):
         pickle.dumps(view_of([1]), protocol=0)
@@ -94,7 +113,7 @@ def test_oldest_protocol_of_pickle_gives_the_error_of_a_dict() -> None:
 
 def test_view_follows_its_dict_and_keeps_it() -> None:
     rows = rows_of([1, 2])
-    view = rows.index.keys()
+    view = dict_keys(rows.index)
     rows.clear()
     rows.put(3, 0)
     del rows
@@ -106,7 +125,7 @@ def _refuse(value: object) -> None:
     raise TypeError(f"unknown type: {type(value)}")
 
 
-@pytest.mark.parametrize("begin", [iter, reversed, lambda keys: keys.keys()])
+@pytest.mark.parametrize("begin", [iter, reversed, lambda keys: keys.keys() if type(keys) is dict else dict_keys(keys)])
 @pytest.mark.parametrize("misuse", [lambda keys: keys[:1], json.dumps, _refuse])
 def test_errors_name_the_types_of_a_dict(begin: Any, misuse: Any) -> None:
     with pytest.raises(TypeError) as wanted:
