@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from raftfast.core.orders import StoreJob
 from raftfast.core.replication.links import LinkInfo
+from raftfast.core.replication.message_table import NO_READ
 from raftfast.errors import InvariantViolation
 from raftfast.hot import Offload
 from raftfast.messages import AppendEntries, AppendEntriesAck, Message, Propose, ReadIndex, ReadIndexOk
@@ -64,7 +65,7 @@ class FollowerPath:
     def on_message(self, link: int, message: Message, now: float) -> PathOrders | None:
         """Takes the leader's next commands or commit index, or its answer to a read."""
         if link != self.from_leader or type(message) is not AppendEntries:
-            if type(message) is ReadIndexOk and link == self._to_leader and message.number:
+            if type(message) is ReadIndexOk and link == self._to_leader and message.number != NO_READ:
                 return self._on_read_index_ok(message, now)
             return deliver_publish(self._member, link, message)
         answer = self._member.raft.try_append_commands(message, now, link)

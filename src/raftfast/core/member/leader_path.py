@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from raftfast.core.consensus.leading import Leadership, Progress
 from raftfast.core.orders import StoreJob
 from raftfast.core.replication.links import LinkInfo
+from raftfast.core.replication.message_table import NO_READ
 from raftfast.core.replication.read_barriers import RemoteRead
 from raftfast.errors import EntryError
 from raftfast.hot import batch as hot_batch
@@ -159,7 +160,7 @@ class LeaderPath:
     def on_request(self, link: int, message: Message, now: float) -> PathOrders | None:
         """Takes the commands and reads of a member."""
         peer = self._proposing.get(link)
-        if type(message) is ReadIndex and peer is not None and message.number:
+        if type(message) is ReadIndex and peer is not None and message.number != NO_READ:
             return self._on_read_index(link, peer, message.number, now)
         if type(message) is not Propose or peer is None or not self._leadership.has_window():
             return deliver_publish(self._member, link, message)

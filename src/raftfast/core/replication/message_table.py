@@ -7,13 +7,27 @@ from typing import NamedTuple
 
 from raftfast import messages as m
 
-__all__ = ["LOST_ENTRIES", "NO_LINK", "TRAFFIC", "TrafficRule"]
+__all__ = ["BYTES_ARRIVE", "LOST_ENTRIES", "NO_LINK", "NO_READ", "PING", "TRAFFIC", "TrafficRule", "overdue_notice"]
+
+NO_READ = 0
+"""The number that no read has. Between members, it makes a message `PING`, `BYTES_ARRIVE` or an `overdue_notice`."""
+
+PING = m.ReadIndex(NO_READ)
+"""Tests a link on which only messages without an answer are sent. The peer answers `BYTES_ARRIVE` (PROTOCOL 9)."""
+
+BYTES_ARRIVE = m.ReadIndexNo(NO_READ)
+"""Tells a peer that its bytes arrive, although a long frame may delay the answer that it waits for (PROTOCOL 9)."""
 
 LOST_ENTRIES = m.Module(int.from_bytes(b"raftlost"), 0, b"")
 """Tells a member why its leader sends it nothing: it has lost entries that it had acknowledged (PROTOCOL 5.3)."""
 
 NO_LINK = m.Module(int.from_bytes(b"raftshut"), 0, b"")
 """Tells a leader that the sender can't connect to it, but has links to a majority (PROTOCOL 10)."""
+
+
+def overdue_notice(index: int) -> m.ReadIndexOk:
+    """Returns the message that tells a member that it is late: `index` was committed over T ago (PROTOCOL 5.7)."""
+    return m.ReadIndexOk(NO_READ, index)
 
 
 class TrafficRule(NamedTuple):

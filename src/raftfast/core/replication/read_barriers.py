@@ -7,14 +7,21 @@ reads that another leader was asked for (PROTOCOL 5.6).
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
 
+from raftfast import messages as m
 from raftfast.config import Config
+from raftfast.core.consensus import RaftUpdate
+from raftfast.core.context import Context
 from raftfast.core.orders import Answer
 from raftfast.errors import NotLinearizable
 from raftfast.hot import batch as hot_batch
 
-__all__ = ["Barriers", "RemoteRead"]
+from .cluster_changes import PendingChanges
+from .links import LinkInfo, Links
+
+__all__ = ["Barriers", "ReadRequests", "RemoteRead"]
 
 _MAX_OUTSTANDING = 4
 """Requests that may wait for their answers. With one, most reads would first wait for an earlier round trip."""
@@ -154,3 +161,80 @@ class Barriers:
         self.waiting = live(self.waiting)
         self.asked = {number: left for number, batch in self.asked.items() if (left := live(batch))}
         self.confirmed_reads = [(index, live(batch, is_confirmed=True)) for index, batch in self.confirmed_reads]
+
+
+class ReadRequests:
+    """Asks the leader to confirm the reads of `barriers`. On the leader, it also answers the other members."""
+
+    def __init__(self, context: Context, links: Links, changes: PendingChanges, barriers: Barriers) -> None:
+        self._context = context
+        self._links = links
+        self._changes = changes
+        self._barriers = barriers
+
+    @property
+    def leader_answers(self) -> bool:
+        """Whether there is a link to the leader, and it knows READ_INDEX."""
+        info = self._links.outbound.get(self._context.raft.leader_id or "")
+        return info is not None and not info.is_valkey
+
+    def send(self, now: float) -> None:
+        """Asks for the reads that wait, if a leader can be asked."""
+        barriers = self._barriers
+        raft = self._context.raft
+        barriers.gather(now)
+        if not barriers.may_ask(now):
+            return
+        if raft.is_leader:
+            if raft.accepts_proposals:
+                raft.barrier(barriers.begin_request(), now)
+        elif raft.leader_id in self._links.outbound and self._context.phase.is_inside:
+            if self.leader_answers:
+                self._links.send_to(raft.leader_id, m.ReadIndex(barriers.begin_request()), now)
+            elif self._changes.may_mark and not barriers.asked:  # a Valkey leader confirms reads through its log
+                self._changes.add_marker(partial(self._on_marker, barriers.begin_request()), now)
+
+    def tick(self, now: float) -> None:
+        """Keeps the link's wait for an answer running. The answer to an earlier request may have ended it."""
+        if self._barriers.asked and self.leader_answers:
+            self._links.outbound[self._context.raft.leader_id or ""].waits.setdefault("read", now)
+
+    def _on_marker(self, number: int, error: Exception | None) -> None:
+        if error is None:
+            self._barriers.on_confirmed(number, self._context.raft.last_applied)
+        else:
+            self.on_refused(number)
+
+    def on_confirmed(self, info: LinkInfo, message: m.ReadIndexOk) -> None:
+        if info.node_id == self._context.raft.leader_id:
+            self._barriers.on_confirmed(message.number, message.index)
+
+    def on_refused(self, number: int) -> None:
+        """Asks for the reads of `number` again after a heartbeat."""
+        self._barriers.on_refused(number, self._context.now + self._context.config.heartbeat_interval)
+
+    def on_request(self, info: LinkInfo, number: int) -> None:
+        """Takes the READ_INDEX of another member."""
+        context = self._context
+        raft = context.raft
+        peer = info.node_id or ""
+        if peer not in context.state.nodes:
+            self._links.send(info, m.ReadIndexNo(number), context.now)
+        elif raft.leadership is not None and raft.confirms_read_of(peer):
+            raft.leadership.announce(raft.commit_index)
+            self._links.send(info, m.ReadIndexOk(number, raft.commit_index), context.now)
+        else:
+            raft.barrier(RemoteRead(peer, number, info.link), context.now)
+
+    def on_rounds_ended(self, update: RaftUpdate, now: float) -> None:
+        """Passes on the reads that this leader has confirmed, and those that it can't confirm."""
+        for token, index in update.reads:
+            if isinstance(token, RemoteRead):
+                self._links.reply(token.link, m.ReadIndexOk(token.number, index), now)
+            else:
+                self._barriers.on_confirmed(token, index)
+        for token in update.reads_failed:
+            if isinstance(token, RemoteRead):
+                self._links.reply(token.link, m.ReadIndexNo(token.number), now)
+            else:
+                self._barriers.on_refused(token)
