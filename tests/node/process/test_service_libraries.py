@@ -11,6 +11,7 @@ import anyio
 import pytest
 
 from raftfast import Config, Job, Lease, Node, blocking
+from raftfast.node.stage import Stage
 
 pytestmark = pytest.mark.medium
 
@@ -44,7 +45,7 @@ async def test_cancel_scope_of_anyio_lets_a_running_job_end(tmp_path: Path, has_
                 await node.close()
     assert scope.cancelled_caught
     assert seen == ["job done"]
-    assert node._run.has_ended
+    assert node._run.stage is Stage.ENDED
 
 
 @pytest.mark.parametrize(
