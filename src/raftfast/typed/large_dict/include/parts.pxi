@@ -1,7 +1,7 @@
-# The hash tables of the index, a part of rows_c.pyx.
+# The hash tables of an index, a part of rows_c.pyx and table_set_c.pyx.
 #
 # The index has 256 *parts* with linear probing, and each part grows and shrinks alone. An entry is one number: a *tag*
-# of 24 bits from the key's hash, and a *slot* of 40 bits, which is the id of a page and a place. 0 is a free entry.
+# of 24 bits from the key's hash, and an *address* of 40 bits, which tells where the key is. 0 is a free entry.
 #
 # Ownership. A part owns its block, and refers to no object.
 #
@@ -12,10 +12,10 @@
 cdef enum:
     PARTS = 256
     TAG_BITS = 24
-    SLOT_BITS = 40
+    ADDRESS_BITS = 40
     MIN_ENTRIES = 4
 
-cdef uint64_t SLOT_MASK = (<uint64_t>1 << SLOT_BITS) - 1
+cdef uint64_t ADDRESS_MASK = (<uint64_t>1 << ADDRESS_BITS) - 1
 cdef uint64_t SEED = secrets.randbits(64) | 1  # the hash of an int is known, so users could choose keys that collide
 
 
@@ -31,8 +31,8 @@ cdef inline uint32_t code_of(Py_hash_t hashed) noexcept:
     return ((mixed ^ (mixed >> 32)) * 0x9E3779B97F4A7C15ULL) >> 32
 
 
-cdef inline uint64_t entry_of(uint32_t code, uint64_t slot) noexcept:
-    return (<uint64_t>code << SLOT_BITS) | slot  # the shift drops the number of the part
+cdef inline uint64_t entry_of(uint32_t code, uint64_t address) noexcept:
+    return (<uint64_t>code << ADDRESS_BITS) | address  # the shift drops the number of the part
 
 
 cdef inline uint64_t* entries_of(Part* part) noexcept:
@@ -45,7 +45,7 @@ cdef inline uint64_t most_entries(Part* part, uint32_t code) noexcept:
 
 
 cdef inline void enter(Part* part, uint64_t entry) noexcept:
-    cdef uint32_t at = (entry >> SLOT_BITS) & part.mask
+    cdef uint32_t at = (entry >> ADDRESS_BITS) & part.mask
     while entries_of(part)[at]:
         at = (at + 1) & part.mask
     entries_of(part)[at] = entry
@@ -55,12 +55,12 @@ cdef inline void enter(Part* part, uint64_t entry) noexcept:
 cdef void forget(Part* part, uint64_t entry) noexcept:
     """Removes an entry that exists, and closes the gap. Entries with the same tag keep their order."""
     cdef uint64_t* entries = entries_of(part)
-    cdef uint32_t gap = (entry >> SLOT_BITS) & part.mask
+    cdef uint32_t gap = (entry >> ADDRESS_BITS) & part.mask
     while entries[gap] != entry:
         gap = (gap + 1) & part.mask
     cdef uint32_t at = (gap + 1) & part.mask
     while entries[at]:
-        if (at - (entries[at] >> SLOT_BITS)) & part.mask >= (at - gap) & part.mask:  # a search for it passes the gap
+        if (at - (entries[at] >> ADDRESS_BITS)) & part.mask >= (at - gap) & part.mask:  # a search for it passes the gap
             entries[gap] = entries[at]
             gap = at
         at = (at + 1) & part.mask
