@@ -13,6 +13,7 @@ from typing import Any
 
 from raftfast.core.context import Context
 from raftfast.core.orders import Capture, SnapshotOrder
+from raftfast.errors import InvariantViolation
 from raftfast.records import AppFile
 
 __all__ = ["OutgoingSnapshot", "OutgoingSnapshots"]
@@ -53,6 +54,8 @@ class OutgoingSnapshots:
 
     New transfers may start from the newest snapshot as long as the log has the entries after it. It also outlasts a
     leadership: if writing takes so long that leaders lose their term over it, starting again would never finish.
+
+    Invariant: one snapshot is written at a time, and only that one becomes the newest.
     """
 
     def __init__(self, context: Context) -> None:
@@ -105,6 +108,8 @@ class OutgoingSnapshots:
 
     def on_begun(self, capture: Capture, order: SnapshotOrder, stored: AppFile | None = None) -> OutgoingSnapshot:
         """Notes that the state is captured and being written, or that the `stored` one is being opened."""
+        if self.building is not None:
+            raise InvariantViolation(f"a snapshot has begun while that of index {self.building.index} is being written")
         members = frozenset(record.id for record in capture.image.nodes)
         kept_until = math.inf if order.is_for_member else self._context.now
         self.building = OutgoingSnapshot(capture.index, capture.term, members, stored=stored, kept_until=kept_until)
@@ -112,6 +117,8 @@ class OutgoingSnapshots:
 
     def on_built(self, snapshot: OutgoingSnapshot, total: int, handle: Any) -> None:
         """Makes it the newest snapshot. Transfers of the previous one continue, or a slow one would never end."""
+        if snapshot is not self.building:
+            raise InvariantViolation(f"the snapshot of index {snapshot.index} is written, but was not being written")
         self._order = self.building = None
         self._failure = ("", -math.inf)
         snapshot.total = total
