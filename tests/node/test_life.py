@@ -32,7 +32,7 @@ def write_on(engine: Engine) -> None:
 
     def store_and_submit(job) -> None:
         newest = engine.member.raft.next_ticket - 1  # joined jobs are confirmed by the ticket of the last one
-        engine.driver.queue(job._replace(ticket=newest, hard_state=None, truncate_from=None, lines=[]))
+        engine.driver.writes.add(job._replace(ticket=newest, hard_state=None, truncate_from=None, lines=[]))
         stored(job)
         answer = engine.member.proposals.intake.submit(b"%d" % next(numbers))
         answer.add_done_callback(lambda done: done.exception())  # fetches the error that it gets when the node ends

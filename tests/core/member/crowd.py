@@ -17,7 +17,7 @@ from raftfast.valkey import server
 from raftfast.valkey.server.command import Client, PortState
 from wiring import End, Host, Wiring
 
-_STEPS = ("link_opened", "link_closed", "link_messages", "tick", "guard", "_on_appended", "_turn")
+_STEPS = ("link_opened", "link_closed", "link_messages", "tick", "guard", "on_appended", "_turn")
 """The methods of a driver that its world calls."""
 
 

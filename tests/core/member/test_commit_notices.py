@@ -141,7 +141,7 @@ def test_client_that_has_written_is_fed_while_its_member_pauses_for_a_snapshot()
 def test_client_whose_command_hangs_needs_no_snapshot(trim_keep_time: float, monkeypatch: pytest.MonkeyPatch) -> None:
     world, client = cluster_with_client("c", trim_keep_time=trim_keep_time)
     world.done(client.propose(b"warm"))
-    monkeypatch.setattr(client.driver, "swap_in", lambda _: pytest.fail("the client has loaded a snapshot"))
+    monkeypatch.setattr(client.driver.jobs, "swap_in", lambda _: pytest.fail("the client has loaded a snapshot"))
     world.held = lambda sender, to, message: sender.name == "c" and isinstance(message, Propose)
     own = client.propose(b"own")
     for _ in range(400):

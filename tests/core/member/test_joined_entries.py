@@ -173,10 +173,10 @@ def test_copy_that_is_answered_before_its_turn_causes_no_empty_write() -> None:
     world["b"].member.proposals.add_forwarded(key, b"APP %b x" % key, Token(), world.now)
     world["b"].driver.request_turn()
     world.flow()
-    jobs = leader.driver.jobs_queued
+    jobs = leader.driver.writes.queued
     last = leader.member.raft.log.last_index
     from_client(world, 1, b"x")
     world.release()
     world.flow()
     assert leader.member.raft.log.last_index == last
-    assert leader.driver.jobs_queued == jobs
+    assert leader.driver.writes.queued == jobs

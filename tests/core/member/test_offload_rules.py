@@ -82,7 +82,7 @@ def test_rewrite_of_the_file_waits_until_the_thread_has_finished_its_write() -> 
     world.flow()
     host.compact()
     world.flow()
-    assert [type(job) for job in host.driver._jobs] == [Rewrite]
+    assert [type(job) for job in host.driver.writes.waiting] == [Rewrite]
     assert host.disk.stored_index == stored
     host.disk_held = False
     world.flow()
@@ -129,7 +129,7 @@ def test_node_notices_that_the_offload_ends_while_it_takes_messages(monkeypatch:
 
 def test_node_takes_the_link_back_to_check_the_disk_space() -> None:
     _, host = offloaded()
-    host.driver.count_writes(1, [])
+    host.driver.writes.count_writes(1, [])
     host.driver.disk.max_unchecked_bytes = 0
     host.driver.on_offload_progress()
     assert host.driver._offload is None

@@ -152,7 +152,7 @@ def test_crash_between_reset_and_founding_leaves_a_new_node(how: str) -> None:
     job = c.member.take_orders(world.now).store
     assert job is not None
     assert job.lines
-    c.driver._store(job._replace(lines=[]))
+    c.driver.writes._store(job._replace(lines=[]))
     c.crash()
     c.start()
     world.heal()
@@ -171,7 +171,7 @@ def test_members_agree_on_the_slots_of_a_node_that_crashed_while_founding(stored
     job = a.member.take_orders(world.now).store
     assert job is not None
     assert len(job.lines) == 2
-    a.driver._store(job._replace(lines=job.lines[:stored]))
+    a.driver.writes._store(job._replace(lines=job.lines[:stored]))
     a.crash()
     a.start()
     world.done(a.meet(b))

@@ -100,7 +100,7 @@ class SimulatedClient(_Process):
         member = self.member
         has_returned = self.simulation.restores.has_returned(self)
         truth = self.simulation.checks.cluster_truth_of(self)
-        if member is None or truth is None or self.driver.states_running:
+        if member is None or truth is None or self.driver.jobs.states_running:
             return False
         applied = member.raft.last_applied
         if applied < self._applied:
@@ -184,7 +184,7 @@ class ClientSimulation(Simulation):
     def successor_of(self, node: SimulatedNode, origin: Origin) -> SimulatedNode | None:
         for process in self.clients:
             client = process.member
-            is_idle = process.paused_until <= self.timeline.now and not process.driver.states_running
+            is_idle = process.paused_until <= self.timeline.now and not process.driver.jobs.states_running
             if process.home is node and isinstance(client, FeedClient) and is_idle and self.rng.random() < 0.8:
                 if origin.cluster_id != client.cluster_id and not (origin.cluster_id is None and self.names.listed):
                     return None

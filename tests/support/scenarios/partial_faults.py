@@ -124,7 +124,7 @@ class PartialFaults:
         for _ in range(100):
             self.simulation.propose(self._rng.choice([leader, others[0]]), b"r0 " + b"x" * (_MAX_BYTES // 4))
             self.simulation.run_for(0.025)
-        jobs = [job for job in leader.driver._jobs if isinstance(job, StoreJob)]
+        jobs = [job for job in leader.driver.writes.waiting if isinstance(job, StoreJob)]
         held = sum(len(line) for job in jobs for line in job.lines)
         self._require(held < (self.simulation.size + 4) * _MAX_BYTES, f"{held} bytes wait for the disk")
         self.simulation.run_for(2.0)

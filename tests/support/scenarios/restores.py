@@ -149,7 +149,7 @@ class Restores:
         simulation = self._simulation
         for node in simulation.members():
             member = node.member
-            if member is None or node.cluster_id != simulation.cluster_id or node.driver.states_running:
+            if member is None or node.cluster_id != simulation.cluster_id or node.driver.jobs.states_running:
                 continue
             truth = simulation.workload.truth
             if member.raft.last_applied == len(truth.committed) - 1 and not member.installing:

@@ -230,7 +230,9 @@ class SoundMajority:
 
     def _check_memory(self, node: SimulatedNode) -> None:
         raft = _member(node).raft
-        in_jobs = sum(len(line) for job in node.driver._jobs if isinstance(job, StoreJob) for line in job.lines)
+        in_jobs = sum(
+            len(line) for job in node.driver.writes.waiting if isinstance(job, StoreJob) for line in job.lines
+        )
         held = max(raft.log.nbytes, in_jobs)
         first = self._first_bytes.setdefault((node.number, node.life), held)
         if held > max(first, raft._trimming.max_bytes) + (self.simulation.size + len(self.clients) + 2) * _MAX_BYTES:
