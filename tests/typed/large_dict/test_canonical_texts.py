@@ -12,6 +12,7 @@ from enum import Enum
 from random import Random
 from typing import Any, Literal, NamedTuple
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
@@ -58,6 +59,9 @@ def some_float(chance: Random) -> float:
 
 
 def some_datetime(chance: Random) -> datetime:
+    if chance.random() < 0.3:
+        moment = datetime(1980, 1, 1) + timedelta(days=chance.uniform(0, 30_000))
+        return moment.replace(tzinfo=ZoneInfo(chance.choice(["Europe/Berlin", "America/St_Johns", "UTC"])))
     zone = chance.choice([None, UTC, timezone(timedelta(minutes=chance.randrange(-1439, 1440)))])
     moment = datetime.min + chance.random() * (datetime.max - datetime.min)
     return moment.replace(tzinfo=zone, microsecond=chance.choice([0, 1, moment.microsecond]))
@@ -76,6 +80,11 @@ USUAL: dict[Any, Callable[[Random], object]] = {
     Literal[1, 10, "a", None]: lambda chance: chance.choice([1, 10, "a", None]),
     tuple[int, str]: lambda chance: (some_int(chance), some_text(chance)),
     list[Line]: lambda chance: [Line(None, (True, False)), Line(some_int(chance))][: chance.randrange(3)],
+    set[int]: lambda chance: {some_int(chance) for _ in range(chance.randrange(5))},
+    frozenset[str]: lambda chance: frozenset(some_text(chance)[:3] for _ in range(chance.randrange(5))),
+    set[Status]: lambda chance: set(chance.sample(list(Status), chance.randrange(4))),
+    set[UUID]: lambda chance: {UUID(int=chance.getrandbits(128)) for _ in range(chance.randrange(3))},
+    set[date]: lambda chance: {some_datetime(chance).date() for _ in range(chance.randrange(3))},
     Spot: lambda chance: Spot(some_text(chance)),
     dict[str, int]: lambda chance: {some_text(chance): 1 for _ in range(chance.randrange(5))},
     dict[int, bool]: lambda chance: dict.fromkeys(chance.sample(range(200), chance.randrange(33)), True),
@@ -89,7 +98,15 @@ EDGES: dict[Any, list[str]] = {
     str: ['"a\\n\\"é"', '"\\u0001"', '"1234567\\\\"'],
     Decimal: ['"-10.000001"', '"0.000001"', '"0.00000"', '"10"'],
     date: ['"2000-02-29"', '"2024-02-29"', '"0001-10-31"', '"2023-01-31"'],
-    datetime: ['"2023-02-28T20:50:50.000010+00:00"', '"2000-10-10T20:00:00-20:50"'],
+    datetime: [
+        '"2023-02-28T20:50:50.000010+00:00"',
+        '"2000-10-10T20:00:00-20:50"',
+        '"2026-03-29T02:30:00+01:00[Europe/Berlin]"',  # the clocks skip this time
+        '"2026-10-25T02:30:00+01:00[Europe/Berlin][fold=1]"',
+    ],
+    set[int]: ["[-1,1,10,2]"],
+    set[str]: ['["","a!","a","ab"]'],
+    set[float]: ["[1,1.5]", "[1,1.0]"],
     UUID: [f'"{UUID(int=7**45)}"'],
     Literal[1, 10, "a", None]: ["10", '"a"', "null"],
     tuple[int, bool]: ["[1,true]"],
@@ -137,6 +154,8 @@ def test_each_text_near_an_edge_is_restored_or_refused_as_in_a_dict(hint: Any) -
     places = [(str, hint, b'{"a":%b}')]
     if hint in (int, float, UUID):
         places.append((hint, int, b"[%b,1]"))
+    if hint is str:
+        places.append((str, int, b'{"a":1,%b:2,"a\\n":3}'))
     for key, value, outline in places:
         plain = Form(dict[key, value], twin=codec_py)
         large = LargeForm(raftfast.LargeDict[key, value])
@@ -170,6 +189,22 @@ def test_restore_reads_only_the_pieces_with_other_texts(size: int, monkeypatch: 
     restored = form.decode_pieces([text.replace(b'"700"', b'"+700"')], size)
     assert form.encode(restored) == text
     assert len(translated) == 1
+
+
+def test_time_is_kept_only_with_the_offset_that_its_zone_has_here() -> None:
+    text = form_of(datetime).encode(datetime(2026, 7, 1, tzinfo=ZoneInfo("Europe/Berlin")))
+    assert is_kept(datetime, text)
+    assert not is_kept(datetime, text.replace(b"+02:00", b"+01:00"))
+    assert not is_kept(datetime, text.replace(b"Berlin", b"Bonn"))
+
+
+@pytest.mark.parametrize("first_zone", [0, 63, 64, 150])
+def test_rows_after_a_time_zone_are_kept_too(first_zone: int) -> None:
+    """Most rows are checked without the GIL, which a zone needs."""
+    zones = [UTC] * first_zone + [ZoneInfo("Asia/Tokyo")] * (200 - first_zone)
+    form = form_of(dict[str, datetime])
+    text = form.encode({f"{at}": datetime(2026, 1, 1, tzinfo=zone) for at, zone in enumerate(zones)})
+    assert form.codec.canonical_rows(text, 1, len(text), MAX_STORED_DEPTH)[1] == len(text) - 1
 
 
 def test_too_deep_text_is_not_kept() -> None:

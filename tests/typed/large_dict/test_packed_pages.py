@@ -188,6 +188,50 @@ def test_keys_of_different_hashes_are_never_compared() -> None:
     assert not any(Key(chance.getrandbits(60)) in rows.index for _ in range(200_000))
 
 
+# ---------------------------------------------------------------------- keys that their rows spell
+
+
+class Name(str):
+    __slots__ = ()
+
+
+ODD_KEYS = ["", "a", "ab", 'a"', "a\\", "a\n", "é", "k" * 600, Name("name"), ..., 7]
+
+
+@pytest.mark.usefixtures("small_pages")
+@pytest.mark.parametrize("seed", range(3))
+def test_key_stays_the_same_through_short_long_and_unwritable_rows(seed: int) -> None:
+    chance, rows, model = Random(seed), new_rows(str), {}
+    for _ in range(20):
+        moment, earlier = rows.moment, items_at(rows, rows.moment)
+        for key in chance.choices(ODD_KEYS, k=15):
+            if key in model and chance.random() < 0.3:
+                rows.delete(key)
+                del model[key]
+            else:
+                model[key] = chance.choice([None, *("v" * size for size in SIZES)])
+                rows.put(key, model[key])
+            assert [(type(each), each) for each in whole_keys(rows)] == [(type(each), each) for each in model]
+        assert items_at(rows, moment) == earlier
+
+
+def test_restored_keys_are_found_and_a_repeated_one_keeps_its_place() -> None:
+    keys = [key for key in ODD_KEYS if type(key) is str] + [f"{number}" for number in range(200)]
+    text = json.dumps(dict.fromkeys(keys, "old"), ensure_ascii=False, separators=(",", ":")).encode()
+    large = LargeForm(LargeDict[str, str]).decode_pieces([text[:-1] + b',"ab":"new"}'])
+    assert {key: large[key] for key in keys} == dict.fromkeys(keys, "old") | {"ab": "new"}
+    assert whole_keys(large._pages) == keys
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_ascii_key_is_no_object(is_restored: bool) -> None:
+    form = LargeForm(LargeDict[str, int])
+    text = form.encode(form.of((f"user:{number}", 0) for number in range(5000)))
+    before = sys.getallocatedblocks()
+    large = form.decode_pieces([text]) if is_restored else form.of(json.loads(text))
+    assert sys.getallocatedblocks() - before < len(large) // 5
+
+
 # ---------------------------------------------------------------------- readers
 
 
