@@ -55,6 +55,7 @@ SECTIONS = {
     "maximum-throughput": Section(GUIDE, ["python examples/throughput.py"], runs=3),
     "latency-and-cpu-usage-at-moderate-load": Section(GUIDE, [f"{FIXED_RATE} ordinary"]),
     "cpu-time-by-type": Section("docs/reference/sizes.md", ["python benchmarks/record_costs.py"]),
+    "cpu-time-of-a-largedict": Section("docs/reference/sizes.md", ["python benchmarks/large_dict_recipes.py"]),
     "large-states": Section(PAGE, [f"{LARGE_STATE},large-order,large-union,dict", f"{LARGE_STATE} --records 10000000"]),
     "peak-memory": Section(PAGE, ["MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py --scales 10"]),
     "on-disk-state-with-sqlite": Section(PAGE, ["python benchmarks/sqlite_state.py"]),
