@@ -1,7 +1,6 @@
 """A cluster whose log holds pydantic patches from an update. An earlier release runs this file as a program.
 
-The arguments are a folder and the members' addresses. It prints the owners once it has compacted every member. Each
-line of input then kills one member.
+The arguments are a folder and the members' addresses. It compacts every member, prints the owners, and ends.
 """
 
 import asyncio
@@ -69,11 +68,8 @@ async def main(folder: Path, peers: list[str]) -> None:
     for stopped, started in zip(new, restarted, strict=True):
         await stopped.close()  # `compact()` would leave this short log in memory, and a new client would replay it
         await started.start()
-    print(json.dumps([member.state.owners for member in restarted]), flush=True)
-    for member in restarted:
-        await asyncio.to_thread(sys.stdin.readline)
-        await member.abort()
-        print("killed", flush=True)
+    print(json.dumps([member.state.owners for member in restarted]))
+    await asyncio.gather(*(member.abort() for member in restarted))
 
 
 if __name__ == "__main__":

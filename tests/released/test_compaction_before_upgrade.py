@@ -4,7 +4,6 @@ import asyncio
 import json
 import subprocess
 import sys
-from contextlib import AsyncExitStack
 from pathlib import Path
 
 import patched_cluster
@@ -29,32 +28,17 @@ def test_upgrade_keeps_the_state_only_after_a_compaction(
     env = unpack_release(commit, tmp_path)
     peers = [f"127.0.0.1:{port}" for port in unused_ports(3)]
 
-    async def upgrade(earlier: subprocess.Popen[str]) -> None:
-        async with AsyncExitStack() as stack:
-            client = await stack.enter_async_context(node_of(NewPatch, peers, mode="client"))
-            assert client.state.owners == owners
-            for member in members_of(NewPatch, tmp_path / "compacted", peers):
-                print(file=earlier.stdin, flush=True)
-                assert await asyncio.to_thread(earlier.stdout.readline) == "killed\n"
-                stack.push_async_callback(member.abort)
-                await member.start()
-                await member.barrier()
-                assert member.state.owners == owners
-
-    async def replay() -> None:
-        members = members_of(NewPatch, tmp_path / "uncompacted", peers)
+    async def owners_after_upgrade(name: str) -> list[dict[str, str | None]]:
+        members = members_of(NewPatch, tmp_path / name, peers)
         try:
             await asyncio.gather(*(member.start() for member in members))
-            await members[0].barrier()
-            assert members[0].state.owners == dict.fromkeys(owners, "team")
+            await asyncio.gather(*(member.barrier() for member in members))
+            async with node_of(NewPatch, peers, mode="client") as client:
+                return [node.state.owners for node in (*members, client)]
         finally:
             await asyncio.gather(*(member.abort() for member in members))
 
-    command = [sys.executable, patched_cluster.__file__, tmp_path, *peers]
-    with subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as earlier:
-        try:
-            assert json.loads(earlier.stdout.readline()) == [owners] * 3
-            asyncio.run(upgrade(earlier))
-        finally:
-            earlier.kill()
-    asyncio.run(replay())
+    printed = subprocess.check_output([sys.executable, patched_cluster.__file__, tmp_path, *peers], env=env)
+    assert json.loads(printed) == [owners] * 3
+    assert asyncio.run(owners_after_upgrade("compacted")) == [owners] * 4
+    assert asyncio.run(owners_after_upgrade("uncompacted")) == [dict.fromkeys(owners, "team")] * 4

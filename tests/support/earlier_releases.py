@@ -11,14 +11,15 @@ ROOT = Path(__file__).parents[2]
 
 
 def unpack_release(commit: str, folder: Path) -> dict[str, str]:
-    """Writes its `src` into the folder, and returns an environment in which Python imports it.
+    """Writes its `src` and `tests/support` into the folder, and returns an environment in which Python imports them.
 
     Skips the test if git lacks the commit. `.ci/run` fails on such a skip.
     """
     if not shutil.which("git"):
         pytest.skip("needs git, to read an earlier release")
-    archive = subprocess.run(["git", "archive", commit, "src"], cwd=ROOT, capture_output=True, check=False)
+    parts = ["src", "tests/support"]
+    archive = subprocess.run(["git", "archive", commit, *parts], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip(f"needs git's history, to read an earlier release: {archive.stderr.decode().strip()}")
     subprocess.run(["tar", "-xf", "-"], input=archive.stdout, cwd=folder, check=True)
-    return os.environ | {"PYTHONPATH": f"{folder / 'src'}{os.pathsep}{ROOT / 'tests/support'}"}
+    return os.environ | {"PYTHONPATH": os.pathsep.join(str(folder / part) for part in parts)}
