@@ -17,15 +17,17 @@ from .shapes import (
     CollectionShape,
     ConvertedShape,
     DictShape,
+    JsonShape,
     OptionalShape,
     Shape,
     TupleShape,
     Unreadable,
+    shown,
 )
 from .type_names import TypeName, are_related, paired, parsed_name
 from .unions import UnionShape
 
-__all__ = ["read_fitted", "warn_of_rival"]
+__all__ = ["Listed", "read_fitted", "read_marked", "warn_of_rival"]
 
 _log = logging.getLogger("raftfast.node")
 
@@ -33,6 +35,15 @@ _PLAIN = {shape.name: shape for shape in SHAPES.values()}
 
 _Names = tuple[TypeName, ...]
 """The types that the writer had at a position, if a stored name further out tells them."""
+
+
+class Listed(list[Any]):
+    """A stored list that is known to be no value of a union. A stored tuple is known to be one."""
+
+
+def read_marked(shape: Shape, stored: Any, depth: int) -> Any:
+    """Does `read_fitted` for parsed JSON that may contain tuples and `Listed`."""
+    return shape.read(_Fitting(takes_enum_values=True).fit(shape, stored, (), depth), depth)
 
 
 def read_fitted(shape: Shape, stored: Any, depth: int, *, takes_enum_values: bool = False) -> Any:
@@ -68,7 +79,13 @@ def _reads(shape: Shape, stored: Any, depth: int) -> bool:
 
 def _name_in(stored: Any) -> str:
     """Returns the first item of a pair that may be a name and a value, or nothing."""
-    return stored[0] if type(stored) is list and len(stored) == 2 and type(stored[0]) is str else ""
+    return stored[0] if type(stored) in (list, tuple) and len(stored) == 2 and type(stored[0]) is str else ""
+
+
+def _plain(stored: Any) -> Any:
+    if isinstance(stored, dict):
+        return {key: _plain(each) for key, each in stored.items()}
+    return list(map(_plain, stored)) if isinstance(stored, list | tuple) else stored
 
 
 def _arguments(names: _Names, at: int) -> _Names:
@@ -97,8 +114,11 @@ class _Fitting:
         if isinstance(shape, UnionShape):
             return self._union(shape, stored, names, depth)
         name = _name_in(stored)
-        if name and are_related(parsed_name(name), parsed_name(shape.name)) and not _reads(shape, stored, depth):
+        is_related = name and are_related(parsed_name(name), parsed_name(shape.name))
+        if is_related and (type(stored) is tuple or not _reads(shape, _plain(stored), depth)):
             return self.fit(shape, stored[1], (parsed_name(name),), depth - 1)  # it has become part of a union
+        if type(stored) is tuple and not isinstance(shape, JsonShape | ConvertedShape):
+            return type(shown(name), (), {})()  # no shape reads this, and the error names the stored type
         return self._inside(shape, stored, names, depth)
 
     def _union(self, shape: UnionShape, stored: Any, names: _Names, depth: int) -> Any:
@@ -108,6 +128,8 @@ class _Fitting:
             fitted = [own, self.fit(shape.alternatives[own], stored[1], (parsed_name(name),), depth - 1)]
             if _reads(shape, fitted, depth):
                 return fitted
+        if type(stored) is tuple:
+            return list(fitted)
         is_named = name in _PLAIN and _reads(_PLAIN[name], stored[1], depth)
         is_named |= name == "Literal" or (name[:1].isupper() and type(stored[1]) is dict)
         # It was stored before there was a union. The first type of the hint that can read it is taken for the old one.
@@ -130,6 +152,8 @@ class _Fitting:
         match shape, stored:
             case ConvertedShape(), _:
                 return self.fit(shape.inner, stored, (), depth)
+            case JsonShape(), _:
+                return _plain(stored)
             case Flags(), str():
                 return self._inside(shape.members, stored, (), depth)
             case ChoiceShape(head="enum"), _ if self._takes_enum_values and not _reads(shape, stored, depth):
@@ -142,7 +166,7 @@ class _Fitting:
                     self.fit(each, stored[at], _arguments(names, at), inside) for at, each in enumerate(shape.items)
                 ]
             case DictShape(), dict() | list():
-                return self._dict(shape, stored, names, inside)
+                return self._dict(shape, stored[:] if type(stored) is Listed else stored, names, inside)
             case RecordShape(), dict():
                 fields = ((key, item, shape.field_of(key)) for key, item in stored.items())
                 return {key: self.fit(field.shape, item, (), inside) if field else item for key, item, field in fields}
