@@ -9,7 +9,6 @@ from datetime import UTC, datetime, time, timedelta, tzinfo
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from raftfast.durations import Duration, checked_seconds
-from raftfast.runtime.caller_warnings import warn_caller
 
 __all__ = ["Days", "Interval", "schedule_of"]
 
@@ -85,8 +84,7 @@ def _time_of(at: str | time) -> time:
         raise ValueError(wanted) from None
     offset = found.utcoffset() or timedelta()
     if offset < timedelta() and _is_like_a_range(found, -offset):
-        meaning = f"{found:%H:%M} in the zone {found.tzname()}"
-        warn_caller(f"at={at!r} is no range of times, but means {meaning}: pass one time, and its zone as tz=")
+        raise ValueError(f"at={at!r} looks like a range of times: pass one time, and its zone as tz=")
     return found
 
 
