@@ -14,10 +14,9 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-import click
 import pytest
 
-from raftfast import Node
+from raftfast import ConfigError, Node
 from raftfast.cli import client_port, run, serve
 from raftfast.cli.foreground import stop_on_signals
 from raftfast.cli.node_process import unused_ports
@@ -124,7 +123,7 @@ def test_unreadable_config_file_gives_one_line(tmp_path, capsys):
     assert run(["serve", "--dir", str(tmp_path / "d"), "--config", str(tmp_path / "none")]) == 1
     assert capsys.readouterr().err == f"{tmp_path}/none: No such file or directory\n"
     tmp_path.joinpath("binary").write_bytes(b"\xff")
-    with pytest.raises(click.ClickException, match="not valid TOML"):
+    with pytest.raises(ConfigError, match="binary is not UTF-8"):
         load_config(tmp_path / "binary", None, kv=True)
 
 

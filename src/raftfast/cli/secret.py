@@ -23,14 +23,13 @@ def command(file: Path) -> int:
     FILE must not exist yet. Only its owner can read it. Give the same file to all members of the cluster: raftfast
     serve --secret-file FILE, or raftfast.Node(secret_file=...).
 
-    A secret file has one or two secrets of 16 to 1,024 bytes, each on a line of its own. It must be in UTF-8.
-    A line that begins with `#` is a comment. So is a line that begins with `//`, `;` or
-    `--` and a blank. A `#` later in the line is a part of the secret. A secret may begin with `#` if it is the only
-    word in its file. To replace such a secret, pass both as `secret=(new, old)`, because the file would skip the old
-    one. `secret=` and RAFTFAST_SECRET follow the same rules, except that a single text without a line end is always the
-    secret.
+    A secret file is in UTF-8, and has one or two secrets of 16 to 1,024 bytes, each on a line of its own. A line that
+    begins with `#` is a comment. So is a line that begins with `//`, `;` or `--` and a blank. A `#` later in the line
+    is a part of the secret. A secret may begin with `#` if it is the only word in its file. To replace such a secret,
+    pass both as `secret=(new, old)`, because the file would skip the old one. `secret=` and RAFTFAST_SECRET follow the
+    same rules, except that a single text without a line end is always the secret.
 
-    The password and ACL files of `raftfast serve` have the same encodings and comments. In an ACL file, a `#` between
+    The password and ACL files of `raftfast serve` have the same encoding and comments. In an ACL file, a `#` between
     blanks begins a comment too.
     """
     make_secret(file)

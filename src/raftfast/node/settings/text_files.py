@@ -1,9 +1,10 @@
-"""Reads the files that people edit by hand: secrets, passwords and users."""
+"""Reads the files that people edit by hand: secrets, passwords, users and settings."""
 
 from __future__ import annotations
 
 import codecs
 import re
+from contextlib import suppress
 from pathlib import Path
 
 from raftfast.errors import ConfigError
@@ -16,10 +17,11 @@ _COMMENT = re.compile(rb"(?:\s|\xc2\xa0|\xef\xbb\xbf|\x1b\[[0-9;]*m)*(?:#|(?://|
 
 def read_utf8(file: Path) -> bytes:
     """Returns the content of a file without a byte order mark. Raises OSError and ConfigError."""
-    try:
-        return file.read_bytes().decode("utf-8-sig").encode()
-    except UnicodeDecodeError:  # its text would show a byte of a secret
-        raise ConfigError(f"{file} is not UTF-8: save it in that encoding") from None
+    content = file.read_bytes()
+    with suppress(UnicodeDecodeError):  # its text would show a byte of a secret
+        if b"\0" not in content:  # UTF-16 without a mark would pass for UTF-8, and give another secret
+            return content.decode("utf-8-sig").encode()
+    raise ConfigError(f"{file} is not UTF-8: save it in that encoding")
 
 
 def is_comment(line: bytes) -> bool:
