@@ -332,9 +332,7 @@ class StateMember(Member):
 
 
 class LargeDictMember(StateMember):
-    @property
-    def container(self) -> Any:
-        return raftfast.LargeDict  # looked up late, because `ways.py --against` may run an earlier release
+    container = raftfast.LargeDict
 
 
 class Pages(raftfast.StateMachine):

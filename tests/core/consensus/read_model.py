@@ -14,8 +14,6 @@ The model has no time and no leases, so it covers each pause, partition, transfe
 - A leader that restarts or steps down does nothing more in its term, which is one of the executions anyway.
 - A node that loses its folder returns under another id. Its old id does nothing more, but its messages still arrive.
   That is an execution too. The new id is a node with an empty log, which a leader may make a voter.
-- An *old* node is one of the releases 0.1 to 0.3. It asks in the same way, but as a leader it confirms each read by a
-  round. That is the argument of the dissertation, so the search lets every leader answer without one.
 
 The real nodes do more things in steps that are single here. A vote is granted and counted in one step: a vote that
 arrives later leads to the same leader, only later. A follower takes the leader's whole log in one step, and the leader

@@ -48,16 +48,16 @@ def hand_over(world: Wiring, to: str) -> None:
 
 
 def skip_guards(host: Host) -> None:
-    """Makes the host skip guards, as the releases 0.1 and 0.2 do."""
+    """Makes the host skip guards, as a Valkey server does."""
     host.member._on_guarded = lambda info, message: None  # type: ignore[method-assign]
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("is_old_leader", [False, True])
+@pytest.mark.parametrize("skips_guards", [False, True])
 @pytest.mark.parametrize("target", ["a", "c"])
-def test_entry_in_the_log_is_not_appended_again_after_a_new_link(target: str, is_old_leader: bool) -> None:
+def test_entry_in_the_log_is_not_appended_again_after_a_new_link(target: str, skips_guards: bool) -> None:
     world = cluster()
-    if is_old_leader:
+    if skips_guards:
         skip_guards(world["a"])
     hold(world, "a", "c", AppendEntries)
     late = move(world, "c", "a", "b")
@@ -70,10 +70,10 @@ def test_entry_in_the_log_is_not_appended_again_after_a_new_link(target: str, is
     assert owner_of_slot(world) == target
 
 
-@pytest.mark.parametrize("is_old_leader", [False, True])
-def test_entry_that_was_lost_with_its_link_is_sent_again_only_with_a_guard(is_old_leader: bool) -> None:
+@pytest.mark.parametrize("skips_guards", [False, True])
+def test_entry_that_was_lost_with_its_link_is_sent_again_only_with_a_guard(skips_guards: bool) -> None:
     world = cluster()
-    if is_old_leader:
+    if skips_guards:
         skip_guards(world["a"])
     hold(world, "c", "a", *PROPOSALS)
     lost = move(world, "c", "a", "b")
@@ -82,7 +82,7 @@ def test_entry_that_was_lost_with_its_link_is_sent_again_only_with_a_guard(is_ol
     world.release()
     renew_link(world, "c", "a")
     world.until(lambda: lost.answered)
-    assert (type(lost.error), owner_of_slot(world)) == ((Expired, "a") if is_old_leader else (type(None), "b"))
+    assert (type(lost.error), owner_of_slot(world)) == ((Expired, "a") if skips_guards else (type(None), "b"))
 
 
 def test_entry_in_the_log_is_not_appended_again_by_the_next_leader() -> None:

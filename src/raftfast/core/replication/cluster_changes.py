@@ -49,7 +49,7 @@ class Guarded(NamedTuple):
     entry: bytes
 
     def encode(self) -> Module:
-        """Returns the message. Valkey and older releases skip it."""
+        """Returns the message. Valkey skips it."""
         return Module(GUARDED, 0, b"%d %d %b" % self)
 
     @classmethod

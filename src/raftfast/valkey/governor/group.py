@@ -23,8 +23,7 @@ class Group(State):
     A replica can confirm writes before it counts, and one that was lost links again without an order. So `enrolled`
     names all servers that may have confirmed writes, and half of those must have stopped copying, too.
 
-    `elect`, `record` and `enroll` begin at level 3. Below it, `appoint` stands for `elect`, and the fields from
-    `lineage` on stay empty.
+    In a log below level 3, `appoint` stands for `elect`, and the fields from `lineage` on stay empty.
     """
 
     epoch: int = 0

@@ -213,7 +213,7 @@ def _set_expiry(
         raise ReplyError("ERR GT and LT options at the same time are not compatible")
     milliseconds = integer(number) * unit
     end = milliseconds + origin
-    # Below level 2, only `end` is checked. That may delete a key by mistake, but older members do the same.
+    # Below level 2, only `end` is checked. That may delete a key by mistake, but a replay must do the same.
     is_given_too_small = milliseconds < -MAX_INT64 - 1 and db.cluster_level() >= since.EXPIRY_RANGE
     if is_given_too_small or not -MAX_INT64 - 1 <= end <= MAX_INT64:
         raise ReplyError(f"ERR invalid expire time in '{name}' command")

@@ -1,6 +1,6 @@
 """When a process with idle workers asks for a new job, so that not all processes ask at once.
 
-From level 4 on, such processes form a *line* in a replicated table. The first one asks at once, and the others only if
+Such processes form a *line* in a replicated table. The first one asks at once, and the others only if
 the job is still due after a while. The line is a hint: a wrong one delays a job, and never gives it to two workers.
 
 The commands that fetch and confirm jobs also move their process in the line. So a job needs no further entry.
