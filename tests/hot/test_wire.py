@@ -73,6 +73,19 @@ def test_invalid_vector_is_refused_in_one_piece_and_bytewise(wire: ModuleType, v
         _refused(wire, frame[8:])
 
 
+@pytest.mark.parametrize("wrap", [bytes, bytearray, memoryview])
+def test_decode_refuses_a_frame_with_its_header(wire: ModuleType, wrap: type) -> None:
+    frame = wire.encode(messages.ReadIndex(5))
+    for data in (frame, frame + frame, frame[:4]):
+        with pytest.raises(errors.ProtocolError, match="this is a frame"):
+            wire.decode(wrap(data))
+    assert wire.decode(wrap(frame[:3])) == messages.Unknown("RAF")
+
+
+def test_verb_that_begins_like_a_frame_does_not_end_a_link(wire: ModuleType) -> None:
+    assert wire.FrameDecoder().feed(b"RAFT\0\0\0\x0dRAFTX") == [messages.Unknown("RAFTX")]
+
+
 def test_decoded_fields_have_the_types_of_the_message_class(wire: ModuleType) -> None:
     got = wire.decode(b"AE " + ID.encode() + b" 7 9 6 9 2 5\n7 NOOP\n7 APP - x")
     assert type(got.terms) is tuple

@@ -175,11 +175,17 @@ cdef int export(object data, Py_buffer *view, str verb) except -1:
     return 0
 
 
+cdef inline object decode_unframed(Span payload):
+    if size_of(payload) >= MAGIC_BYTES and memcmp(payload.at, b"RAFT", MAGIC_BYTES) == 0:
+        raise ProtocolError("this is a frame, not its payload: use `FrameDecoder.feed`, or skip the first 8 bytes")
+    return decode_span(payload)
+
+
 def decode(payload):
     """Returns the message in the payload of a frame, or `Unknown` if its verb is not known.
 
     The payload is what follows the frame's header of 8 bytes: `decode(encode(message)[8:]) == message`. A whole frame
-    gives `Unknown`. `FrameDecoder.feed` takes whole frames.
+    is refused: `FrameDecoder.feed` takes those.
 
     Entry lines are returned as they were received, with two exceptions. Entry types are converted to upper case, and a
     blank after a type without data is dropped. For invalid bytes, this function raises ProtocolError and no other
@@ -188,12 +194,12 @@ def decode(payload):
     cdef Py_buffer view
     cdef Span span
     if PyBytes_CheckExact(payload):
-        return decode_span(span_of(<bytes>payload))
+        return decode_unframed(span_of(<bytes>payload))
     export(payload, &view, "decode")
     try:
         span.at = <const uint8_t *>view.buf
         span.end = span.at + view.len
-        return decode_span(span)
+        return decode_unframed(span)
     finally:
         PyBuffer_Release(&view)
 

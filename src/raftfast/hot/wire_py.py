@@ -755,13 +755,20 @@ def decode(payload: bytes | bytearray | memoryview) -> Message:
     """Returns the message in the payload of a frame, or `Unknown` if its verb is not known.
 
     The payload is what follows the frame's header of 8 bytes: `decode(encode(message)[8:]) == message`. A whole frame
-    gives `Unknown`. `FrameDecoder.feed` takes whole frames.
+    is refused: `FrameDecoder.feed` takes those.
 
     Entry lines are returned as they were received, with two exceptions. Entry types are converted to upper case, and a
     blank after a type without data is dropped. For invalid bytes, this function raises ProtocolError and no other
     error. It raises TypeError if the payload is not a buffer. Cost: linear. Source: PROTOCOL 1 and 2.
     """
-    line, newline, body = _buffer_bytes(payload, "decode").partition(b"\n")
+    data = _buffer_bytes(payload, "decode")
+    if data.startswith(_MAGIC):
+        raise ProtocolError("this is a frame, not its payload: use `FrameDecoder.feed`, or skip the first 8 bytes")
+    return _decode_payload(data)
+
+
+def _decode_payload(payload: bytes) -> Message:
+    line, newline, body = payload.partition(b"\n")
     verb = line.split(b" ", 1)[0]
     if not verb:
         raise ProtocolError(_NO_VERB)
@@ -849,7 +856,7 @@ class FrameDecoder:
                 self._pending += source
                 source = self._pending
             while (length := self._frame_length(source, position)) and length <= len(source) - position:
-                messages.append(decode(bytes(source[position + _HEADER_BYTES : position + length])))
+                messages.append(_decode_payload(bytes(source[position + _HEADER_BYTES : position + length])))
                 position += length
             if source is self._pending:
                 del self._pending[:position]
