@@ -254,8 +254,8 @@ def test_gossip_file_has_no_voters(tmp_path, capsys):
     assert "  nodes      1; 0 of 16384 slots assigned" in capsys.readouterr().out
 
 
-def test_empty_file_is_sound_and_has_no_nodes(tmp_path, capsys):
-    file = tmp_path / "nodes.conf"
+def test_empty_file_of_no_node_is_sound_and_has_no_nodes(tmp_path, capsys):
+    file = tmp_path / "other.conf"
     file.touch()
     assert run(["inspect", str(file)]) == 0
     out = capsys.readouterr().out

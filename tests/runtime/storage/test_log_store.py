@@ -66,7 +66,7 @@ def test_new_folder_is_created_locked_and_empty(tmp_path):
     storage, loaded = Storage.open(tmp_path / "new")
     assert (loaded.conf, loaded.stored, loaded.app, loaded.hard_state) == (None, None, None, HardState(0, None))
     assert (storage.last_index, storage.stored_index, storage.log_bytes, storage.state_bytes) == (0, 0, 0, 0)
-    assert sorted(path.name for path in (tmp_path / "new").iterdir()) == ["nodes.conf", "raftfast.lock"]
+    assert sorted(path.name for path in (tmp_path / "new").iterdir()) == ["raftfast.lock"]
     assert (tmp_path / "new" / "raftfast.lock").read_text() == f"{os.getpid()}\n"
     storage.close()
     again, loaded = Storage.open(tmp_path / "new")
@@ -79,7 +79,7 @@ def test_append_before_the_first_state_is_refused(tmp_path):
     with pytest.raises(InvariantViolation):
         storage.append(FIRST, None, 1, [line(1)])
     assert storage.failed is None
-    assert (tmp_path / "nodes.conf").read_bytes() == b""
+    assert not (tmp_path / "nodes.conf").exists()
     storage.close()
 
 
@@ -760,7 +760,7 @@ def test_check_can_refuse_a_folder_before_anything_is_written(tmp_path):
     assert facts_of(tmp_path) is not None  # the lock is free
 
 
-def test_file_of_blank_lines_is_refused_but_an_empty_file_is_new(tmp_path):
+def test_file_of_blank_lines_is_refused_but_a_restore_may_replace_an_empty_file(tmp_path):
     (tmp_path / "nodes.conf").write_bytes(b"\n\n\n")
     refused(tmp_path, "myself")
     (tmp_path / "nodes.conf").write_bytes(b"")
