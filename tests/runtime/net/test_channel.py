@@ -250,7 +250,8 @@ def test_nodes_without_a_common_secret_get_no_link(run: Any, plain: bool, caplog
         if plain:
             await one.until(lambda: len(one.failed) > 2 and len(one.closed) > 2)
             assert set(one.reasons()) == {
-                "closed by the peer before HI: it has a secret, and this node has none, or no node is behind that port",
+                "closed by the peer before HI: it has a secret, and this node has none, or no node is behind that port"
+                ", or it runs as another user",
             }
         else:
             await one.until(lambda: len(one.failed) > 4)
@@ -265,7 +266,7 @@ def test_nodes_without_a_common_secret_get_no_link(run: Any, plain: bool, caplog
         "closed the link during authentication: it has another secret or none, or no node is behind that port" in said
     )
     if plain:
-        hint = "it has a secret, and this node has none, or no node is behind that port"
+        hint = "it has a secret, and this node has none, or no node is behind that port, or it runs as another user"
         assert f"closed the link before HI: {hint}" in said
         assert f"{HOST}: it uses no secret" in said
         assert f"{HOST}: it uses a secret, and this node has none" in said

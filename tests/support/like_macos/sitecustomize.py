@@ -20,7 +20,7 @@ LINUX_NAMES = {
     resource: "RUSAGE_THREAD prlimit",
     select: "POLLRDHUP epoll",
     signal: "pidfd_send_signal sigtimedwait sigwaitinfo",
-    socket: "MSG_MORE SO_PEERCRED TCP_CORK TCP_KEEPIDLE TCP_QUICKACK TCP_USER_TIMEOUT",
+    socket: "AF_NETLINK MSG_MORE SO_PEERCRED TCP_CORK TCP_KEEPIDLE TCP_QUICKACK TCP_USER_TIMEOUT",
     time: "CLOCK_BOOTTIME pthread_getcpuclockid",
 }
 LINUX_PATHS = ("/proc/", "/sys/", "/dev/full", "/dev/shm")
