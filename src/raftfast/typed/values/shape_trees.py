@@ -16,6 +16,7 @@ from .shapes import (
     TupleShape,
 )
 from .trees import Tree, unlinked
+from .unhashable import HashableShape
 from .unions import UnionShape
 
 __all__ = ["tree_of"]
@@ -67,7 +68,7 @@ class _Linker:
             case UnionShape():
                 trees = {name: self.tree(shape.alternatives[name]) for name in shape.written}
                 return ["union", *([name, trees[name]] for name in shape.alternatives)]
-            case ConvertedShape(head="inherited"):
+            case ConvertedShape(head="inherited") | HashableShape():
                 return self.tree(shape.inner)
             case ConvertedShape():
                 return [shape.head, self.tree(shape.inner)]

@@ -1,14 +1,35 @@
-"""Finds the keys of dicts and the members of sets that can be written, but not read.
+"""Dicts, lists and sets as keys of dicts and members of sets.
 
-A hashable subclass, such as a `frozendict`, is read as its base type, which has no hash.
+A hashable subclass, such as a `frozendict`, would be read as its base type, which has no hash. So the hint must name
+the subclass.
 """
 
 from __future__ import annotations
 
-from .losses import shapes_inside
-from .shapes import CollectionShape, DictShape, OptionalShape, Shape, TupleShape
+from types import GenericAlias
+from typing import Any, get_args
 
-__all__ = ["has_unhashable_keys"]
+from .builtin_types import Hook
+from .losses import shapes_inside
+from .shapes import CollectionShape, ConvertedShape, DictShape, OptionalShape, Shape, TupleShape
+
+__all__ = ["HashableShape", "has_unhashable_keys", "hook_for_hashable"]
+
+
+class HashableShape(ConvertedShape):
+    """A hashable subclass of a container. It has the text and the tree of its base, so a hint may change to it."""
+
+    def __init__(self, hook: Hook, inner: Shape) -> None:
+        shape = hook.shape(inner, ())
+        super().__init__(shape.name, shape.head, shape.kind, inner, shape.down, shape.up)
+
+
+def hook_for_hashable(kind: type, hint: Any) -> Hook | None:
+    """Returns the hook for a hashable subclass of dict, list or set, and None for another class."""
+    for base in (dict, list, set):
+        if issubclass(kind, base) and getattr(kind, "__hash__", None):
+            return Hook(kind, GenericAlias(base, get_args(hint)) if get_args(hint) else base, base, kind)
+    return None
 
 
 def has_unhashable_keys(shape: Shape) -> bool:
