@@ -9,6 +9,10 @@ import click
 
 __all__ = ["json_line", "one_line", "printable", "short_size", "short_time", "warn"]
 
+# Made once, because `dump` prints millions of values.
+_IN_ASCII = json.JSONEncoder(check_circular=False)
+_IN_UTF8 = json.JSONEncoder(check_circular=False, ensure_ascii=False)
+
 
 def printable(text: str) -> str:
     """Returns `text` with each unprintable character replaced by a backslash escape. Spaces stay.
@@ -27,7 +31,7 @@ def one_line(text: str) -> str:
 
 def json_line(value: object) -> str:
     """Returns a value as JSON for standard output. Escapes what is unprintable, or missing in the output's encoding."""
-    text = json.dumps(value, ensure_ascii=(sys.stdout.encoding or "").lower() != "utf-8")
+    text = (_IN_UTF8 if (sys.stdout.encoding or "").lower() == "utf-8" else _IN_ASCII).encode(value)
     if text.isprintable():
         return text
     return "".join(character if character.isprintable() else json.dumps(character)[1:-1] for character in text)

@@ -18,7 +18,7 @@ from typing import Any, Generic, TypedDict, TypeVar, get_args, get_origin
 
 from .builtin_types import Hook
 
-__all__ = ["MAPPED", "hook_for", "masked", "masked_command"]
+__all__ = ["MAPPED", "hook_for", "masked", "masked_command", "may_have_secret"]
 
 _SECRET = "$secret"
 """The only key of a stored secret. It lets tools without the program's classes mask the value."""
@@ -137,10 +137,15 @@ def masked(stored: Any) -> Any:
     return [masked(each) for each in stored] if isinstance(stored, list) else stored
 
 
+def may_have_secret(text: str) -> bool:
+    """Returns False if `masked` would change nothing in the value of this JSON."""
+    return _SECRET in text
+
+
 def masked_command(command: str) -> str:
-    """Does so for the text of a command: its name, a space, and its arguments as JSON."""
+    """Does what `masked` does for the text of a command: its name, a space, and its arguments as JSON."""
     verb, _, arguments = command.partition(" ")
-    if _SECRET not in arguments:
+    if not may_have_secret(arguments):
         return command
     try:
         return f"{verb} {json.dumps(masked(json.loads(arguments)), ensure_ascii=False, separators=(',', ':'))}"
