@@ -8,6 +8,7 @@ import time
 from collections import Counter
 
 import pytest
+import redis.asyncio
 from prometheus_client import CollectorRegistry
 
 from raftfast import Node
@@ -15,6 +16,8 @@ from raftfast.messages import Module
 from raftfast.metrics import NodeCollector
 from raftfast.runtime import clocks
 from raftfast.testing import Cluster
+from raftfast.valkey import server
+from raftfast.valkey.store import KeyValueStore, decode_result, encode_command
 
 
 class Watched:
@@ -159,3 +162,21 @@ def test_malformed_messages_are_skipped() -> None:
         assert not leader.watch.offsets
 
     with_cluster(body, 2)
+
+
+@pytest.mark.usefixtures("_never")
+@pytest.mark.parametrize("moment", ["before the port opens", "later"])
+async def test_wrong_clock_of_a_follower_ends_no_key_of_the_store(moment: str) -> None:
+    async with Cluster(3, state_machine=KeyValueStore) as cluster:
+        leader = await cluster.leader()
+        wrong = Watched(next(node for node in cluster.nodes if node is not leader))
+        await leader.propose(encode_command("SET", "lock", "first", "EX", 600))
+        wrong.error = 0 if moment == "later" else 3600
+        port = await server.serve(wrong.node, kv=wrong.engine.member.state_machine)
+        wrong.error = 3600
+        async with redis.asyncio.Redis(host=port.host, port=port.port) as client:
+            assert await client.get("lock") == b"first"
+            assert not await client.set("lock", "second", nx=True)
+            await client.set("new", 1, ex=600)
+        await port.close()
+        assert 500 < decode_result(await leader.propose(encode_command("TTL", "new"))) <= 600

@@ -465,8 +465,7 @@ def test_command_table_has_valid_functions_and_arities():
 async def test_expired_key_is_hidden_and_removed_by_a_log_entry(monkeypatch):
     """A local read can't remove a key. If it finds an expired one, it goes through the log."""
     now = [1_000_000]
-    monkeypatch.setattr("raftfast.valkey.store.key_value_machine.now_ms", lambda: now[0])
-    monkeypatch.setattr("raftfast.valkey.server.kv.key_commands.now_ms", lambda: now[0])
+    monkeypatch.setattr("raftfast.valkey.store.KeyValueStore.wall_clock", lambda _: now[0])
     monkeypatch.setattr("raftfast.typed.containers.tables.expiry._PAUSE", 1000)
     async with open_site() as site:
         raw = await site.connect()

@@ -94,7 +94,7 @@ def scan(db: Keyspace, cursor: bytes, *options: bytes) -> Value:
     if kind not in _TYPES:
         raise ReplyError(f"ERR unknown type name '{text(given[b'TYPE'])}'")
     following, keys = db.scan(place, pattern, min(count, _KEYS_AT_ONCE), db.now)
-    return [b"%d" % following, [key for key in keys if kind in (b"", db.type_of(key))]]
+    return [b"%d" % following, [key for key in keys if not kind or kind == db.type_of(key)]]
 
 
 _KEYS_AT_ONCE = 1000

@@ -1,14 +1,13 @@
 """The keys of the store: their values, their expiry times, and the order in which scans visit them.
 
 A key may have an expiry time, in milliseconds since 1970. Time advances only through log entries, so that all members
-remove the same keys at the same entry. The node that takes a command from a client adds the time of its own clock. A
+remove the same keys at the same entry. The node that takes a command from a client adds the time of its clock. A
 command treats expired keys as missing, and removes those that it finds. A read of a single member uses that member's
 clock. If it finds an expired key, it raises `Over`: the read must then go through the log, as writes do.
 
 Clocks differ, so a command may have an earlier time than those before it. If the difference is at most a minute, the
 command gets the latest time, which never runs backwards. If it is larger, one of the clocks is wrong. No node can tell
-which one, so the command keeps its own time. A wrong clock therefore harms only keys that are found, or get an expiry
-time, through it while it is wrong.
+which one, so the command keeps its own time. A follower whose clock is wrong uses the leader's (`runtime/clocks.py`).
 """
 
 from __future__ import annotations
@@ -382,7 +381,11 @@ class Keyspace:
         """
         matches = glob(pattern)
         parts = zip(self._values.freeze(), self._expiries.freeze(), strict=True)
-        return ([key for key in part if matches(key) and ends.get(key, now + 1) > now] for part, ends in parts)
+        return (_matching(part, ends, matches, now) for part, ends in parts)
+
+    def keys_in_part(self, number: int, matches: Callable[[bytes], object], now: int) -> list[bytes]:
+        """Returns the keys in one of the 1,024 parts that match and have not expired by `now`."""
+        return _matching(self._values.all[number], self._expiries.all[number], matches, now)
 
     def scan(self, cursor: int, pattern: bytes = b"*", count: int = 10, now: int = 0) -> tuple[int, list[bytes]]:
         """Returns the next cursor, or 0 at the end, and the matching ones of about `count` keys.
@@ -439,6 +442,12 @@ class Keyspace:
             kept = [(slot, key) for slot, keys in enumerate(self._slots) for key in keys]
             if sorted(kept) != sorted((key_slot(key), key) for key in values):
                 raise ValueError("invariant 3: the slot index differs from the keys")
+
+
+def _matching(
+    keys: Iterable[bytes], ends: dict[bytes, int], matches: Callable[[bytes], object], now: int
+) -> list[bytes]:
+    return [key for key in filter(matches, keys) if ends.get(key, now + 1) > now]
 
 
 def _length(value: StoredValue) -> int:

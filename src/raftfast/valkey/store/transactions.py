@@ -56,6 +56,24 @@ def exec_(db: Keyspace, watched: bytes, *rest: bytes) -> Value:
     return replies
 
 
+@command("write")
+def execif(db: Keyspace, length: bytes, *rest: bytes) -> Value:
+    """Runs EXEC, unless one of some reads has another result than a script has seen.
+
+    `length` is the number of words that have the reads. Each read is preceded by the number of its words, and its last
+    word is the integer that it must return. The arguments of EXEC follow.
+    """
+    start = integer(length)
+    if not 0 <= start < len(rest):
+        raise ReplyError("ERR not a transaction")
+    for *line, expected in _lines(rest[:start]):
+        if not line or line[0] not in (b"DBSIZE", b"KEYSUM"):
+            raise ReplyError("ERR not a transaction")
+        if execute(db, line) != integer(expected):
+            return NO_LIST
+    return exec_(db, *rest[start:])
+
+
 def _lines(rest: tuple[bytes, ...]) -> list[list[bytes]]:
     """Splits the words into commands. Raises ReplyError if they are malformed, or if one is EXEC or WATCH."""
     lines = []
@@ -63,7 +81,7 @@ def _lines(rest: tuple[bytes, ...]) -> list[list[bytes]]:
     while start < len(rest):
         end = start + 1 + integer(rest[start])
         line = list(rest[start + 1 : end])
-        if not start < end - 1 < len(rest) or line[0].upper() in (b"EXEC", b"WATCH"):
+        if not start < end - 1 < len(rest) or line[0].upper() in (b"EXEC", b"EXECIF", b"WATCH"):
             raise ReplyError("ERR not a transaction")
         lines.append(line)
         start = end

@@ -1,12 +1,12 @@
 """A view of the store: commands run on it, but change only the view.
 
 The view notes which keys were used, and which commands changed something. A transaction that repeats these commands,
-unless one of the keys has changed in the meantime, then does the same to the store itself. Scripts run in this way.
+unless one of the keys or a listing of keys has changed in the meantime, then does the same to the store itself. Scripts
+run in this way.
 """
 
 from __future__ import annotations
 
-import itertools
 import zlib
 from collections import defaultdict
 from random import Random
@@ -18,6 +18,7 @@ from raftfast.valkey.resp.table import find
 
 from .common import check_keys
 from .keyspace import BUCKETS, Buckets, Keyspace, StoredValue
+from .listings import END, checksum, cursor_at, keys_between
 from .streams import with_id
 from .table import COMMANDS, execute
 
@@ -46,7 +47,8 @@ class _LazyBuckets(Buckets[Any]):
 class View(Keyspace):
     """The keys of a store, for commands that are only tried.
 
-    The store may change between two commands. Their results are right only if no key in `used` has changed since.
+    The store may change between two commands. Their results are right only if no key in `used` has changed since,
+    and if the `conditions` hold.
     """
 
     new_buckets = _LazyBuckets
@@ -63,6 +65,17 @@ class View(Keyspace):
         self.changes: list[list[bytes]] = []
         """The commands that have changed something, in order."""
         self._is_changed = False
+        self._listings: list[tuple[bytes, int, int, int]] = []
+        """The pattern, the two cursors and the checksum of what KEYS and SCAN have found in the store."""
+        self._sizes: set[int] = set()
+        """What DBSIZE has found in the store."""
+
+    @property
+    def conditions(self) -> list[list[bytes]]:
+        """The reads that have looked at more than single keys, each followed by its result, as EXECIF takes them."""
+        listings = dict.fromkeys(self._listings)
+        sums = [[b"KEYSUM", pattern, *(b"%d" % number for number in rest)] for pattern, *rest in listings]
+        return sums + [[b"DBSIZE", b"%d" % size] for size in self._sizes]
 
     def run(self, line: list[bytes]) -> Value:
         """Runs a command of the store. Returns its value, or the ReplyError if it was refused."""
@@ -80,13 +93,18 @@ class View(Keyspace):
         return value
 
     def matching(self, pattern: bytes) -> list[bytes]:
-        """Returns the keys that match a pattern. A key that another client adds or removes meanwhile is no conflict."""
-        found = itertools.chain.from_iterable(self._base.keys_in_parts(pattern, self.now))
-        matches = glob(pattern)
-        return [
-            *(key for key in found if key not in self.used),
-            *(key for key in self.used if matches(key) and self.find(key) is not None),
-        ]
+        """Returns the keys that match a pattern."""
+        return self._list(keys_between(self._base, pattern, 0, END, self.now), pattern, 0, END)
+
+    def _list(self, found: list[bytes], pattern: bytes, start: int, end: int) -> list[bytes]:
+        """Notes the keys that the store has between two cursors, and returns those that the view has there."""
+        listing = pattern, start, end, checksum(found)
+        if self._listings and self._listings[-1][::2] == (pattern, start):  # the next step of a SCAN
+            _, first, _, before = self._listings.pop()
+            listing = pattern, first, end, checksum(found, before)
+        self._listings.append(listing)
+        own = (key for key in filter(glob(pattern), self.used) if start <= cursor_at(key) < end)
+        return [*(key for key in found if key not in self.used), *(key for key in own if self.find(key) is not None)]
 
     # -- what commands use of a keyspace -------------------------------------------------------------------------------
 
@@ -121,10 +139,11 @@ class View(Keyspace):
 
     def scan(self, cursor: int, pattern: bytes = b"*", count: int = 10, now: int = 0) -> tuple[int, list[bytes]]:
         following, keys = self._base.scan(cursor, pattern, count, now)
-        return following, [key for key in keys if key not in self.used or self.find(key) is not None]
+        return following, self._list(keys, pattern, min(cursor, END), following or END)
 
     @property
     def size(self) -> int:
+        self._sizes.add(self._base.size)
         return self._base.size + len(self._values) - sum(self._base.type_of(key) != b"none" for key in self.used)
 
     @property

@@ -1,8 +1,8 @@
 """Lua scripts of clients: EVAL, EVALSHA and SCRIPT, and transactions with scripts in them.
 
 A script runs once, on the member that was asked, and its commands run on a view of the store. The changes are then
-proposed as one transaction, which is dropped if a key that was used has changed in the meantime. In that case the
-script runs again. So no other member needs Lua, and a script may use the clock or random numbers.
+proposed as one transaction, which is dropped if a key that was used, or a listing of keys, has changed in the meantime.
+In that case the script runs again. So no other member needs Lua, and a script may use the clock or random numbers.
 
 Scripts with the same first key run one after another on one view, and their changes are one transaction. This lets many
 clients of a member change the same key without conflicts.
@@ -26,6 +26,7 @@ from raftfast.valkey.resp import OK, KeyCount, ReplyError, Row, Value, find, int
 from raftfast.valkey.server.command import Client, ClientCommand, PortState, commands, refusal_of, refuse_if_not_allowed
 from raftfast.valkey.server.request_parser import Reply
 from raftfast.valkey.store import SCRIPTS, KeyValueStore, View, check_pattern, digest_of
+from raftfast.version import since
 
 from .interpreter import CompileError, Interpreter
 from .key_commands import as_transaction, propose_and_wait
@@ -172,9 +173,14 @@ class ScriptRunner:
             used = {key: index for key, index in view.used.items() if index is not None}
             if unknown or self._have_changed(used):
                 continue
+            conditions = view.conditions
+            if not view.changes or self._store.cluster_level() < since.LISTED_KEYS:
+                if any(self._store.read(line) != int(result) for *line, result in conditions):
+                    continue
+                conditions = []
             if not view.changes:
                 return None
-            reply = await propose_and_wait(client, as_transaction(view.changes, used))
+            reply = await propose_and_wait(client, as_transaction(view.changes, used, conditions))
             if reply not in _DROPPED:
                 return _error_of(reply) if reply[:1] == b"-" else None
         raise ReplyError("ERR the script had no effect, because other clients kept changing its keys")
