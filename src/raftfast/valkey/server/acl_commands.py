@@ -99,7 +99,7 @@ def read_users(users: Users, path: str) -> dict[str, User]:
     except OSError as error:
         raise AclError(f" {error.strerror or error}") from None
     if found["default"].is_open:
-        _log.warning("%s: the user default needs no password; give it one, or write `user default off`", path)
+        _log.warning("%s: the user default needs no password; give it one, or delete its line", path)
     return found
 
 
