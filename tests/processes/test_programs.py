@@ -23,7 +23,8 @@ import celery
 
 servers = {servers!r}
 app = celery.Celery("tasks", broker=servers, backend=servers)
-app.conf.broker_transport_options = app.conf.result_backend_transport_options = {{"master_name": "mymaster"}}
+options = {{"master_name": "mymaster", "sentinel_kwargs": {asking!r}}}
+app.conf.broker_transport_options = app.conf.result_backend_transport_options = options
 app.conf.task_acks_late = True
 app.conf.broker_connection_retry_on_startup = True
 
@@ -37,7 +38,8 @@ def double(number):
 def total(numbers):
     return sum(numbers)
 """
-SETTINGS = "SENTINEL = {{'INSTANCES': {members!r}, 'MASTER_NAME': 'mymaster'}}"
+ASKING = {"socket_timeout": 0.5, "socket_connect_timeout": 0.5, "retry": None}
+SETTINGS = "SENTINEL = {{'INSTANCES': {members!r}, 'MASTER_NAME': 'mymaster', 'SENTINEL_KWARGS': {asking!r}}}"
 WORKERS = (["celery", "-A", "tasks", "worker", "--pool", "solo"], ["rq.cli", "worker", "-c", "settings"])
 
 
@@ -47,8 +49,8 @@ def members(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     cluster.form(3)
     members = [(HOST, node.port) for node in cluster.nodes]
     servers = ";".join(f"sentinel://{host}:{port}" for host, port in members)
-    (tmp_path / "tasks.py").write_text(TASKS.format(servers=servers))
-    (tmp_path / "settings.py").write_text(SETTINGS.format(members=members))
+    (tmp_path / "tasks.py").write_text(TASKS.format(servers=servers, asking=ASKING))
+    (tmp_path / "settings.py").write_text(SETTINGS.format(members=members, asking=ASKING))
     monkeypatch.syspath_prepend(tmp_path)
     workers = []
     for command in WORKERS:

@@ -83,6 +83,17 @@ async def test_subscribers_get_switch_master_if_the_leader_changes():
         await raw.expect(b"*3\r\n$7\r\nmessage\r\n$14\r\n+switch-master\r\n$%d\r\n%b\r\n" % (len(text), text))
 
 
+async def test_subscribers_hear_that_the_former_leader_is_a_replica():
+    """node-redis listens for `+slave`, and not for `+switch-master`."""
+    async with open_site(*THREE) as site:
+        raw = await site.connect()
+        await raw.ask(b"SUBSCRIBE +slave\r\n", b"*3\r\n$9\r\nsubscribe\r\n$6\r\n+slave\r\n:1\r\n")
+        follows(site)
+        site.node.listeners.tell(Event("leader", 9, 1, LEADER))
+        text = b"slave 127.0.0.1:7000 127.0.0.1 7000 @ mymaster 127.0.0.1 7001"
+        await raw.expect(b"*3\r\n$7\r\nmessage\r\n$6\r\n+slave\r\n$%d\r\n%b\r\n" % (len(text), text))
+
+
 async def test_sentinel_replicas_names_the_primary_of_each_replica():
     """Redisson reads both fields."""
     async with open_site(*THREE) as site:
