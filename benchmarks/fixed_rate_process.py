@@ -122,6 +122,8 @@ class SlowMember(LoadedMember):
 class Records(raftfast.StateMachine):
     """A dict of byte strings, whose snapshot is a copy. A command is a record, and begins with its key."""
 
+    snapshot_is_copy = True
+
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
 

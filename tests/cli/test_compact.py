@@ -36,6 +36,8 @@ PIECE_BYTES = 32 << 10
 class Gated(StateMachine):
     """A state of two pieces. While `gate` is closed, its snapshot and its restore stop halfway."""
 
+    snapshot_is_copy = True
+
     def __init__(self) -> None:
         self.gate = threading.Event()
         self.gate.set()

@@ -151,6 +151,8 @@ async def test_a_leader_that_ends_while_it_hands_over_is_not_reset(tmp_path: Pat
 class Read(Journal):
     """A journal whose snapshot is read by another thread, for as long as the test likes."""
 
+    snapshot_is_copy = True
+
     def __init__(self) -> None:
         super().__init__()
         self.began, self.go_on = threading.Semaphore(0), threading.Semaphore(0)

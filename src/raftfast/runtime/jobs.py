@@ -65,7 +65,7 @@ class Jobs:
         If the work reads `pieces`, nothing is applied as long as they are live, and they are closed afterwards.
         """
         self.states_running += 1
-        if pieces is not None and not pieces.relies_on_attribute:  # a digest blocks the event loop until those are read
+        if pieces is not None and not pieces.may_share:  # a digest blocks the event loop until those are read
             pieces.give_way = self._world.give_way
         resume = self._pause_for(pieces) if pieces is not None and pieces.is_live else None
 

@@ -22,6 +22,8 @@ def formed(state_bytes: int, *, pauses: bool = False, yields: bool = False) -> t
     began: list[float] = []
 
     class Sized(Commands, LeveledMachine):
+        snapshot_is_copy = False
+
         def needs_pause(self) -> bool:
             return pauses
 

@@ -12,6 +12,8 @@ from wiring import Commands, Wiring
 
 
 class LocalCopy(Commands):
+    snapshot_is_copy = True
+
     def snapshot(self) -> Iterator[bytes]:
         commands = list(self.applied)
         return (command + b"\n" for command in commands)

@@ -22,6 +22,8 @@ QUICK = Config(node_timeout=0.1)
 class Copying(Commands):
     """Notes the threads that call `snapshot`, and those that read its result."""
 
+    snapshot_is_copy = True
+
     def __init__(self) -> None:
         super().__init__()
         self.callers: set[int] = set()

@@ -27,6 +27,8 @@ from wiring import Commands, Host, Wiring
 class Counting(Commands):
     """Counts the calls of `snapshot`, and those that come too early."""
 
+    snapshot_is_copy = True
+
     calls = early_calls = 0
     is_unread = False
 
@@ -47,6 +49,8 @@ class Counting(Commands):
 
 
 class CopyOnSelf(Counting):
+    snapshot_is_copy = False
+
     def snapshot(self) -> Iterator[bytes]:
         self.copy = super().snapshot()
         return self.read_copy()

@@ -12,6 +12,8 @@ from wiring import Commands, Host, Wiring
 
 
 class Counting(Commands):
+    snapshot_is_copy = True
+
     calls = 0
 
     def snapshot(self) -> Iterator[bytes]:

@@ -1,21 +1,23 @@
-"""Each obvious way to write `snapshot` is right or gets a warning, and none ends a member."""
+"""Each obvious way to write `snapshot` is right, and none ends a member. A failed `restore` is never stored."""
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import pytest
 
-from raftfast import StorageError
+from raftfast import Config, SnapshotError, StorageError
 from raftfast.node.digest import digest_steps
 from raftfast.runtime import procedures
+from raftfast.runtime.ready import waits_for
+from raftfast.runtime.snapshots.compaction import Reason
 from wiring import Commands, Host, Wiring
 
 
-def member_with(snapshot: Callable[..., Any]) -> Host:
-    world = Wiring("a", machine=type("Own", (Commands,), {"snapshot": snapshot}))
+def member_with(snapshot: Callable[..., Any], *, is_copy: bool = False) -> Host:
+    world = Wiring("a", machine=type("Own", (Commands,), {"snapshot": snapshot, "snapshot_is_copy": is_copy}))
     world.run(0.1)
     for command in (b"1", b"2", b"3"):
         world.done(world["a"].propose(command))
@@ -55,18 +57,30 @@ def decorated(self: Commands) -> Iterator[bytes]:
     return with_yield(self)
 
 
+def with_own_buffer(self: Any) -> list[bytearray]:
+    """Returns a buffer that later commands extend."""
+    buffer = bytearray(b"".join(Commands.snapshot(self)))
+    self.apply = lambda index, command: buffer.extend(command + b"\n") or Commands.apply(self, index, command)
+    return [buffer]
+
+
 @pytest.mark.parametrize(
-    ("snapshot", "pauses"),
+    ("snapshot", "is_copy", "pauses"),
     [
-        (with_yield, True),
-        (decorated, True),
-        (with_one_buffer, True),
-        (lambda self: b"".join(Commands.snapshot(self)), False),
-        (lambda self: (piece for piece in Commands.snapshot(self)), False),
+        (with_yield, False, True),
+        (with_yield, True, True),
+        (decorated, True, True),
+        (with_one_buffer, False, True),
+        (with_own_buffer, False, True),
+        (lambda self: b"".join(Commands.snapshot(self)), False, False),
+        (lambda self: tuple(Commands.snapshot(self)), False, False),
+        (lambda self: (command + b"\n" for command in self.applied), False, True),
+        (lambda self: map(b"%b\n".__mod__, self.applied), False, True),
+        (lambda self: (piece for piece in Commands.snapshot(self)), True, False),
     ],
 )
-def test_each_command_is_applied_once(snapshot: Callable[..., Any], *, pauses: bool) -> None:
-    host = member_with(snapshot)
+def test_each_command_is_applied_once(snapshot: Callable[..., Any], *, is_copy: bool, pauses: bool) -> None:
+    host = member_with(snapshot, is_copy=is_copy)
     compact_during_a_command(host)
     assert (b"4" not in host.machine.applied) is pauses
     assert after_a_crash(host) == [b"1", b"2", b"3", b"4"]
@@ -109,41 +123,70 @@ def test_long_pause_gets_one_warning(snapshot: Callable[..., Any]) -> None:
         host.install_held = False
         host.wiring.run(0.1)
     (warning,) = host.warnings
-    assert "Own.snapshot(), because its generator reads the state itself" in warning
+    assert "Own.snapshot(), because its result may read the state itself" in warning
+    assert "snapshot_is_copy" in warning
     assert "yield" not in warning
 
 
-@pytest.mark.parametrize(("note", "has_local_copy", "warnings"), [(str, False, 1), (float, False, 0), (str, True, 0)])
-def test_guess_that_relies_on_an_attribute_gets_one_warning(note: type, has_local_copy: bool, warnings: int) -> None:
-    def snapshot(self: Any) -> Iterator[bytes]:
-        self.noted = note(100 + len(self.applied))
-        return (piece for piece in Commands.snapshot(self)) if has_local_copy else with_yield(self)
+class Halfway(Commands):
+    """While it is troubled, its `restore` changes the state, and then raises."""
 
-    host = member_with(snapshot)
-    for _ in range(2):
-        host.wiring.done(host.propose(b"x"))
-        host.compact()
-        host.wiring.run(0.1)
-    assert len(host.warnings) == warnings
-    for words in ("Own.snapshot()", "applied twice", "`yield`", "local variable"):
-        assert all(words in warning for warning in host.warnings)
+    is_troubled = False
+
+    def restore(self, pieces: Iterable[bytes]) -> None:
+        super().restore(pieces)
+        if self.is_troubled:
+            del self.applied[1:]
+            raise OSError("the database is locked")
 
 
-def test_warning_about_a_restore_that_raises_says_to_kill_the_process() -> None:
-    def restore(pieces: Iterator[bytes]) -> None:
-        if list(pieces):
-            raise OSError("the old working copy can't be removed")
+WRITTEN = [b"first", *[b"x"] * 5]
 
-    world = Wiring("ab", trim_keep=1, trim_keep_time=0.0)
-    world.run(0.1)
-    for _ in range(5):
-        world.done(world["a"].propose(b"x"))
-    host = world["b"]
-    host.machine.restore = restore
-    world["a"].meet(host)
+
+def member_whose_restore_has_failed() -> tuple[Wiring, Host]:
+    world = Wiring("abc", machine=Halfway, trim_keep=0, trim_keep_time=0.0, max_log_bytes=1)
+    world.form("abc")
+    world.done(world["a"].propose(WRITTEN[0]))
+    world.run(0.5)
+    host = world["c"]
+    world.isolate("c")
+    world.run(3.0)
+    for command in WRITTEN[1:]:
+        world.done(world["a"].propose(command))
+    world.run(0.5)
+    host.machine.is_troubled = True
+    world.heal()
     world.until(lambda: "snapshots_refused" in host.member.counters)
-    world.settle()
-    assert any("working copy" in warning and "kill the process" in warning for warning in host.warnings)
+    host.machine.applied = [b"wrong"]
+    return world, host
+
+
+def test_member_stores_nothing_until_a_later_restore_has_succeeded() -> None:
+    world, host = member_whose_restore_has_failed()
+    attempt = host.driver.compaction.force(Reason.REQUEST)
+    assert "restore() has failed" in str(attempt.error)
+    assert "restore() has failed" in waits_for(host.member)
+    assert any("the database is locked" in warning for warning in host.warnings)
+    host.machine.is_troubled = False
+    world.done(world["a"].propose(b"last"))
+    world.until(lambda: host.machine.applied == [*WRITTEN, b"last"])
+    assert host.driver.compaction.force(Reason.REQUEST).error is None
+
+
+def test_member_stops_if_it_gets_entries_after_a_failed_restore() -> None:
+    """The others have read their whole logs again, so none of them sends a snapshot."""
+    world, host = member_whose_restore_has_failed()
+    machine = host.machine
+    for name in "ab":
+        world[name].crash()
+        world[name].config = Config(node_timeout=1.0)
+        world[name].start()
+    with pytest.raises(SnapshotError, match="start this node again"):
+        world.run(10.0)
+    assert machine.applied == [b"wrong"]
+    host.crash()
+    host.start()
+    world.until(lambda: host.machine.applied == WRITTEN)
 
 
 def raises_after_yield(self: Commands) -> Iterator[bytes]:

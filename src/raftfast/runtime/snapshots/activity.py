@@ -61,13 +61,13 @@ class SnapshotActivity:
         self._node_log.repeated(WARNING, "a compaction makes no progress, so the log keeps growing", how, now)
 
     def on_generator_read(self, method: str, began_at: float) -> None:
-        """Warns once if commands have waited long for a `snapshot` whose generator has no copy."""
+        """Warns once if commands have waited long for a `snapshot` that is not known to read a copy."""
         seconds = self._clock() - began_at
         if seconds > self._member.config.heartbeat_interval:
             self._member.report(
-                f"commands waited {seconds:.2f} s for {method}(), because its generator reads the state itself. They "
-                "need not wait if it copies the state, including mutable values, into a local variable: "
-                "`items = list(self.items); return (encode(item) for item in items)`",
+                f"commands waited {seconds:.2f} s for {method}(), because its result may read the state itself. They "
+                "need not wait if the class sets `snapshot_is_copy = True`, and the method copies the state, including "
+                "mutable values, into a local variable: `items = list(self.items); return map(encode, items)`",
                 once="snapshot with yield",
             )
 
