@@ -301,8 +301,7 @@ def test_failed_jobs_are_shown_retried_and_deleted(node: blocking.Node[Stock], c
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("is_old", "questions"), [(False, 3), (True, 10)])
-def test_all_failed_jobs_are_retried_in_batches_and_in_order(node, cli, monkeypatch, is_old, questions) -> None:
+def test_all_failed_jobs_are_retried_in_batches_and_in_order(node, cli, monkeypatch) -> None:
     jobs = node.queue("mail", int)
     for item in range(10):
         jobs.put(item)
@@ -313,14 +312,12 @@ def test_all_failed_jobs_are_retried_in_batches_and_in_order(node, cli, monkeypa
 
     async def noting(self, link, question):
         asked.append(question["ask"])
-        if is_old:
-            question.pop("ids", None)
         return await dispatch(self, link, question)
 
     monkeypatch.setattr(AdminRequests, "_dispatch", noting)
     monkeypatch.setattr("raftfast.cli.jobs._BATCH_JOBS", 4)
     assert cli("jobs", "retry", "mail", "all") == "retried 10\n"
-    assert (list(jobs), asked.count("retry")) == (list(range(10)), questions)
+    assert (list(jobs), asked.count("retry")) == (list(range(10)), 3)
 
 
 def test_backup_says_that_a_dash_is_not_standard_output(node, capsys) -> None:

@@ -94,7 +94,12 @@ def test_choice_among_the_peers(answers, chosen, warns, monkeypatch, capsys):
     async def ask(self, address, question):
         answer = answers[peers.index(address)]
         await asyncio.sleep({"?": 3600, "Z": 2 * bus._MINORITY_SECONDS}.get(answer, 0))
-        return {"cluster": None if answer == "-" else answer.lower(), "ready": answer.isupper()}
+        return {
+            "cluster": None if answer == "-" else answer.lower(),
+            "ready": answer.isupper(),
+            "foreign_peers": [],
+            "members": [],
+        }
 
     monkeypatch.setattr(bus.Bus, "ask", ask)
     monkeypatch.setenv("RAFTFAST_PEERS", ",".join(peers))

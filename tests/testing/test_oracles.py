@@ -57,7 +57,7 @@ def test_session_oracle_and_table_agree_on_a_stamp_that_was_ahead_of_the_log(las
     table.close(first)
     table.open(second, 355, 4)
     for index, client, sequence in ((192, first, 0), (last_used, first, 1), (341, first, CLOSING), (355, second, 0)):
-        oracle.learn(f"1 APP {client}:{sequence} x".encode(), index, 4)
+        oracle.learn(f"1 APP {client}:{sequence} x".encode(), index)
     assert (second in list(table), second.encode() in oracle.open) == (opens, opens)
 
 

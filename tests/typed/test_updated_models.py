@@ -16,7 +16,6 @@ from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.router import OWN
 from raftfast.typed.values import codec, codec_py
 from raftfast.typed.values.encoding import Form
-from raftfast.version import LEVEL
 from updated_members import Members
 
 pytestmark = pytest.mark.parametrize("container", [dict, LargeDict])
@@ -120,7 +119,7 @@ def test_members_stay_equal_if_an_old_program_passes_on_the_name_of_a_new_field(
     if source == "model_copy":
         patch = Old(share=5).model_copy(update={"owner": ""})
     else:
-        patch = values_of(Old).read(values_of(New).write(New(share=5, owner=""), LEVEL))
+        patch = values_of(Old).read(values_of(New).write(New(share=5, owner="")))
     assert patch.model_fields_set == {"share", "owner"}
     members = Members(desk_of(Old))
     members[0].restart(desk_of(New))

@@ -106,7 +106,7 @@ class NewShop(OldShop):
 def said(cluster: Cluster) -> list[bool]:
     """Returns for each member whether it has published that it has the new command, as the first member knows."""
     table = cluster.nodes[0]._machine.access().tables.table("versions")
-    return ["take_back:" in table[node.node_id].text for node in cluster.nodes if node.node_id in table]
+    return ['"take_back"' in table[node.node_id].text for node in cluster.nodes if node.node_id in table]
 
 
 async def test_new_command_is_rejected_until_all_members_have_it(tmp_path: Path) -> None:
