@@ -1,4 +1,4 @@
-"""Writes that are safe in an outage: one may be repeated, and two refuse a former holder of a lock.
+"""Writes that are safe in an outage: one may be repeated, and one is refused if its lock was lost.
 
 RAFTFAST_DIR=safe-writes-1 python safe_writes.py          # web_service.py shows how to start three processes
 """
@@ -19,7 +19,6 @@ class Tickets(raftfast.State):
     sold: int
     answers: OrderedDict[str, int]
     price: int
-    price_token: int
 
     @raftfast.command
     def sell(self, request_id: str) -> int:
@@ -33,13 +32,8 @@ class Tickets(raftfast.State):
         return self.sold
 
     @raftfast.command
-    def set_price(self, price: int, token: int) -> bool:
-        """Returns False if a later holder of the lock has set a price."""
-        if token < self.price_token:
-            return False
-        self.price_token = token
+    def set_price(self, price: int) -> None:
         self.price = price
-        return True
 
 
 async def buy(node: raftfast.Node[Tickets], request_id: str) -> int:
@@ -52,26 +46,18 @@ async def buy(node: raftfast.Node[Tickets], request_id: str) -> int:
     return await node.state.sell(request_id)
 
 
-async def publish_report(node: raftfast.Node[Tickets]) -> None:
-    """Raises LeaseLost if the lock is lost. A late report never replaces that of the next holder."""
-    async with node.lock("report", ttl=10) as lease, node.dict("report", int).transaction(lease=lease) as report:
-        report["sold"] = node.state.sold
-
-
-async def publish_price(node: raftfast.Node[Tickets], price: int) -> bool:
-    async with node.lock("price", ttl=10) as lease:
-        # An outage can delay this command until another process has got the lock and has set a newer price.
-        # A command can't be part of a transaction, so it checks the token itself.
-        return await node.state.set_price(price, lease.token)
+async def raise_price(node: raftfast.Node[Tickets], amount: int) -> None:
+    """Raises LeaseLost if the lock is lost. A late price never replaces that of the next holder."""
+    async with node.lock("price", ttl=10):
+        await node.state.set_price(node.state.price + amount)
 
 
 async def main() -> None:
     async with raftfast.Node.from_env(state=Tickets()) as node:
-        await publish_price(node, 25)
+        await raise_price(node, 25)
         request_id = str(uuid.uuid4())  # a web service takes it from its client, as in an Idempotency-Key header
         for _ in range(2):
             print(f"ticket {await buy(node, request_id)} costs {node.state.price}")
-        await publish_report(node)
 
 
 if __name__ == "__main__":

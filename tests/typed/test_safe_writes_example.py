@@ -1,8 +1,8 @@
 """examples/safe_writes.py on a real node, with a stand-in for the network between the caller and that node."""
 
+import asyncio
 import runpy
-from collections.abc import Awaitable, Callable
-from functools import partial
+from contextvars import Context
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -59,39 +59,13 @@ def test_only_the_newest_answers_are_kept(program: Any) -> None:
 
 async def test_late_write_of_a_former_holder_is_refused(program: Any) -> None:
     node = raftfast.Node.from_env(state=program.Tickets())
-    delayed: list[Callable[[], Awaitable[bool]]] = []
 
-    async def delay(price: int, token: int) -> bool:
-        delayed.append(partial(node.state.set_price, price, token))
-        raise raftfast.Expired
+    async def delay(price: int) -> None:
+        await tables_of(node).write("lock:price", {}, dict.fromkeys(tables_of(node).table("lock:price")), 0.0)
+        await asyncio.create_task(program.raise_price(node, 20), context=Context())
+        await node.state.set_price(price)
 
     async with node:
-        with pytest.raises(raftfast.Expired):
-            await program.publish_price(with_commands(node, set_price=delay), 10)
-        assert await program.publish_price(node, 20)
-        (deliver,) = delayed
-        assert not await deliver()
+        with pytest.raises(raftfast.LeaseLost):
+            await program.raise_price(with_commands(node, price=0, set_price=delay), 10)
         assert node.state.price == 20
-        assert await node.state.set_price(30, node.state.price_token)  # one holder may write several times
-
-
-async def test_late_report_of_a_former_holder_is_refused(program: Any) -> None:
-    node = raftfast.Node.from_env(state=program.Tickets())
-    async with node:
-        inner = tables_of(node)._inner
-        submit = inner.submit_command
-        delayed = []
-
-        def delay_first_report(command: bytes) -> Awaitable[object]:
-            if b"dict:report" in command and not delayed:
-                delayed.append(command)
-                raise raftfast.Expired
-            return submit(command)
-
-        inner.submit_command = delay_first_report
-        with pytest.raises(raftfast.Expired):
-            await program.publish_report(node)
-        await program.buy(node, "ann")
-        await program.publish_report(node)
-        await submit(delayed[0])
-        assert node.dict("report", int)["sold"] == 1

@@ -2,7 +2,7 @@
 
 The run fails if two services hold the same lock at once, each by its own clock, or if a later holder gets a smaller
 token. It also fails if a key expires early, or late during a rolling update. `job_callers` has the jobs,
-`guarded_data` has the data under locks, `leased_writes` has the transactions that require a lease, and `late_writes`
+`guarded_data` has the data under locks, `leased_writes` has the writes that require a lease, and `late_writes`
 ends leases behind a backlog.
 """
 

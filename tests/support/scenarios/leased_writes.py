@@ -1,4 +1,6 @@
-"""The tasks of simulated services that write with `transaction(lease=...)`, while their proposals are delayed.
+"""The tasks of simulated services that write under a lease, while their process is suspended or its proposals are late.
+
+A write is either a `transaction(lease=...)`, or a plain one in the block of the lock or the job.
 
 The run fails if such a write is applied after its lock or job has ended, whatever the fault. It also fails if a write
 is applied twice, or if its caller is told a wrong outcome.
@@ -7,8 +9,8 @@ is applied twice, or if its caller is told a wrong outcome.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
-from contextlib import suppress
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -19,6 +21,7 @@ from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.locks import Lease, Lock
 from raftfast.typed.containers.queues.queues import Job, SharedQueue
 from raftfast.typed.containers.tables.tables import Tables
+from raftfast.version import since
 
 from .service import Service
 
@@ -34,6 +37,8 @@ _TIMEOUTS_TO_LIVE = (0.3, 1.0)
 
 _DELAY_CHANCE = 0.25
 
+_BLOCK_CHANCE = 0.4
+
 
 @dataclass
 class _Write:
@@ -43,6 +48,8 @@ class _Write:
     table: str
     key: str
     """The item that exists while the lease lasts."""
+    may_outlast: bool = False
+    """Whether it may be applied after that, until a later holder begins."""
     is_applied: bool = False
     is_refused: bool = False
 
@@ -68,6 +75,9 @@ class LeasedWrites:
             ttl = rng.choice(_TIMEOUTS_TO_LIVE) * service.config.node_timeout
             with suppress(RaftError):
                 held = await self.take(service, ttl, takes_job=takes_job)
+                if service.next_level >= since.FENCES and rng.random() < _BLOCK_CHANCE:
+                    await self.write_in_block(service, held, rng.choice(("suspended", "suspended", "delayed", *"---")))
+                    continue
                 write = self.write(service, held, is_delayed=rng.random() < _DELAY_CHANCE)
                 if rng.random() < 0.5:
                     await write  # nothing cancels it, as in a thread
@@ -92,26 +102,54 @@ class LeasedWrites:
 
     async def write(self, service: Service, held: Lease | Job[int], *, is_delayed: bool) -> None:
         """Commits a transaction that reads nothing, so that only its lease protects it."""
-        if isinstance(held, Lease):
-            write = _Write("the lock", held.token, held._name, held._key)
-        else:
-            write = _Write(f"job {held.id}", held.token, f"held:{LEASED_QUEUE}", str(held.id))
-        self._tokens[write.subject] = max(held.token, self._tokens.get(write.subject, 0))
-        number = len(self.writes)
-        self.writes.append(write)
-        try:
+        with self._judged(held) as number:
             async with SharedDict(service.access, _TABLE, int).transaction(lease=held) as t:
                 t[""] = number
                 await asyncio.sleep(self._rng.uniform(0, 0.4) * held._ttl)  # some commands meet the first renewal
                 if is_delayed:
                     self._simulation.storm.delay_proposals(service.node, held._ttl + self._rng.uniform(0.3, 0.6))
+
+    async def write_in_block(self, service: Service, held: Lease | Job[int], fault: str) -> None:
+        """Sets a key in the block, from a task that the loss of the lease does not cancel, as if it were a thread."""
+
+        async def write() -> None:
+            seconds = held._ttl + self._rng.uniform(0.3, 0.6)
+            with self._judged(held, may_outlast=isinstance(held, Job)) as number:
+                if fault == "suspended" and self._simulation.storm.is_active:
+                    service.node.pause(seconds)
+                elif fault == "delayed":
+                    self._simulation.storm.delay_proposals(service.node, seconds)
+                await asyncio.sleep(self._rng.choice((0.0, 0.1, 0.5)) * held._ttl)
+                await SharedDict(service.access, _TABLE, int).set("", number)
+
+        async with held:
+            writing = service.loop.create_task(write())
+            writing.add_done_callback(lambda task: task.cancelled() or task.result())
+            try:
+                await asyncio.wait([writing])
+            except asyncio.CancelledError:
+                if not held._has_lapsed():  # the process ends
+                    writing.cancel()
+                raise
+
+    @contextmanager
+    def _judged(self, held: Lease | Job[int], *, may_outlast: bool = False) -> Iterator[int]:
+        """Yields the number of a new write, and compares what its caller is told with what has happened."""
+        if isinstance(held, Lease):
+            write = _Write("the lock", held.token, held._name, held._key)
+        else:
+            write = _Write(f"job {held.id}", held.token, f"held:{LEASED_QUEUE}", str(held.id), may_outlast)
+        self._tokens[write.subject] = max(held.token, self._tokens.get(write.subject, 0))
+        self.writes.append(write)
+        try:
+            yield len(self.writes) - 1
         except RaftError as error:
             write.is_refused = not error.may_take_effect
             if isinstance(error, Conflict) or (write.is_refused and write.is_applied):
-                raise BrokenInvariant(f"a transaction raises {error!r}: {write}") from error
+                raise BrokenInvariant(f"a write raises {error!r}: {write}") from error
         else:
             if not write.is_applied:
-                raise BrokenInvariant(f"a transaction returns without an effect: {write}")
+                raise BrokenInvariant(f"a write returns without an effect: {write}")
 
     def on_applied(self, index: int, tables: Tables) -> None:
         """Looks at the tables of the first member that has applied the command `index`."""
@@ -119,10 +157,10 @@ class LeasedWrites:
         if item is None or item.rev != index:
             return
         write = self.writes[int(item.text)]
-        if not tables.rev(write.table, write.key) or write.token < self._tokens[write.subject]:
-            raise BrokenInvariant(f"a transaction is applied after its lease has ended: {write}")
+        if not (write.may_outlast or tables.rev(write.table, write.key)) or write.token < self._tokens[write.subject]:
+            raise BrokenInvariant(f"a write is applied after its lease has ended: {write}")
         if write.is_applied or write.is_refused:
-            raise BrokenInvariant(f"a transaction is applied twice, or after it was refused: {write}")
+            raise BrokenInvariant(f"a write is applied twice, or after it was refused: {write}")
         write.is_applied = True
 
 

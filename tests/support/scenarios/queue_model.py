@@ -145,7 +145,7 @@ class Model:
 
     def follow(self, index: int, command: bytes, tables: Tables, apply: Callable[[], bytes | None]) -> bytes | None:
         """Calls `apply` and returns its answer. Raises BrokenInvariant if it does not do what the model does."""
-        verb, _, text = command.removeprefix(TABLES).decode().partition(" ")
+        verb, _, text = command.removeprefix(TABLES).decode().partition("\t")[0].partition(" ")  # less its conditions
         args = json.loads(text)
         if index <= self._index or args[:1] == ["other"]:  # the workload also writes in clusters that were reset
             return apply()

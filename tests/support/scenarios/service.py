@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
@@ -17,6 +17,7 @@ from raftfast.runtime.facts import NodeFacts
 from raftfast.runtime.procedures import Procedure, send_calls
 from raftfast.typed.containers.base import TableAccess
 from raftfast.typed.containers.queues.stopping import hand_back
+from raftfast.typed.containers.tables.conditions import checked, conditions_for
 from raftfast.typed.router import TABLES, Router
 
 from .loop import NodeLoop
@@ -109,7 +110,11 @@ class Service(NodeFacts):
             raise NodeClosed("the node is closed")
         return cast(Engine, self)
 
-    def _propose(self, command: bytes) -> asyncio.Future[bytes | None]:
+    def _propose(self, command: bytes) -> Awaitable[bytes | None]:
+        conditions = conditions_for(TABLES + command, self)
+        return checked(self._submit(command + conditions)) if conditions else self._submit(command)
+
+    def _submit(self, command: bytes) -> asyncio.Future[bytes | None]:
         if command.startswith(b"undo_fetch") and self.loop.is_alive and not self.is_alive and self._has_warned_of_reset:
             self._refused_undos.add(command)  # the node may join again later, and then counts as alive
         proposals = self._running().member.proposals
