@@ -179,8 +179,8 @@ async def test_repair_drops_only_the_last_log_line(tmp_path: Path, stop: Stop, c
             assert (await s.server(0)).state.entries[0] == "kept"
 
 
-async def test_node_that_was_restored_by_mistake_leads_one_member(tmp_path: Path, stop: Stop, command: Command) -> None:
-    assert "`leads 1 member`" in RUNBOOK
+async def test_node_that_was_restored_by_mistake_refuses_to_start(tmp_path: Path, stop: Stop, command: Command) -> None:
+    assert "A restored node refuses to start" in RUNBOOK
     async with members(tmp_path) as s:
         healthy, _, odd = await leader_first(s)
         await s.members[healthy].save_backup("night")
@@ -188,14 +188,9 @@ async def test_node_that_was_restored_by_mistake_leads_one_member(tmp_path: Path
         await write("today", s.members[healthy])
         shutil.rmtree(f"server-{odd}")
         await command(f"restore night --dir server-{odd}")
-        restored = await s.server(odd)
-
-        while "TWO CLUSTERS" not in (text := await command(f"status {s.peers[odd]}")):
-            await asyncio.sleep(0.1)
-        assert s.peers[odd] not in text.partition("TWO CLUSTERS")[2].partition("program")[0]
-        assert f"{s.peers[odd]} leads 1 member " in text
-        assert "leads 1 member" not in await command(f"status {s.peers[healthy]}", None)
-        await stop(restored)
+        for _ in range(2):
+            with pytest.raises(StorageError, match="is in another cluster than"):
+                await s.server(odd)
         assert (await start_empty(s, odd)).state.entries == ["today"]
 
 

@@ -1,4 +1,4 @@
-"""What the commands and the logs say after a backup was restored on one of three members."""
+"""What the commands and the logs say if two clusters share one list of `peers`, and neither stops."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from raftfast import blocking
 from raftfast.cli import bus, run
 from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.core.member import FeedClient
-from raftfast.core.membership import founding
+from raftfast.core.membership import rivals
 from raftfast.node.settings.access import Access
 
 
 @pytest.mark.slow
-def test_member_that_was_restored_alone_is_named_everywhere(tmp_path, monkeypatch, capsys, caplog):
+def test_member_of_a_second_cluster_is_named_everywhere(tmp_path, monkeypatch, capsys, caplog):
     monkeypatch.chdir(tmp_path)
     peers = sorted(f"{HOST}:{port}" for port in unused_ports(3))
     odd, healthy, _ = peers
@@ -38,7 +38,8 @@ def test_member_that_was_restored_alone_is_named_everywhere(tmp_path, monkeypatc
         second.dict("d", int).set("today", 1)
         assert run(["restore", "night", "--dir", "restored"]) == 0
         assert "one lost member needs no backup" in capsys.readouterr().out
-        monkeypatch.setattr(founding, "_SPLIT_SECONDS", 5.0)
+        monkeypatch.setattr(rivals, "_SPLIT_SECONDS", 5.0)
+        monkeypatch.setattr(rivals.Rivals, "_must_yield", lambda *_: False)
         with monkeypatch.context() as patch:  # a worker that has loaded the others' state first refuses the folder
             patch.setattr(FeedClient, "_install_if_due", lambda _: None)
             restored = start("restored", odd)
@@ -46,9 +47,7 @@ def test_member_that_was_restored_alone_is_named_everywhere(tmp_path, monkeypatc
         while len(errors()) < 2 and time.monotonic() < deadline:
             time.sleep(0.05)
         assert len(errors()) >= 2
-        assert all(
-            "start it with an empty folder" in text and odd not in text.partition(" than ")[2] for text in errors()
-        )
+        assert all("with an empty folder" in text and odd not in text.partition(" than ")[2] for text in errors())
         assert restored.ready
 
         monkeypatch.setenv("RAFTFAST_PEERS", ",".join(peers))

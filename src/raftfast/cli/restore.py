@@ -24,11 +24,11 @@ def command(file: Path, directory: Path) -> int:
     """Create a new cluster from a backup.
 
     The cluster has one node, with a new node id and a new cluster id. It has all data of the backup and all slots that
-    the old nodes owned. Start the node, then the others with empty data directories. If they have no `peers`, add them
-    with CLUSTER MEET. Running clients stop, and must be restarted.
+    the old nodes owned. Stop all old members. Start the node, then the others with empty data directories. If they have
+    no `peers`, add them with CLUSTER MEET. Running clients stop, and must be restarted.
 
-    One lost member needs no backup: start it with an empty data directory. A restore there would cause a split brain: a
-    second cluster.
+    One lost member needs no backup: start it with an empty data directory. A restored node refuses to start while
+    a member of the old cluster answers at one of its `peers`.
     """
     with advice_if_in_use(directory, "restore the backup into a new or empty folder"):
         done = restore(str(file), str(directory))
@@ -37,6 +37,6 @@ def command(file: Path, directory: Path) -> int:
     click.echo(f"  cluster    {done.cluster_id}, new")
     if done.slots:
         click.echo(f"  slots      {done.slots}")
-    click.echo("  next       start this node, then ALL others with empty folders")
+    click.echo("  next       stop all old members, start this node, then ALL others with empty folders")
     click.echo("  but        if the old cluster still runs, empty this folder: one lost member needs no backup")
     return 0

@@ -1,0 +1,157 @@
+"""When a node yields to another cluster among its `peers`, and when it keeps serving (PROTOCOL 8.1)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from test_founding import is_one
+
+from raftfast.core.metadata.entries import NodeForget
+from raftfast.core.metadata.sessions import Sessions
+from raftfast.core.metadata.snapshot_format import table_part
+from raftfast.core.metadata.state import ClusterState
+from raftfast.errors import StorageError
+from raftfast.messages import Hello
+from raftfast.node.restore import renumbered, restored_state
+from raftfast.records import Address
+from raftfast.runtime.ready import is_ready, waits_for
+from raftfast.runtime.storage import BackupHead
+from wiring import Host, Wiring
+
+pytestmark = pytest.mark.medium
+
+
+def cluster(names: str = "abc") -> Wiring:
+    world = Wiring(names, peers=names)
+    world.start(names)
+    world.until(lambda: is_one(world, names))
+    world.done(world.leader.propose(b"x"))
+    return world
+
+
+def restore(host: Host) -> None:
+    """Replaces the host's folder as `raftfast restore` does."""
+    state: ClusterState = host.member.state
+    app = b"".join([table_part(Sessions().encode()), *host.machine.snapshot()])
+    host.lose()
+    stored, hard_state = restored_state(
+        replace(host.identity, address=Address("", 0, 0, "", {"tls-port": "0"})),
+        BackupHead(9, 1, 1, None, len(app)),
+        state,
+        host.disk.write_app(9, renumbered([app], 9, 2e9)),
+    )
+    host.disk.rewrite(stored, None, hard_state=hard_state)
+
+
+def never_ready(world: Wiring, name: str) -> None:
+    """Runs until the node stops, which must come before it is ready."""
+    with pytest.raises(StorageError, match="is in another cluster than"):
+        world.until(lambda: is_ready(world[name].member))
+    world[name].crash()
+
+
+def shrunk() -> Wiring:
+    """Returns the founder `a` as the last member of three. The others have lost their folders."""
+    world = cluster()
+    assert world.leader is world["a"]
+    for name in "bc":
+        world.done(world["a"].entry(NodeForget(world[name].id, 0)))
+        world[name].lose()
+    world["a"].compact()
+    world.run(0.5)
+    return world
+
+
+@pytest.mark.parametrize(("names", "down"), [("ab", ""), ("abc", ""), ("abc", "a"), ("abcde", "cde")])
+def test_restored_member_refuses_each_start_beside_an_old_one(names: str, down: str) -> None:
+    world = cluster(names)
+    for name in down:
+        world[name].crash()
+    restore(world["b"])
+    for _ in range(2):
+        world.start("b")
+        never_ready(world, "b")
+
+
+@pytest.mark.parametrize("do_others_run", [True, False])
+def test_restored_member_answers_no_call_before_its_peers_have_answered(do_others_run: bool) -> None:
+    world = cluster()
+    restore(world["b"])
+    world.held = lambda sender, to, message: isinstance(message, Hello) and sender.name == "b"
+    world.start("b")
+    world.run(0.1)
+    calls = [world["b"].propose(b"early"), world["b"].barrier()]
+    world.run(0.2)
+    assert not any(call.answered for call in calls)
+    assert world["b"].member.raft.is_leader
+    assert not is_ready(world["b"].member)
+    assert "whether the other `peers` have a cluster" in waits_for(world["b"].member)
+    if do_others_run:
+        world.release()
+        never_ready(world, "b")
+        assert not any(call.ok for call in calls)
+    else:
+        world["a"].crash()
+        world["c"].crash()
+        for call in calls:
+            world.done(call)
+
+
+def test_restored_member_that_was_cut_off_stops_when_it_finds_the_majority_and_stays_down() -> None:
+    world = cluster()
+    restore(world["b"])
+    world.isolate("b")
+    world.start("b")
+    world.until(lambda: is_ready(world["b"].member))
+    world.run(1.0)
+    world["b"].compact()
+    world.run(1.0)
+    world.heal()
+    with pytest.raises(StorageError, match="is in another cluster than a:17000, c:17000"):
+        world.run(1.0)
+    world["b"].crash()
+    world.start("b")
+    never_ready(world, "b")
+    world.done(world.leader.propose(b"y"))
+
+
+def test_restored_cluster_serves_and_grows_although_one_old_member_returns() -> None:
+    world = cluster()
+    world["a"].crash()
+    world["c"].lose()
+    restore(world["b"])
+    world.start("b")
+    world.until(lambda: is_ready(world["b"].member))
+    world.start("a")
+    world.run(3.0)
+    assert world["b"].member.founding.rivals.names(world.now) == ["a:17000"]
+    world.start("c")
+    world.until(lambda: is_one(world, "bc"))
+    world.done(world["b"].propose(b"y"))
+
+
+def test_last_member_restarts_beside_unrelated_nodes_under_the_former_names() -> None:
+    world = shrunk()
+    for name in "bc":
+        world[name].given(name, told=name)
+    world["a"].crash()
+    world.start("bc")
+    world.run(3.0)
+    world.start("a")
+    world.run(3.0)
+    assert world["a"].member.founding.rivals.names(world.now) == ["b:17000", "c:17000"]
+    assert is_ready(world["a"].member)
+
+
+def test_last_member_keeps_running_beside_a_cluster_that_does_not_dial_it() -> None:
+    world = shrunk()
+    for name in "bc":
+        world[name].given("bc", told=name)
+    world.isolate("a")
+    world.start("bc")
+    world.until(lambda: is_one(world, "bc"))
+    world.heal()
+    world.run(3.0)
+    assert world["a"].member.founding.rivals.names(world.now) == ["b:17000", "c:17000"]
+    assert is_ready(world["a"].member)
