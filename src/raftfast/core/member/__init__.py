@@ -6,6 +6,7 @@ from raftfast.core.origin import Identity, Origin, PeerNames
 from raftfast.core.phase import Phase
 
 from .client import FeedClient
+from .doubt import Need
 from .follower_path import ClientPath, FollowerPath
 from .leader_path import LeaderPath
 from .member import Member
@@ -23,6 +24,7 @@ __all__ = [
     "Identity",
     "LeaderPath",
     "Member",
+    "Need",
     "Orders",
     "Origin",
     "Path",

@@ -74,7 +74,7 @@ class OutgoingSnapshots:
 
     def order(self, order: SnapshotOrder) -> None:
         """Orders a snapshot, unless one is on its way. Ask again if that one does not fit."""
-        if self._order is None:
+        if self._order is None and not self._context.raft.doubt:
             self._order = self._context.orders.build_snapshot = order
 
     def share_with_client(self, least_index: int, now: float) -> OutgoingSnapshot | None:
@@ -138,11 +138,14 @@ class OutgoingSnapshots:
 
     # ------------------------------------------------------------------ removing
 
-    def release_unused(self, now: float) -> None:
-        """Releases the snapshots that no transfer uses or will use. Called in each turn."""
+    def release_unused(self, now: float, useful_from: float = math.inf) -> None:
+        """Releases the snapshots that no transfer uses or will use. Called in each turn.
+
+        From the index `useful_from` on, a snapshot serves a member that has the later entries itself.
+        """
         newest = self.newest
         if newest is not None and (
-            newest.index < self._context.raft.log.boundary_index
+            newest.index < min(useful_from, self._context.raft.log.boundary_index)
             or (now > newest.kept_until and newest not in self._used())
         ):
             self._replace(None)
@@ -152,7 +155,7 @@ class OutgoingSnapshots:
             self._retired = [snapshot for snapshot in self._retired if snapshot in used]
 
     def reset(self) -> None:
-        """Drops all snapshots, because the log was replaced."""
+        """Drops all snapshots, because the log was replaced or the state is wrong."""
         self._replace(None)
         if self.building is not None:
             self.building.has_failed = True

@@ -1,0 +1,229 @@
+"""A member whose state may be wrong, and its leader's side of that (PROTOCOL 14.2).
+
+A member in doubt stores entries and votes, so it costs no quorum. But it applies and serves nothing. The doubt ends
+with a snapshot from the leader, or in one of the cases in which the member may go on with its own state.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from enum import IntEnum
+from typing import Any, NamedTuple
+
+from raftfast.core.consensus.leading import Leadership
+from raftfast.core.context import Context
+from raftfast.core.replication.links import LinkInfo, Links
+from raftfast.core.snapshots.outgoing import OutgoingSnapshots
+from raftfast.messages import Module
+
+__all__ = ["DOUBT", "Doubt", "Need"]
+
+DOUBT = int.from_bytes(b"raftmend")
+"""The id of the MODULE messages. Their type is a `Need`, and their data the sender's last applied index."""
+
+_PATIENCE = 4
+"""Node timeouts for which a request holds, and for which an outvoted member may hold up its cluster."""
+
+_MAX_DIGITS = 20
+
+
+class Need(IntEnum):
+    """What a member tells its leader at each heartbeat while it is in doubt, and once afterwards."""
+
+    NOTHING = 0
+    TIME = 1
+    """It is outvoted, and still saves its state."""
+    SNAPSHOT = 2
+    PERMISSION = 3
+    """Its commands have changed, but it has answered none of their calls after its state."""
+
+
+_GO_ON = Module(DOUBT, 4, b"0")
+"""The leader's permission."""
+
+
+class _Request(NamedTuple):
+    need: Need
+    applied: int
+    least_index: int
+    """The oldest snapshot that would do. After an older one, the member would apply answered calls."""
+    heard_at: float
+
+
+class Doubt:
+    """Leads this member out of its doubt, and helps the others while it leads. `Raft.doubt` has the reason."""
+
+    def __init__(self, context: Context, links: Links, snapshots: OutgoingSnapshots) -> None:
+        self._context = context
+        self._raft = context.raft
+        self._links = links
+        self._snapshots = snapshots
+        self.need = Need.NOTHING
+        self.code_since = 0
+        """Up to this index, the state has come from other commands than the present ones."""
+        self.differs_since = math.inf
+        """When a verdict first showed that this member differs. Infinite if the last one did not."""
+        self.backup = ""
+        """The file with the state that the last repair has replaced."""
+        self.on_repaired: Callable[[Any], None] = lambda app: None
+        """Called with the snapshot that has replaced an outvoted state, before a later entry is applied."""
+        self._has_changed_calls: Callable[[int], bool] | None = None
+        """None unless changed commands are the reason. See `begin_for_code`."""
+        self._searched_in = 0
+        self._progress = (0, 0.0)
+        """The leader's commit index, and since when the quorum may have waited for this member to raise it."""
+        self._requests: dict[str, _Request] = {}
+        self._requests_term = 0
+
+    # ------------------------------------------------------------------ beginning and end
+
+    def begin_for_code(self, reason: str, need: Need, has_changed_calls: Callable[[int], bool]) -> None:
+        """`has_changed_calls` tells whether the terms below its argument have unapplied calls of changed commands."""
+        self._begin(reason, need)
+        self._has_changed_calls = has_changed_calls
+
+    def begin_for_verdict(self, reason: str) -> None:
+        """Stops serving. The member gets no snapshot before `on_saved`."""
+        self._begin(reason, Need.TIME)
+        self._has_changed_calls = None
+        self.differs_since = self._context.now
+        self._snapshots.reset()
+
+    def _begin(self, reason: str, need: Need) -> None:
+        self._raft.doubt = reason
+        self._progress = (0, self._context.now)
+        self._tell(need)
+
+    def on_saved(self, path: str) -> None:
+        """Lets a snapshot replace the outvoted state, which is in this file now."""
+        self.backup = path
+        self._tell(Need.SNAPSHOT)
+
+    def on_installed(self, app: Any) -> None:
+        """Ends the doubt, if there is one, because a snapshot has replaced the state."""
+        self.differs_since = math.inf
+        if self._raft.doubt:
+            self.end()
+            if self._has_changed_calls is None:
+                self._context.count("states_repaired")
+                self.on_repaired(app)
+
+    def end(self) -> None:
+        """Goes on with the present state."""
+        if self._has_changed_calls is not None:
+            self.code_since = self._raft.last_applied
+        self._raft.doubt = ""
+        self._tell(Need.NOTHING)
+
+    def _tell(self, need: Need) -> None:
+        self.need = need
+        message = Module(DOUBT, int(need), b"%d" % self._raft.last_applied)
+        self._links.send_to(self._raft.leader_id or "", message, self._context.now)
+
+    # ------------------------------------------------------------------ in doubt
+
+    def tick(self, now: float) -> None:
+        """Call it at each heartbeat while the member is in doubt."""
+        raft = self._raft
+        if raft.leadership is not None:
+            self._lead(raft.leadership, now)
+            return
+        self._tell(self.need)
+        if raft.leader_commit != self._progress[0] or not raft.left_out or self._context.installing:
+            self._progress = (raft.leader_commit, now)
+        elif self._has_changed_calls is None and self._is_over(self._progress[1], now):
+            self._give_in("its log is full, and the quorum needs it")
+
+    def _lead(self, leadership: Leadership, now: float) -> None:
+        raft = self._raft
+        if self._has_changed_calls is None:
+            if self._is_over(max(leadership.elected_at, self.differs_since), now):
+                self._give_in("no other voter can lead")
+        elif self._searched_in != raft.current_term:  # a leader has all committed entries
+            self._searched_in = raft.current_term
+            if not self._has_changed_calls(raft.current_term):
+                self.end()
+        if (
+            raft.doubt
+            and raft.accepts_proposals
+            and now > leadership.elected_at + self._context.config.node_timeout / 2
+        ):
+            self._find_successor(now)
+
+    def _find_successor(self, now: float) -> None:
+        """Hands over to a voter with a better state. Goes on if this is the newest after a stop of all voters."""
+        raft = self._raft
+        requests = self._open_requests(now)
+        others = sorted(raft.voters - {self._context.node_id})
+
+        def rank(need: Need, applied: int) -> float:
+            return math.inf if need is Need.NOTHING else applied if need is Need.PERMISSION else -1
+
+        own = rank(self.need, raft.last_applied)
+        ranks = {each: rank(*requests[each][:2]) if each in requests else math.inf for each in others}
+        if own >= 0 and all(0 <= each <= own for each in ranks.values()):
+            self.end()
+        elif better := [each for each in others if ranks[each] > own and raft.may_lead_next(each)]:
+            raft.transfer_to(max(better, key=ranks.__getitem__), now)
+
+    def _is_over(self, since: float, now: float) -> bool:
+        return now > since + _PATIENCE * self._context.config.node_timeout
+
+    def _give_in(self, why: str) -> None:
+        self._context.report(f"this member goes on with a state that was outvoted, because {why}")
+        self.end()
+
+    # ------------------------------------------------------------------ the leader's side
+
+    def on_message(self, info: LinkInfo, message: Module) -> None:
+        raft = self._raft
+        peer = info.node_id or ""
+        if message == _GO_ON:
+            if peer == raft.leader_id and raft.doubt and self.need is Need.PERMISSION:
+                self.end()
+        elif message.type > max(Need) or not (message.data.isdigit() and len(message.data) < _MAX_DIGITS):
+            self._context.count("messages_ignored_module")
+        elif raft.leadership is not None and peer in raft.leadership.peers:
+            self._on_request(raft.leadership, peer, Need(message.type), int(message.data))
+
+    def _on_request(self, leadership: Leadership, peer: str, need: Need, applied: int) -> None:
+        raft = self._raft
+        now = self._context.now
+        earlier = self._open_requests(now).pop(peer, None)
+        if need is Need.PERMISSION and not raft.doubt and applied >= self.code_since:
+            self._links.send_to(peer, _GO_ON, now)  # it has only missed a part of the deploy, and will be compared
+        elif need is not Need.NOTHING:
+            least = max(applied + 1, raft.commit_index, leadership.first_index)
+            if earlier is not None and earlier.applied == applied:
+                least = earlier.least_index
+            self._requests[peer] = _Request(need, applied, least, now)
+            if least == raft.log.last_index + 1 and raft.accepts_proposals and not raft.doubt:
+                raft.propose([b"NOOP"], now)  # an install must move forward
+
+    def _open_requests(self, now: float) -> dict[str, _Request]:
+        leadership = self._raft.leadership
+        peers = leadership.peers if leadership is not None and self._requests_term == self._raft.current_term else ()
+        self._requests_term = self._raft.current_term
+        requests = self._requests.items()
+        self._requests = {peer: it for peer, it in requests if peer in peers and not self._is_over(it.heard_at, now)}
+        return self._requests
+
+    def has_requests(self, now: float) -> bool:
+        """Returns whether this leader knows of another member in doubt."""
+        return bool(self._open_requests(now))
+
+    def wanted_snapshots(self, now: float) -> dict[str, int]:
+        """Returns the least index of the snapshot for each member in doubt that can get one now."""
+        if not self._requests:
+            return {}
+        applied = self._raft.last_applied
+        requests = sorted(self._open_requests(now).items())
+        return {peer: it.least_index for peer, it in requests if it.need is not Need.TIME and it.least_index <= applied}
+
+    def withholds_snapshots(self, now: float) -> bool:
+        """Returns whether this leader must not spread its state. If it can't hand over, the cluster needs that."""
+        leadership = self._raft.leadership
+        if leadership is None or self.differs_since == math.inf or self._raft.doubt:
+            return bool(self._raft.doubt)
+        return not self._is_over(max(leadership.elected_at, self.differs_since), now)
