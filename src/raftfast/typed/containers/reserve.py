@@ -31,6 +31,7 @@ def _last_adds_nothing(arguments: Any) -> bool:
 RULES: dict[str, bool | Callable[[Any], bool]] = {
     "add": False,
     "increase": False,
+    "update": False,
     "push": False,
     "push_later": False,
     "put_job": False,

@@ -113,7 +113,7 @@ def test_restored_number_has_the_age_of_its_creation() -> None:
     created = site.apply(Tables.increase.encode("t", "hits", 1, 10.0))
     site.apply(Tables.increase.encode("t", "hits", 1, 10.0))
     site.tables.restore(list(site.tables.snapshot()))
-    list(site.tables.shorten_lifetimes(lambda rev: 9.0 if rev == created else 0.0))
+    list(site.tables.shorten_lifetimes(lambda _, rev: 9.0 if rev == created else 0.0))
     site.apply(Tables.end.encode(site.over_after(1.2)))
     assert site.tables.names() == []
 

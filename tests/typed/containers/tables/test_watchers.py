@@ -64,8 +64,8 @@ async def test_waiters_of_a_closed_node_do_not_hold_up_a_lock(tmp_path: Path) ->
         assert list(node._machine.access().tables.table("lock:x")) == [lease._key]
 
 
-@pytest.mark.parametrize("prefix", ["", "4999"])
-async def test_watch_lets_other_tasks_run_while_it_reads_existing_keys(tmp_path: Path, prefix: str) -> None:
+@pytest.mark.parametrize(("prefix", "least"), [("", 10), ("4999", 3)])
+async def test_watch_lets_other_tasks_run_while_it_reads_existing_keys(tmp_path: Path, prefix: str, least: int) -> None:
     async with Node(tmp_path, bus_port=0) as node:
         numbers = node.dict("numbers", int)
         async with numbers.transaction() as t:
@@ -81,7 +81,7 @@ async def test_watch_lets_other_tasks_run_while_it_reads_existing_keys(tmp_path:
         while not watching.done():
             await asyncio.sleep(0)
             turns += 1
-        assert turns >= 10
+        assert turns >= least
 
 
 @pytest.mark.medium

@@ -1,0 +1,296 @@
+"""Counts the time in which all members were down toward each time to live (PROTOCOL 16).
+
+Each mark of `ages` also stores the wall time at which the cluster's clock was 0, as a quorum of clocks confirms it. A
+new leader compares that with their present time. It deletes the overdue keys, and reads wait until it has done so.
+
+A key must have a time once its write returns. So a writer asks for a mark, and waits for it. The leader then *promises*
+frequent marks for a while. A write after such a mark need not wait, because it can't be much younger than the last one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+from raftfast.errors import RaftError
+from raftfast.runtime.background import Failures, run_until
+from raftfast.runtime.facts import NodeFacts
+from raftfast.version import since
+
+from . import table_set
+from .ages import POLL_SECONDS, Ages
+from .expiry import in_commands
+from .tables import Tables
+
+__all__ = ["Downtime"]
+
+_TABLE = "wall"
+
+_MARK = "mark"
+"""The key with the `_Mark` of the last mark."""
+
+_ASKED = "asked"
+"""The key that asks for a mark. Its revision is that of the first request since the last mark."""
+
+_SWEPT = "swept"
+"""The key with the last term whose leader has deleted the overdue keys."""
+
+_PROMISE_SECONDS = 2.0
+"""For how long the leader writes a mark at each poll after a request."""
+
+_TRUST_SECONDS = 0.4
+"""For how long after such a mark a process writes without a request."""
+
+_GAP_SECONDS = 0.5
+"""By how much those writes may be younger than the mark."""
+
+_ASK_SECONDS = 0.1
+"""The writes of a process within this time share one request."""
+
+_MAX_ERROR = 1.0
+"""Seconds that count neither as a downtime nor as a leap of the clocks."""
+
+_KEYS_AT_ONCE = 10_000
+
+
+class _Mark(NamedTuple):
+    origin: float
+    """The wall time at which the cluster's clock was 0."""
+    promised: float
+    """For how many more seconds frequent marks will follow."""
+    term: float
+
+
+class Downtime:
+    """What a leader, a writer and a reader each do about it. For the event loop only."""
+
+    def __init__(self, tables: Tables, ages: Ages) -> None:
+        self._tables = tables
+        self._ages = ages
+        self.swept_term = -1
+        """A term in which reads need not wait any more."""
+        self._facts: NodeFacts | None = None
+
+    def begin(self, facts: NodeFacts, quorum_time: Callable[[bool], Awaitable[tuple[float, float]]]) -> None:
+        """Writes the marks while this member leads, until the node closes."""
+        self._facts = facts
+        self._quorum_time = quorum_time
+        self.swept_term = -1
+        self._changed = asyncio.Event()
+        self._seen_rev = 0
+        self._trusted_until = self._asked_at = -math.inf
+        self._has_counted = False
+        """Whether this member has run in a swept cluster, so that its own clock has counted the lifetimes since."""
+        self._marked_term = 0
+        self._downtime: float | None = None
+        """What the first mark of that term has added, until the lifetimes are shortened by it."""
+        self._tables.listen(_TABLE, lambda: self._on_change(facts), facts.closing)
+        facts.closing.add_done_callback(lambda _: self._wake())
+        for what, step in (("record the age of keys", self._keep), ("remove overdue keys", self._sweep)):
+            run_until(facts.closing, what, partial(_repeat, what, step, facts), facts.log)
+
+    def _on_change(self, facts: NodeFacts) -> None:
+        rev = self._tables.rev(_TABLE, _MARK)
+        if rev != self._seen_rev:
+            self._seen_rev = rev
+            mark = self._stored()
+            # A mark that is replayed after a restart promises nothing.
+            is_trusted = mark and mark.promised > _GAP_SECONDS and mark.term == facts.term and facts.is_ready
+            self._trusted_until = facts.clock() + _TRUST_SECONDS if is_trusted else -math.inf
+            self._asked_at = -math.inf
+        self._wake()
+
+    def _wake(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def _until(self, is_done: Callable[[], bool], facts: NodeFacts, patience: float) -> bool:
+        """Returns `is_done` as soon as it is true, or the node closes, or the patience ends."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(patience):
+                while not (is_done() or facts.closing.done()):
+                    await self._changed.wait()
+        return is_done()
+
+    def _stored(self) -> _Mark | None:
+        item = self._tables.table(_TABLE).get(_MARK)
+        return None if item is None or item.rev != self._ages.rev else _Mark(*map(float, item.text.split()))
+
+    # ------------------------------------------------------------------ writers
+
+    def announce(self) -> bool:
+        """Call it just before a write with a time to live. If it returns True, await `until_dated` after the write."""
+        facts = self._facts
+        if facts is None or facts.clock() < self._trusted_until or facts.next_level < since.DOWNTIME:
+            return False
+        self._ask(facts)
+        return True
+
+    def _ask(self, facts: NodeFacts) -> None:
+        if facts.clock() > self._asked_at + _ASK_SECONDS:
+            request = self._tables.submit(Tables.write.verb, _TABLE, {_ASKED: 0}, {_ASKED: ""}, 0.0)
+            asyncio.ensure_future(request).add_done_callback(_forget)
+            self._asked_at = facts.clock()
+
+    async def until_dated(self) -> None:
+        """Waits until the keys have a time that outlasts a crash. In an outage it gives up: the write has succeeded."""
+        facts = self._facts
+        newest = self._tables.newest_waiting
+
+        def is_dated() -> bool:
+            return self._ages.newest_marked() >= newest or not self._tables.rev(_TABLE, _ASKED)
+
+        if facts is not None and not is_dated():
+            await self._until(is_dated, facts, facts.config.node_timeout)
+
+    # ------------------------------------------------------------------ readers
+
+    @property
+    def may_have_overdue(self) -> bool:
+        """Whether `until_swept` may have to wait."""
+        facts = self._facts
+        if facts is None or self.swept_term == facts.term:
+            return False
+        if self._is_swept(facts):
+            self.swept_term = facts.term
+        return self.swept_term != facts.term
+
+    async def before_read(self, name: str, keys: list[str]) -> None:
+        """Does `until_swept` if one of these keys of a dict has a time to live."""
+        if self.may_have_overdue:
+            table, timers = self._tables.table(name), self._tables.table(table_set.TIMERS + name)
+            if any(key in table and (table[key].ttl or key in timers) for key in keys):
+                await self.until_swept()
+
+    def _is_swept(self, facts: NodeFacts) -> bool:
+        if facts.applied_term < facts.term:
+            return False
+        swept = self._tables.table(_TABLE).get(_SWEPT)
+        return swept is None or int(swept.text) == facts.applied_term or not self._tables.has_lifetimes
+
+    async def until_swept(self) -> None:
+        """Waits until the keys are gone that expired in a downtime. Gives up if the leader makes no progress."""
+        facts = self._facts
+        if facts is None:
+            return
+        size = math.inf
+        deadline = 0.0
+        while self.may_have_overdue and not facts.closing.done():
+            if self._tables.snapshot_bytes() < size:
+                size = self._tables.snapshot_bytes()
+                deadline = facts.clock() + facts.config.proposal_timeout
+            elif facts.clock() > deadline:
+                self.swept_term = facts.term
+                return
+            mark = self._stored()
+            if facts.led_term:
+                self._wake()
+            elif mark is not None and mark.term < facts.term == facts.applied_term:
+                with suppress(RaftError):  # the leader's next poll does the same
+                    self._ask(facts)
+            await self._until(lambda: self._is_swept(facts), facts, POLL_SECONDS / 25)
+
+    # ------------------------------------------------------------------ the leader
+
+    async def _keep(self, facts: NodeFacts) -> None:
+        changed = self._changed
+        if facts.next_level < since.DOWNTIME:
+            await self._ages.step(facts)
+        elif facts.led_term and facts.applied_term == facts.term:
+            await self._mark_if_due(facts)
+        else:
+            self._ages.now()  # a later leader continues the clock from the moment at which it saw the mark
+        self._has_counted = self._has_counted or (facts.is_ready and self._is_swept(facts))
+        await self._until(changed.is_set, facts, POLL_SECONDS)
+
+    async def _mark_if_due(self, facts: NodeFacts) -> None:
+        tables, ages = self._tables, self._ages
+        term = facts.led_term
+        stored = self._stored()
+        is_promised = stored is not None and stored.promised > 0
+        if not (is_promised or tables.is_waiting or tables.rev(_TABLE, _ASKED)):
+            return
+        is_first = term != self._marked_term
+        earliest, latest = await self._quorum_time(is_first)
+        if stored != self._stored() or term != facts.led_term:
+            return
+        now = ages.now()
+        since_mark = now - ages.last_time
+        asked = tables.rev(_TABLE, _ASKED)
+        downtime = promised = 0.0
+        estimate = None
+        if stored is not None and is_first:
+            downtime = max(0.0, earliest - stored.origin - now)
+            if is_promised:  # the writes behind a request may be of any age
+                newest = min(tables.newest_waiting, asked or tables.newest_waiting)
+                estimate = newest, min(ages.last_time + _GAP_SECONDS, now + downtime)
+        elif stored is not None:
+            has_leapt = abs(latest - now - stored.origin) > _MAX_ERROR  # the next leader would count the leap
+            if not (asked or has_leapt or (since_mark > POLL_SECONDS / 2 if is_promised else ages.is_due(now))):
+                return
+            promised = max(0.0, stored.promised - since_mark)
+        mark = _Mark(latest - now - downtime, _PROMISE_SECONDS if asked else promised, term)
+        changes: dict[str, str | None] = {_MARK: " ".join(map(repr, mark))}
+        if asked:
+            changes[_ASKED] = None
+        if is_first and (stored is None or (self._has_counted and downtime < _MAX_ERROR)):
+            changes[_SWEPT] = str(term)
+        if await ages.mark(now, downtime, estimate, [(_TABLE, {}, changes, 0.0)]) and is_first:
+            self._marked_term, self._downtime = term, downtime
+            self._wake()
+
+    async def _sweep(self, facts: NodeFacts) -> None:
+        """Runs beside the marks, because writers wait for those."""
+        while self._downtime is None:
+            await self._changed.wait()
+        tables, term, downtime = self._tables, self._marked_term, self._downtime
+        if facts.led_term == term and not self._is_swept(facts):
+            await self._end_overdue(facts, term)
+        swept = tables.table(_TABLE).get(_SWEPT)
+        if facts.led_term == term and (swept is None or swept.text != str(term)):
+            await tables.write(_TABLE, {}, {_SWEPT: str(term)}, 0.0)
+        await self._ages.shorten_lifetimes(facts, term, downtime)
+        if term == self._marked_term:
+            self._downtime = None
+
+    async def _end_overdue(self, facts: NodeFacts, term: int) -> None:
+        async def end(items: list[tuple[str, str, int]]) -> None:
+            await self._tables._inner.call_many([Tables.end.call(each) for each in in_commands(items)])
+
+        keys: list[tuple[str, str, int]] = []
+        jobs: list[tuple[float, int, str, str]] = []
+        for found in self._tables.overdue(self._ages.reader()):
+            keys += [(name, key, rev) for _, rev, name, key in found if not name.startswith("later:")]
+            jobs += [each for each in found if each[2].startswith("later:")]
+            if len(keys) >= _KEYS_AT_ONCE:
+                await end(keys)
+                keys = []
+            await asyncio.sleep(0)
+            if facts.led_term != term:  # a follower may replace its tables in another thread
+                return
+        keys += [(name, key, rev) for _, rev, name, key in sorted(jobs)]  # they get due in the order of their times
+        for at in range(0, len(keys), _KEYS_AT_ONCE):
+            await end(keys[at : at + _KEYS_AT_ONCE])
+
+
+async def _repeat(what: str, step: Callable[[NodeFacts], Awaitable[None]], facts: NodeFacts) -> None:
+    """Does `repeat` for a step that waits by itself. The first one runs at once, because the start waits for it."""
+    failures = Failures(what, facts.log)
+    while True:
+        try:
+            await step(facts)
+            failures.clear()
+            await asyncio.sleep(0)
+        except Exception as error:
+            failures.note(error)
+            await asyncio.sleep(POLL_SECONDS)
+
+
+def _forget(request: asyncio.Future[Any]) -> None:
+    """Takes the error of a request. The write behind it reports the same outage to its caller."""
+    if not request.cancelled():
+        request.exception()

@@ -1,0 +1,189 @@
+"""Times to live count while all members are down. The tests move the wall clocks between two runs."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from node_cluster import until
+from raftfast import Config, Node
+from raftfast.cli import run as run_command
+from raftfast.cli.node_process import unused_ports
+from raftfast.runtime.clocks import ClockWatch
+
+pytestmark = pytest.mark.medium
+
+HOUR = 3600.0
+ALL = -1
+
+
+@pytest.fixture(autouse=True)
+def ahead(monkeypatch: pytest.MonkeyPatch) -> dict[int, float]:
+    """Gives the seconds by which the wall clocks are ahead: all by the key ALL, and each further by its bus port."""
+    offsets = defaultdict[int, float](float)
+    init = ClockWatch.__init__
+
+    def with_offset(self: ClockWatch, engine: Any, modules: Any) -> None:
+        init(self, engine, modules)
+        port = engine.member.identity.address.cport
+        self.wall_clock = lambda: time.time() + offsets[ALL] + offsets[port]
+
+    monkeypatch.setattr(ClockWatch, "__init__", with_offset)
+    return offsets
+
+
+@asynccontextmanager
+async def crashing(*nodes: Node) -> AsyncIterator[tuple[Node, ...]]:
+    try:
+        await asyncio.gather(*(node.start() for node in nodes))
+        yield nodes
+    finally:
+        await asyncio.gather(*(node.abort() for node in nodes))
+
+
+def members(folder: Path, ports: list[int]) -> list[Node]:
+    peers = [f"127.0.0.1:{port}" for port in ports]
+    settings = {"peers": peers, "secret": "only for this test", "config": Config(node_timeout=1.0)}
+    return [Node(folder / str(port), listen=name, **settings) for port, name in zip(ports, peers, strict=True)]
+
+
+async def in_transaction(node: Node, key: str, ttl: float) -> None:
+    async with node.transaction() as t:
+        t.dict("d", int).set(key, 1, ttl=ttl)
+        t.dict("other", int)[key] = 1
+
+
+async def in_short_transaction(node: Node, key: str, ttl: float) -> None:
+    async with node.dict("d", int).transaction() as t:
+        t.set(key, 1, ttl=ttl)
+
+
+WRITES = {
+    "set": lambda node, key, ttl: node.dict("d", int).set(key, 1, ttl=ttl),
+    "keep_ttl": lambda node, key, ttl: node.dict("d", int).set(key, 1, ttl=ttl, keep_ttl=True),
+    "add": lambda node, key, ttl: node.dict("d", int).add(key, 1, ttl=ttl),
+    "set_many": lambda node, key, ttl: node.dict("d", int).set_many({key: 1}, ttl=ttl),
+    "transaction": in_transaction,
+    "short transaction": in_short_transaction,
+}
+
+
+@pytest.mark.parametrize("order", [("short", "long"), ("long", "short")])
+@pytest.mark.parametrize("write", WRITES)
+async def test_key_from_the_last_moment_before_a_crash_expires(tmp_path: Path, ahead, write: str, order) -> None:
+    async with crashing(Node(tmp_path)) as (node,):
+        for key in order:
+            await WRITES[write](node, key, {"short": HOUR - 5, "long": HOUR + 60}[key])
+    ahead[ALL] = HOUR
+    async with Node(tmp_path) as node:
+        assert node.dict("d", int).keys() == ["long"]
+
+
+async def test_overdue_jobs_get_due_in_the_order_of_their_times(tmp_path: Path, ahead) -> None:
+    async with crashing(Node(tmp_path)) as (node,):
+        for delay in (300, 9000, 100, 200):
+            await node.queue("q", int).put(delay, delay=delay)
+    ahead[ALL] = HOUR
+    async with Node(tmp_path) as node:
+        queue = node.queue("q", int)
+        assert node._machine.access().tables.count_due(queue._names) == 3
+        assert [await queue.get() for _ in range(3)] == [100, 200, 300]
+
+
+async def test_downtimes_add_up_and_shorten_the_rest(tmp_path: Path, ahead) -> None:
+    async with Node(tmp_path) as node:
+        await node.dict("d", int).set("key", 1, ttl=2 * HOUR + 2)
+    for ahead[ALL] in (HOUR, 2 * HOUR - 600):
+        async with Node(tmp_path) as node:
+            assert "key" in node.dict("d", int)
+    ahead[ALL] = 2 * HOUR
+    async with Node(tmp_path) as node:
+        await node.wait_for(lambda: "key" not in node.dict("d", int))
+
+
+async def test_many_overdue_keys_are_gone_after_the_start(tmp_path: Path, ahead) -> None:
+    async with Node(tmp_path) as node:
+        await node.dict("d", int).set_many(dict.fromkeys(map(str, range(12_000)), 1), ttl=60)
+        await node.dict("d", int).set_many({"x" * 100_000 + str(n): 1 for n in range(5)}, ttl=60)
+    ahead[ALL] = HOUR
+    async with Node(tmp_path) as node:
+        assert len(node.dict("d", int)) == 0
+
+
+async def test_wall_clocks_end_no_lock(tmp_path: Path, ahead) -> None:
+    async with crashing(Node(tmp_path)) as (node,):
+        await node.dict("d", int).set("key", 1, ttl=60)
+        lease = await node.lock("l", ttl=60).acquire()
+    ahead[ALL] = HOUR
+    async with Node(tmp_path) as node:
+        await asyncio.sleep(0.4)
+        assert await node.lock("l").try_acquire() is None
+    assert lease.token
+
+
+async def test_clock_that_leaps_while_the_node_runs_ends_nothing(tmp_path: Path, ahead) -> None:
+    async with Node(tmp_path) as node:
+        await node.dict("d", int).set("key", 1, ttl=600)
+        ages = node._machine.access().tables.ages
+        ahead[ALL], rev = HOUR, ages.rev
+        await node.wait_for(lambda: ages.rev > rev)
+    async with Node(tmp_path) as node:
+        assert "key" in node.dict("d", int)
+
+
+async def test_restored_backup_has_no_expired_key(tmp_path: Path, ahead) -> None:
+    async with Node(tmp_path / "old") as node:
+        await node.dict("d", int).set("long", 1, ttl=2 * HOUR)
+        await node.dict("d", int).set("short", 1, ttl=60)
+        await node.save_backup(tmp_path / "backup")
+    ahead[ALL] = HOUR
+    assert (
+        await asyncio.to_thread(run_command, ["restore", str(tmp_path / "backup"), "--dir", str(tmp_path / "new")]) == 0
+    )
+    async with Node(tmp_path / "new") as node:
+        assert node.dict("d", int).keys() == ["long"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("error", [10 * HOUR, -10 * HOUR])
+async def test_one_wrong_clock_among_three_changes_nothing(tmp_path: Path, ahead, error: float) -> None:
+    ports = unused_ports(3)
+    ahead[ports[0]] = error
+    async with crashing(*members(tmp_path, ports)) as nodes:
+        await until(
+            lambda: all(len(node._run.engine.member.raft.voters) == 3 for node in nodes), "voters", lambda: nodes
+        )
+        await nodes[0].dict("d", int).set("long", 1, ttl=2 * HOUR)
+        await nodes[0].dict("d", int).set("short", 1, ttl=60)
+    ahead[ALL] = HOUR
+    ahead[ports[0]] = -error
+    async with crashing(*members(tmp_path, ports)) as nodes:
+        assert [node.dict("d", int).keys() for node in nodes] == [["long"]] * 3
+
+
+@pytest.mark.slow
+async def test_client_that_outlives_the_members_reads_no_expired_key(tmp_path: Path, ahead) -> None:
+    ports = unused_ports(1)
+    client = Node(peers=[f"127.0.0.1:{ports[0]}"], mode="client", secret="only for this test")
+    values = client.dict("d", int)
+    async with crashing(*members(tmp_path, ports)):
+        await client.start()
+        await values.set("short", 1, ttl=60)
+    try:
+        await asyncio.sleep(0.5)
+        ahead[ALL] = HOUR
+        writing, reading = asyncio.create_task(values.set("new", 1, ttl=60)), asyncio.create_task(values.get("short"))
+        async with crashing(*members(tmp_path, ports)):
+            await writing
+            assert await reading is None
+            await asyncio.sleep(0.4)
+            assert await values.get("new") == 1, "a write from the downtime is not as old as the last mark"
+    finally:
+        await client.abort()
