@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import mmap
+import weakref
 from collections.abc import Iterable, Iterator
 
 import pytest
@@ -11,7 +13,7 @@ from raftfast.core.metadata.entries import NodeForget
 from raftfast.errors import SnapshotError
 from raftfast.messages import Module, Propose
 from raftfast.runtime.ready import waits_for
-from wiring import Wiring
+from wiring import Commands, Wiring
 
 
 def test_first_commands_of_a_client_outlive_an_earlier_one_that_expires() -> None:
@@ -96,3 +98,26 @@ def test_client_does_not_make_members_repeat_a_snapshot_that_fails(fails_at_once
     for name in "abc":
         del world[name].machine.snapshot
     world.until(lambda: client.machine.applied == [b"first"])
+
+
+@pytest.mark.medium
+def test_client_unmaps_each_piece_when_its_restore_has_read_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    mapped: weakref.WeakSet[mmap.mmap] = weakref.WeakSet()
+    counts: list[int] = []
+
+    class Noted(mmap.mmap):
+        def __init__(self, *_: int) -> None:
+            mapped.add(self)
+
+    class Counting(Commands):
+        def restore(self, pieces: Iterable[bytes]) -> None:
+            super().restore(counts.append(len(mapped)) or piece for piece in pieces)
+
+    world = Wiring("a", machine=Counting)
+    world.run(0.1)
+    world.done(world["a"].propose(b"x" * (2 << 20)))
+    monkeypatch.setattr(mmap, "mmap", Noted)
+    client = add_client(world, "a")
+    world.until(lambda: client.machine.applied == world["a"].machine.applied)
+    assert counts == list(reversed(range(len(counts))))
+    assert len(counts) > 3

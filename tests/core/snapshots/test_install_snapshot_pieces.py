@@ -32,6 +32,15 @@ def test_repeated_answers_do_not_cause_repeated_pieces(inflight: int) -> None:
     assert pieces == 40
 
 
+@pytest.mark.parametrize("inflight", [1, 4, 64, 1024])
+def test_first_window_has_no_tiny_pieces_and_is_no_larger_with_more_of_them(inflight: int) -> None:
+    transfer = SnapshotTransfer(OutgoingSnapshot(5, 1, frozenset(), 1 << 20, None), 0.0)
+    transfer.answered(0, 0.0)
+    sizes = [read.size for read in transfer.next_reads("b", Config(snapshot_inflight=inflight), 0.0)]
+    assert min(sizes) >= 8 << 10
+    assert sum(sizes) == 32 << 10
+
+
 def test_transfer_with_lost_pieces_asks_and_continues_from_the_answer() -> None:
     config = Config(snapshot_piece_bytes=10, snapshot_inflight=3)
     transfer = SnapshotTransfer(OutgoingSnapshot(5, 1, frozenset(), 100, None), 0.0)
