@@ -75,27 +75,28 @@ def test_restored_member_refuses_each_start_beside_an_old_one(names: str, down: 
 
 
 @pytest.mark.parametrize("do_others_run", [True, False])
-def test_restored_member_answers_no_call_before_its_peers_have_answered(do_others_run: bool) -> None:
+@pytest.mark.parametrize("make", [Host.barrier, lambda host: host.propose(b"early")], ids=["read", "write"])
+def test_restored_member_answers_no_call_before_its_peers_have_answered(make, do_others_run: bool) -> None:
     world = cluster()
     restore(world["b"])
     world.held = lambda sender, to, message: isinstance(message, Hello) and sender.name == "b"
     world.start("b")
     world.run(0.1)
-    calls = [world["b"].propose(b"early"), world["b"].barrier()]
+    call = make(world["b"])
     world.run(0.2)
-    assert not any(call.answered for call in calls)
+    assert not call.answered
+    assert world["b"].driver._path is None, "the steady path would serve calls without asking"
     assert world["b"].member.raft.is_leader
     assert not is_ready(world["b"].member)
     assert "whether the other `peers` have a cluster" in waits_for(world["b"].member)
     if do_others_run:
         world.release()
         never_ready(world, "b")
-        assert not any(call.ok for call in calls)
+        assert not call.ok
     else:
         world["a"].crash()
         world["c"].crash()
-        for call in calls:
-            world.done(call)
+        world.done(call)
 
 
 def test_restored_member_that_was_cut_off_stops_when_it_finds_the_majority_and_stays_down() -> None:
