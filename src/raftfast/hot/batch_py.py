@@ -12,7 +12,7 @@ from asyncio import Future
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftfast.errors import FATAL_ERRORS, CommandFailed, EntryError
+from raftfast.errors import FATAL_ERRORS, CommandFailed, EntryError, UnknownOutcome
 from raftfast.messages import MAX_ENTRY_BYTES
 
 __all__ = [
@@ -24,6 +24,7 @@ __all__ = [
     "Batch",
     "Intake",
     "future_factory",
+    "mark_dropped",
     "measure",
     "pack_results",
     "run",
@@ -374,6 +375,14 @@ def pack_results(results: Sequence[Any]) -> bytes | None:
     return struct.pack(f"<{len(lengths)}i", *lengths) + b"".join(kept)
 
 
+def mark_dropped(packed: bytes, positions: Sequence[int]) -> bytes:
+    """Returns a value of `pack_results` in which the empty answers at these positions have the length -3: not kept."""
+    marked = bytearray(packed)
+    for position in positions:
+        struct.pack_into("<i", marked, 4 * position, -3)
+    return bytes(marked)
+
+
 def unpack_results(kept: bytes, count: int) -> list[Any]:
     """Returns the `count` answers in a value of `pack_results`. Raises ValueError if the value does not match."""
     if len(kept) < 4 * count:
@@ -385,6 +394,8 @@ def unpack_results(kept: bytes, count: int) -> list[Any]:
             results.append(None)
         elif length == -2:
             results.append(CommandFailed("the command failed when it was applied"))
+        elif length == -3:
+            results.append(UnknownOutcome("the command was applied, but its result is no longer kept"))
         elif 0 <= length <= len(kept) - at:
             results.append(kept[at : at + length])
             at += length

@@ -33,6 +33,7 @@ def new_session(node: SimulatedNode, loop: NodeLoop) -> Session:
     """Returns a session of a simulated member or client, whose calls run on `loop`."""
     member = cast(Member, node.member)
     engine = SimpleNamespace(member=member, loop=loop, schedule=node.driver.schedule, check_loop=lambda: None)
+    engine.new_future = loop.create_future
     return Session(lambda: cast(Engine, engine), node.config.session_window, member.new_session_id())
 
 

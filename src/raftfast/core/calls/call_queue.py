@@ -39,8 +39,9 @@ class Call:
     """The unsent commands of one caller. Their bytes fit into one entry."""
 
     session: ClientSession | None = None
-    """The user's session in which its command has the number `sequence`. Such a command is an entry of its own."""
+    """The user's session in which its command has the number `sequence`."""
     sequence = 0
+    """0 in an ordered session, whose commands share entries. Any other command of a session is an entry of its own."""
     began_at = math.inf
     gives_up_at = math.inf
     """When its caller's `timeout` ends. The caller then raises its own error, so the call may be dropped silently."""
@@ -112,7 +113,7 @@ class Call:
 
 
 class Submitted(Call):
-    """The commands that `Intake.submit` has joined. Each has its own future, and may have its own `timeout`."""
+    """The commands that `Intake.submit` or a session has joined. Each has its own future, and may have a `timeout`."""
 
     def __init__(
         self, waiters: list[Any], commands: list[bytes], nbytes: int, is_patient: bool, deadlines: Deadlines
@@ -126,6 +127,11 @@ class Submitted(Call):
     @property
     def callers(self) -> int:
         return len(self._waiters)
+
+    def append(self, waiter: Any, command: bytes, nbytes: int) -> None:
+        self._waiters.append(waiter)
+        self.commands.append(command)
+        self.nbytes += nbytes
 
     def _each_deadline(self) -> Iterator[float]:
         return map(self._deadlines.get, self._waiters, repeat(math.inf))

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftfast.core.histogram import Histogram
+from raftfast.core.metadata.session_table import IN_ORDER
 from raftfast.hot import batch as hot_batch
 
 from .capacity import free_capacity
@@ -33,11 +34,22 @@ class ClientSession:
         self.outstanding: set[int] = set()
         self._oldest = 1  # a lower bound of the outstanding numbers
         self._name = client_id.encode()
+        self.last_entry = 0
+        """The number of an ordered session's newest entry. 0 if the session is not ordered."""
+        self.last_out_of_order = (0, 0)
+        """The number that the cluster expected, and the one that came, when an entry last came too early."""
+
+    def make_ordered(self) -> None:
+        """Numbers the entries from the start, and lets commands share them. Needs level 5, and an unused client id."""
+        self.last_entry = IN_ORDER
 
     def rename(self, client_id: str) -> None:
-        """Goes on with the same numbers under another client id."""
+        """Goes on under another client id. Unless the session is ordered, its entries keep their numbers."""
         self.client_id = client_id
         self._name = client_id.encode()
+        if self.last_entry:
+            self.make_ordered()
+            self.last_out_of_order = (0, 0)
 
     def has_window(self, window: int) -> bool:
         """Returns whether one more entry may be outstanding. The cost is constant on average."""
@@ -82,10 +94,8 @@ class Forwarded:
 class Proposal:
     """One entry of this node. It is frozen: a repeated send carries the same bytes."""
 
-    caller: Any = None
-    """The future of a command of a user's session; None for all other entries."""
     session: ClientSession | None = None
-    """The session of `caller`."""
+    """The user's session of its commands; None for all other entries."""
     counted_in: Forwarded | None = None
     """The sum that includes a client's entry while it is open; None for all other entries."""
 
@@ -116,6 +126,10 @@ class Proposal:
         self._busy_at = 0.0
         self._place = 0
         """How many proposals were added to its table before it."""
+
+    @property
+    def is_awaited_in_session(self) -> bool:
+        return self.session is not None and not all(each.done() for each in self.token.waiters)
 
     @classmethod
     def of_batch(cls, key: bytes, batch: hot_batch.Batch, now: float, deadline: float) -> Proposal:

@@ -19,7 +19,9 @@ from raftfast.version import since
 
 __all__ = [
     "CLOSING",
+    "IN_ORDER",
     "MAX_WINDOW",
+    "SKIPPING",
     "Duplicate",
     "EntryStatus",
     "SessionRecord",
@@ -33,6 +35,12 @@ MAX_WINDOW: Final = 1 << 20
 
 CLOSING: Final = (1 << 64) - 1
 """The sequence number of the entry that closes a session."""
+
+IN_ORDER: Final = 1 << 62
+"""The entries of an *ordered* session count from here. Each is applied only right after the number before it."""
+
+SKIPPING: Final = 1 << 63
+"""Added to a number of an ordered session, it gives the entry that gives up all numbers up to that one."""
 
 _STAMP_DIGITS: Final = 16
 _OWNER_DIGITS: Final = 8
@@ -74,6 +82,8 @@ class EntryStatus(enum.Enum):
     """The entry is below the window: the table no longer knows whether it was applied, so it is not applied again."""
     NOT_OPEN = "not open"
     """The client has no open session, so none of its entries are applied."""
+    OUT_OF_ORDER = "out of order"
+    """The entry of an ordered session is not the next one, so it has no effect."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,8 +97,37 @@ class Duplicate:
     kept: bool
 
 
-_ALREADY_OPEN: Final = Duplicate(None, kept=True)
+_NO_RESULT: Final = Duplicate(None, kept=True)
 _RESULT_DROPPED: Final = Duplicate(None, kept=False)
+
+
+def _run_apart(
+    apply: Callable[[int, bytes], Any], first: int, commands: Sequence[bytes], limit: int, keeps_all: bool
+) -> tuple[list[Any], bytes | None]:
+    """Applies commands as if each had an entry of its own. Returns their answers, and the newest that fit `limit`."""
+    results: list[Any] = []
+    stored = [] if keeps_all else results
+    dropped = []
+    room = free = max(0, limit - 4 * len(commands))
+    oldest = 0
+    for number, command in enumerate(commands, first):
+        results += _run(apply, number, (command,))
+        if keeps_all:
+            stored.append(results[-1])
+        if isinstance(stored[-1], bytes):
+            free -= len(stored[-1])
+            while free < 0:
+                at = len(stored) - 1 if len(stored[-1]) > room else oldest
+                oldest += at == oldest
+                if stored[at] and isinstance(stored[at], bytes):
+                    free += len(stored[at])
+                    stored[at] = b""
+                    dropped.append(at)
+    packed = _pack_results(stored)
+    try:
+        return results, hot_batch.mark_dropped(packed, dropped) if packed and dropped else packed
+    finally:
+        del results, stored  # a failed command's traceback keeps this frame
 
 
 class SessionRecord:
@@ -174,6 +213,41 @@ class SessionTable:
         finally:
             del results  # a failed command's traceback keeps this frame, and a cycle would wait for the collector
 
+    def apply_in_order(
+        self,
+        apply: Callable[[int, bytes], Any],
+        client_id: str,
+        sequence: int,
+        index: int,
+        commands: Sequence[bytes],
+        is_awaited: bool,
+    ) -> Any:
+        """Does `apply` for an entry of an ordered session. Its commands share no limit for their answers.
+
+        Unless the entry `is_awaited` here, the list has only the answers that are stored.
+        """
+        if client_id not in self._sessions:
+            return EntryStatus.NOT_OPEN
+        expected = self.next_in_order(client_id)
+        if sequence > SKIPPING:
+            if sequence - SKIPPING >= expected:
+                self.record(client_id, sequence - SKIPPING, index, None)
+            return _NO_RESULT
+        if sequence != expected:
+            known = self.status_of(client_id, sequence)
+            return EntryStatus.OUT_OF_ORDER if known is EntryStatus.FRESH else known
+        first = self.begin(client_id, sequence, index, len(commands))
+        results, packed = _run_apart(apply, first, commands, self._max_result_bytes, is_awaited)
+        self.record(client_id, sequence, index, packed)
+        try:
+            return results
+        finally:
+            del results  # as in `apply`
+
+    def next_in_order(self, client_id: str) -> int:
+        """Returns the only sequence that an open ordered session may apply next."""
+        return max(self._sessions[client_id].greatest, IN_ORDER) + 1
+
     def begin(self, client_id: str | None, sequence: int, index: int, count: int) -> Any:
         """Returns the number of the entry's first command if it must be applied now, or else what is known of the
         entry.
@@ -228,7 +302,7 @@ class SessionTable:
         """Returns what is known of an entry, without changing anything. Sequence 0 is the opening of the session."""
         session = self._sessions.get(client_id)
         if sequence == 0:
-            return EntryStatus.FRESH if session is None else _ALREADY_OPEN
+            return EntryStatus.FRESH if session is None else _NO_RESULT
         if session is None:
             return EntryStatus.NOT_OPEN
         age = session.greatest - sequence
